@@ -3,7 +3,7 @@
 //! `datadir` implements it over the real file system, `testing` over a disk in memory that loses what was not synced, tears
 //! writes and fails on demand. Paths are relative, with `/`, for example `data/00000001/0000000000000001.seg`.
 //!
-//! What we assume of a disk, and what the simulator takes away where it is not promised:
+//! The code assumes only the following of a disk, and the simulated disk guarantees nothing more:
 //! - bytes are durable once `sync` of their file returned, and a file's name once `sync_dir` of its directory returned;
 //! - before that, any subset of the sectors written since the last sync may be there after a crash;
 //! - `rename` replaces its target atomically;
@@ -29,13 +29,14 @@ pub trait Disk: Send + Sync {
     fn create_directory(&self, directory: &str) -> io::Result<()>;
     /// Renames a file, replacing `to`. Durable after `sync_dir` of the directory(s).
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Gives a file a second name, which must not exist. Durable after `sync_dir` of the new name's directory. Not every file system
-    /// can do it.
+    /// Creates a hard link at `to`, which must not exist. Durable after `sync_dir` of its directory. Some file systems do not
+    /// support this.
     fn link(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a file. Files that are open stay readable through their handle. `ResourceBusy`: it cannot be removed before it is closed.
+    /// Removes a file. An open file stays readable through its handle. Fails with `ResourceBusy` if the file must be closed
+    /// first.
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// Removes a directory with everything in it; an absent one is no error. Goes on behind what cannot be removed. `ResourceBusy`: all
-    /// that is left is files that are open, and the directory.
+    /// Removes a directory with its contents; an absent directory is no error. Continues after entries that cannot be removed.
+    /// Fails with `ResourceBusy` if only open files and the directory remain.
     fn remove_directory(&self, directory: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, directory: &str) -> io::Result<()>;
@@ -51,28 +52,28 @@ pub trait Disk: Send + Sync {
 }
 
 /// The prefix that an NFS client gives to the name of a file that was removed while it was open.
-const LEFT_BEHIND_PREFIX: &str = ".nfs";
+const NFS_LEFTOVER_PREFIX: &str = ".nfs";
 
-/// Whether a name stands for a file that was removed while it was open. The client removes it when the file is closed; after a crash of
-/// the machine nobody does.
-pub fn is_left_behind(name: &str) -> bool {
-    name.starts_with(LEFT_BEHIND_PREFIX)
+/// Returns whether a name belongs to a file that was removed while it was open (an NFS "silly rename"). The NFS client removes
+/// the name when the file is closed, but not after a crash of the machine.
+pub fn is_nfs_leftover(name: &str) -> bool {
+    name.starts_with(NFS_LEFTOVER_PREFIX)
 }
 
 /// An open file. Positional, so that readers never disturb a writer.
 pub trait DiskFile: Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Says that these bytes are read soon, so that nobody waits for them then. Does not wait itself, and promises nothing.
+    /// Hints that these bytes will be read soon, so that the system can read ahead. Does not block, and may have no effect.
     fn will_read(&self, _offset: u64, _length: u64) {}
-    /// Lets the next reads come from the disk itself, as far as the system can. After a write-back that failed, Linux goes on reading
-    /// from memory what the disk never got, and writes to the same place may get lost, too.
+    /// Evicts the file from the page cache, as far as the system allows. After a failed write-back, Linux keeps serving cached
+    /// data that never reached the disk, and later writes to the same range may be lost too.
     fn forget_cached(&self) {}
     /// Writes all of `data` at `offset`, growing the file where needed.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written so far durable (data and length).
     fn sync(&self) -> io::Result<()>;
-    /// Cuts or grows (with zeros) the file.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// The file's length, bytes.
     fn len(&self) -> io::Result<u64>;

@@ -149,13 +149,13 @@ fn complete(checkpoint: &mut Checkpoint) {
     // Rebuilding the tree drops everything that no valid tree could hold.
     let tree = checkpoint.v2.take().filter(|tree| *tree != V2Record::default());
     checkpoint.v2 = tree.map(|tree| Replay::begin(tree).record());
-    // The leases as our store records them: each with a count of its own.
+    // Our store gives each lease a distinct sequence number (`renewals`).
     checkpoint.leases.retain(|lease| lease.id != 0);
     checkpoint.leases.sort_unstable_by_key(|lease| (lease.id, lease.ttl_s));
     checkpoint.leases.iter_mut().zip(1..).for_each(|(lease, count)| lease.renewals = count);
     checkpoint.lease_count = checkpoint.leases.len() as u64;
     let mut auth = checkpoint.auth.take().unwrap_or_default();
-    // When each user was changed last is not in the file: at the newest revision at the latest.
+    // The file does not say when each user last changed, so assume the newest auth revision.
     for user in &mut auth.users {
         (user.identity_revision, user.grants_revision) = (auth.revision, auth.revision);
     }
@@ -163,7 +163,7 @@ fn complete(checkpoint: &mut Checkpoint) {
     checkpoint.auth = is_touched.then_some(auth);
 }
 
-/// The pairs of a bucket other than those of records and leases. `pruned_revision`: up to where compaction is done.
+/// Returns the pairs of any bucket except those of records and leases. Compaction has finished up to `pruned_revision`.
 pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision: i64) -> SmallBucket {
     let mut pairs = SmallBucket::new();
     match name {

@@ -14,7 +14,7 @@ use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::revlog::{Record, Records};
 use sha2::{Digest, Sha256};
 
-/// Length of the checksum behind the file, bytes.
+/// The length of the checksum that follows the file.
 pub const SUM_BYTES: usize = 32;
 
 /// A bucket's pairs.
@@ -22,18 +22,18 @@ enum Source {
     Listed(std::collections::btree_map::IntoIter<Vec<u8>, Vec<u8>>),
     /// Ids and TTLs.
     Leases(std::vec::IntoIter<(i64, i64)>),
-    Records(Box<Marked>),
+    Records(Box<RecordsWithMarker>),
 }
 
-/// The records, with the empty one of etcd's `--bump-revision` in its place.
-struct Marked {
+/// The records, with the empty marker record of etcd's `--bump-revision` inserted at its revision.
+struct RecordsWithMarker {
     records: Records,
     marker: Option<i64>,
     /// The record that follows the marker.
     held: Option<Record>,
 }
 
-impl Marked {
+impl RecordsWithMarker {
     fn next(&mut self) -> Result<Option<Record>, DiskError> {
         let record = self.held.take().map(Ok).or_else(|| self.records.next()).transpose()?;
         let following = record.as_ref().map_or(i64::MAX, |record| record.revision.main);
@@ -48,7 +48,7 @@ fn marker_before(marker: &mut Option<i64>, revision: i64) -> Option<Revision> {
     marker.take_if(|main| *main < revision).map(|main| Revision { main, sub: 0 })
 }
 
-/// Measures the pairs that [`Marked`] gives.
+/// Measures the pairs that [`RecordsWithMarker`] gives.
 fn measure_records(records: Records, mut marker: Option<i64>, measure: &mut Measure) -> Result<(), DiskError> {
     let mut pair = |revision: Revision, deletion, value_bytes| {
         let (key, length) = revision.bucket_key(deletion);
@@ -86,7 +86,7 @@ pub struct Export {
     layout: Layout,
     writer: Writer<Source>,
     sum: Sha256,
-    given: u64,
+    produced_bytes: u64,
 }
 
 impl Export {
@@ -98,13 +98,17 @@ impl Export {
         leases.sort_unstable_by_key(|(id, _)| *id as u64);
         let mut measure = Measure::default();
         let mut sources = Vec::with_capacity(BUCKETS.len());
-        // The last one is no bucket of etcd's: a file without v2 keys has none but etcd's own.
+        // The v2 bucket is not one of etcd's. A file without v2 keys omits it, and so has only etcd's buckets.
         for name in BUCKETS.into_iter().filter(|&name| name != schema::V2 || has_v2) {
             let source = match name {
                 schema::KEY => {
                     let marker = Some(checkpoint.bump_marker).filter(|&main| main > 0);
                     measure_records(point_in_time.records()?, marker, &mut measure)?;
-                    Source::Records(Box::new(Marked { records: point_in_time.records()?, marker, held: None }))
+                    Source::Records(Box::new(RecordsWithMarker {
+                        records: point_in_time.records()?,
+                        marker,
+                        held: None,
+                    }))
                 }
                 schema::LEASE => {
                     for &(id, ttl) in &leases {
@@ -123,7 +127,7 @@ impl Export {
             sources.push((name, source));
         }
         let layout = measure.finish();
-        Ok(Self { layout, writer: Writer::new(layout, sources), sum: Sha256::new(), given: 0 })
+        Ok(Self { layout, writer: Writer::new(layout, sources), sum: Sha256::new(), produced_bytes: 0 })
     }
 
     /// Length of the file, without the checksum, bytes.
@@ -133,20 +137,20 @@ impl Export {
 
     /// Bytes that are still to come.
     pub fn remaining_bytes(&self) -> u64 {
-        self.layout.bytes() - self.given
+        self.layout.bytes() - self.produced_bytes
     }
 
-    /// The next piece of about `bytes`; `None` at the end.
+    /// The next chunk of about `bytes`; `None` at the end.
     pub fn next(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, DiskError> {
-        let piece = self.writer.next(bytes)?;
-        if let Some(piece) = &piece {
-            self.sum.update(piece);
-            self.given += piece.len() as u64;
+        let chunk = self.writer.next(bytes)?;
+        if let Some(chunk) = &chunk {
+            self.sum.update(chunk);
+            self.produced_bytes += chunk.len() as u64;
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
-    /// Returns the SHA-256 of all pieces, which the caller appends to the file.
+    /// Returns the SHA-256 of all chunks, which the caller appends to the file.
     pub fn sum(self) -> [u8; SUM_BYTES] {
         self.sum.finalize().into()
     }

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
 
-/// What etcd takes unless it is told otherwise.
+/// etcd's default bcrypt cost.
 const COST: u32 = 10;
 const SALT_BYTES: usize = 16;
 
@@ -18,11 +18,11 @@ pub(crate) fn hashed(hashed_password: String, password: &str, name: &str, header
     if !hashed_password.is_empty() || password.is_empty() {
         return hashed_password;
     }
-    // Whoever asked drew the request's id: no other request of any cluster is likely to have it.
+    // etcd generated the request's id, so no other request of any cluster is likely to have the same one.
     let id = header.map_or(0, |header| header.id);
     let source = Sha256::new().chain_update(id.to_le_bytes()).chain_update(name);
     let salt: [u8; SALT_BYTES] = *source.finalize().first_chunk().expect("a SHA-256 is longer than a salt");
-    // What can't be hashed can't be logged in with either.
+    // A password that cannot be hashed cannot be used to log in either.
     let hash = bcrypt::hash_with_salt(password, COST, salt);
     hash.map_or_else(|_| String::new(), |hash| STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA)))
 }

@@ -25,11 +25,11 @@ const KINDS: std::ops::RangeInclusive<i64> = 1..=5;
 const ENTRY_NORMAL: i32 = 0;
 /// Records begin at multiples of this.
 const RECORD_ALIGNMENT: u64 = 8;
-/// Length of a record in front of it.
+/// The size of the length field that precedes each record.
 const LENGTH_BYTES: u64 = 8;
-/// A write that was torn left one of these all zeros, bytes.
+/// The size of a sector. A torn write leaves a whole sector of zeros.
 const SECTOR_BYTES: u64 = 512;
-/// A record at the most, bytes.
+/// The maximum length of a record.
 const RECORD_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a log can't be read.
@@ -144,7 +144,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
     let is_whole = log.entries.first().is_none_or(|first| first.index <= v2_applied + 1);
     let (mut entries, mut v2_steps, mut lease_remainders_s) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut member_steps = Vec::new();
-    for Kept { index, term, request, step } in log.entries {
+    for RetainedEntry { index, term, request, step } in log.entries {
         if index > applied {
             entries.push(WalEntry { index, term, batch: batch_of(&request) });
             lease_remainders_s.extend(lease_remainders(&request));
@@ -159,29 +159,29 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
     Ok(WalTail { entries, v2_steps, lease_remainders_s, commit, term, member_steps, member_id, cluster_id })
 }
 
-/// The ids and remaining times that an entry notes.
+/// Returns the lease ids and remaining TTLs from an entry with a lease checkpoint.
 fn lease_remainders(request: &[u8]) -> impl Iterator<Item = (i64, i64)> + use<> {
     let noted = InternalRequest::decode(request).ok().and_then(|request| request.lease_checkpoint);
     noted.into_iter().flat_map(|noted| noted.checkpoints).map(|lease| (lease.id, lease.remaining_ttl.max(0)))
 }
 
-/// An entry, without what nobody needs of it.
-struct Kept {
+/// The parts of a log entry that an import needs.
+struct RetainedEntry {
     index: u64,
     term: u64,
-    /// Encoded; empty if the data file holds what it did.
+    /// The encoded request, or empty if the data file already contains its effect.
     request: Bytes,
     step: Option<Step>,
 }
 
 struct Log {
-    /// Entries up to here are passed over.
+    /// Entries up to this index are skipped.
     start: u64,
-    /// Of the data file.
+    /// The applied index of the data file.
     applied: u64,
-    /// Those behind `start`.
-    entries: Vec<Kept>,
-    /// The latest entry of all, or that of a snapshot.
+    /// The entries after `start`.
+    entries: Vec<RetainedEntry>,
+    /// The index of the latest entry or snapshot.
     last: u64,
     state: HardState,
     ids: WalMetadata,
@@ -282,12 +282,12 @@ impl Log {
         let step = step_of(&entry);
         let is_request = entry.kind == ENTRY_NORMAL && entry.index > self.applied;
         let request = if is_request { entry.data } else { Bytes::new() };
-        self.entries.push(Kept { index: entry.index, term: entry.term, request, step });
+        self.entries.push(RetainedEntry { index: entry.index, term: entry.term, request, step });
         Ok(())
     }
 }
 
-/// What a record's head says: its length, and that with its padding.
+/// Decodes a record's length field. Returns the length without and with padding.
 fn lengths(head: u64) -> (u64, u64) {
     // The low 56 bits are the length; a set top bit says that the low three bits of the top byte are padding.
     let record_bytes = head & ((1 << 56) - 1);
@@ -295,8 +295,8 @@ fn lengths(head: u64) -> (u64, u64) {
     (record_bytes, record_bytes.saturating_add(padding_bytes))
 }
 
-/// Whether two records in a row lie within what is said to be one: then it is not that one that was cut in a crash, but
-/// its length that was changed. Each one's checksum goes on from that of the one before.
+/// Returns whether the data of one supposed record contains two consecutive records, recognized by their chained checksums. If
+/// so, the record's length field is corrupt, and the record was not torn by a crash.
 fn hides_records(data: &[u8]) -> bool {
     let record_at = |at: usize| {
         let head = u64::from_le_bytes(*data.get(at..)?.first_chunk()?);
@@ -326,7 +326,7 @@ fn is_torn(data: &[u8], start: u64) -> bool {
     parts.any(|part| !part.is_empty() && part.iter().all(|&byte| byte == 0))
 }
 
-/// What an entry asks for, as a batch of ours; on behalf of whom it was asked.
+/// Converts an entry's request, with its user, into a batch of our commands.
 fn batch_of(request: &Bytes) -> Option<Bytes> {
     if request.is_empty() {
         return None;

@@ -1,8 +1,8 @@
 //! Keys, values, names and ids that look like the store's own files, for the tests of this crate and of others.
 //!
-//! Clients choose what stands between our checksums. Every random workload mixes such contents in, so that no reader of files takes a
-//! client's bytes for its own. Owns the choice of those contents. Invariants: the same seed and the same files give the same contents;
-//! the generator has random numbers of its own and changes nothing with every second seed, so that a seed that once found a bug
+//! Clients control the bytes of keys and values in the store's files. Every random workload mixes in such contents, to check
+//! that no file reader mistakes a client's bytes for its own structures. Invariants: the same seed and the same files give the
+//! same contents. The generator has its own random numbers and changes nothing for even seeds, so a seed that once found a bug
 //! still finds it.
 
 use crate::{MemoryDisk, SeededRandom};
@@ -16,8 +16,8 @@ use quorate_store::storage::revlog::{Record, RevLogConfig};
 use quorate_store::store::builder::StoreBuilder;
 use std::sync::{Arc, OnceLock};
 
-/// The longest piece, bytes.
-const PIECE_BYTES_MAX: usize = 400;
+/// The longest fragment, bytes.
+const FRAGMENT_BYTES_MAX: usize = 400;
 /// Keys of one workload, so that each is written more than once.
 const KEYS: u64 = 4;
 /// Revisions of forged records lie below this, as those of the workloads do.
@@ -25,7 +25,7 @@ const REVISIONS: u64 = 400;
 const SEGMENT_HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 24;
 
-/// Draws contents.
+/// Generates contents that resemble the store's files.
 pub struct HostileContents {
     random: SeededRandom,
     seed: u64,
@@ -35,19 +35,19 @@ pub struct HostileContents {
 }
 
 impl HostileContents {
-    /// For the workload of a seed. With an even one everything stays as usual.
+    /// Creates the generator for a workload's seed. With an even seed, it returns all inputs unchanged.
     pub fn new(seed: u64) -> Self {
         Self { random: SeededRandom::new(!seed), seed, is_active: !seed.is_multiple_of(2), own: None }
     }
 
-    /// Also takes pieces of the files on this disk, as they are at that moment.
+    /// Also uses fragments of the files on this disk, as they are at the time of each call.
     pub fn with_files_of(self, disk: &MemoryDisk) -> Self {
         Self { own: Some(disk.clone()), ..self }
     }
 
     /// A value in place of the usual one, now and then.
     pub fn value(&mut self, usual: impl Into<Bytes>) -> Bytes {
-        if self.is_active && self.random.one_in(4) { self.pieces().into() } else { usual.into() }
+        if self.is_active && self.random.one_in(4) { self.fragments().into() } else { usual.into() }
     }
 
     /// A key in place of the usual one, now and then. It is one of a few.
@@ -57,7 +57,7 @@ impl HostileContents {
         }
         let number = self.random.below(KEYS);
         let mut random = SeededRandom::new(self.seed ^ (number << 32));
-        piece_of(&mut random, samples()).into()
+        fragment_of(&mut random, samples()).into()
     }
 
     /// A name in place of a usual one, always the same.
@@ -66,7 +66,7 @@ impl HostileContents {
             return usual.to_owned();
         }
         let mut random = SeededRandom::new(self.seed ^ u64::from(crc32c::crc32c(usual.as_bytes())));
-        format!("{}{usual}", String::from_utf8_lossy(&piece_of(&mut random, samples())))
+        format!("{}{usual}", String::from_utf8_lossy(&fragment_of(&mut random, samples())))
     }
 
     /// An id in place of a usual one, always the same. 0 stays.
@@ -81,22 +81,22 @@ impl HostileContents {
         i64::from_le_bytes(bytes) & !0xff | usual & 0xff
     }
 
-    /// One piece, or several in a row.
-    fn pieces(&mut self) -> Vec<u8> {
+    /// One fragment, or several in a row.
+    fn fragments(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for _ in 0..=self.random.below(3) {
-            let piece = match (self.random.below(3), &self.own) {
+            let fragment = match (self.random.below(3), &self.own) {
                 (0, _) => {
                     let main = self.random.below(REVISIONS) as i64 + 2;
                     forged_record(main, format!("forged/{main}"))
                 }
                 (1, Some(disk)) => {
                     let files: Vec<Vec<u8>> = disk.paths().iter().filter_map(|path| disk.contents(path)).collect();
-                    piece_of(&mut self.random, &files)
+                    fragment_of(&mut self.random, &files)
                 }
-                _ => piece_of(&mut self.random, samples()),
+                _ => fragment_of(&mut self.random, samples()),
             };
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&fragment);
         }
         bytes
     }
@@ -150,7 +150,7 @@ fn samples() -> &'static [Vec<u8>] {
 }
 
 /// A part of one of the files: mostly from one mark to another, so that what it holds is whole. Never empty.
-fn piece_of(random: &mut SeededRandom, files: &[Vec<u8>]) -> Vec<u8> {
+fn fragment_of(random: &mut SeededRandom, files: &[Vec<u8>]) -> Vec<u8> {
     let files: Vec<&Vec<u8>> = files.iter().filter(|file| !file.is_empty()).collect();
     if files.is_empty() {
         return b"QSEG".to_vec();
@@ -162,7 +162,7 @@ fn piece_of(random: &mut SeededRandom, files: &[Vec<u8>]) -> Vec<u8> {
         false => marks[random.below(marks.len() as u64) as usize].min(end),
     };
     let start = place(file.len() - 1);
-    let end = place(file.len()).max(start + 1).min(start + PIECE_BYTES_MAX);
+    let end = place(file.len()).max(start + 1).min(start + FRAGMENT_BYTES_MAX);
     file[start..end].to_vec()
 }
 

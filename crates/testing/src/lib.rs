@@ -1,5 +1,5 @@
-//! What the tests of several crates and the simulator share: the disk that fails on demand, seeded numbers, and contents that look
-//! like our own files.
+//! Test support that several crates and the simulator share: a disk with fault injection, seeded random numbers, and client
+//! data that resembles the store's own files.
 //!
 //! No part of the product may depend on this crate; `cargo xtask tidy` checks that.
 

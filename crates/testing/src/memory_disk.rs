@@ -1,41 +1,43 @@
-//! A disk in memory for tests and for the simulator: it keeps only what it promised to keep, and fails on demand.
+//! An in-memory disk for tests and the simulator. It keeps only the data that a real disk guarantees to keep, and injects
+//! faults.
 //!
-//! Owns files and directory entries in two states: as programs see them, and as a power cut may leave them. Owns no time and no
-//! randomness: every choice follows from a seed. Invariants: `sync` of a file makes exactly its sectors durable, `sync_dir` exactly the
-//! names in that directory; of the rest a power cut leaves any subset of 512-byte sectors and of names. A sync that fails forgets what
-//! it had to write, as Linux does: the sectors are read as before, and a later sync succeeds without them, until they are written
-//! again or the power goes.
+//! Files and directory entries have two states: the one that programs see, and the one that a power loss may leave. Every
+//! random choice follows from a seed. Invariants: `sync` makes exactly that file's sectors durable, and `sync_dir` exactly the
+//! names in that directory. A power loss keeps any subset of the other 512-byte sectors and names. As on Linux, a failed sync
+//! marks its sectors clean: reads still return the new data, but later syncs succeed without writing it, unless the sectors
+//! are written again.
 
 use crate::random::SeededRandom;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_disk::{Disk, DiskFile, is_left_behind};
+use quorate_disk::{Disk, DiskFile, is_nfs_leftover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Bytes that survive or vanish together.
+/// The size of a sector, the unit that a power loss keeps or loses.
 pub const SECTOR_BYTES: usize = 512;
-/// Contents that one unsynced sector may fall back to, at the most; the oldest is what was synced.
+/// The most earlier versions that an unsynced sector can revert to. The oldest is the synced one.
 const SECTOR_VERSIONS_MAX: usize = 4;
 
 /// The disk. Clones share it; `fork` makes an independent copy.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
-    /// Whose handle this is: a process that ended reaches its files no more. `None`: the disk itself.
-    life: Option<u64>,
+    /// The incarnation of the process that owns this handle, which stops working when that process ends. `None` for the disk
+    /// itself.
+    incarnation: Option<u64>,
 }
 
-/// How a process ended, as far as its disk is concerned.
+/// The data that is lost when a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The process alone: the operating system still has every write.
+    /// Only the process crashed, so the operating system still has every write.
     Nothing,
-    /// Power: what was not synced is kept or lost, piece by piece.
+    /// The machine lost power, so each unsynced sector and name may be lost.
     Unsynced,
 }
 
-/// What happens at a counted operation.
+/// A fault to inject at the operation with the given number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Fault {
     #[default]
@@ -48,18 +50,18 @@ enum Fault {
 
 #[derive(Clone)]
 struct State {
-    /// Counts the ends of processes: a handle from before one is stale.
-    life: u64,
+    /// The number of processes that have ended. A handle of an earlier incarnation is stale.
+    incarnation: u64,
     random: SeededRandom,
     operations: u64,
     bytes_read: u64,
     fault: Fault,
-    /// Reads that still succeed before one fails and everything after it.
+    /// The number of reads that succeed before the injected read failure.
     reads_left: Option<u64>,
     /// Whether only that one read fails, and the disk works again afterwards.
-    is_read_failure_passing: bool,
+    is_read_failure_transient: bool,
     before_read: Option<Arc<dyn Fn() + Send + Sync>>,
-    /// Whether a planned failure struck that lasts.
+    /// Whether a permanent injected failure has occurred.
     has_failed: bool,
     /// Removed files keep a name while they are open.
     is_nfs: bool,
@@ -76,13 +78,13 @@ struct State {
 impl Default for State {
     fn default() -> Self {
         Self {
-            life: 0,
+            incarnation: 0,
             random: SeededRandom::new(0),
             operations: 0,
             bytes_read: 0,
             fault: Fault::None,
             reads_left: None,
-            is_read_failure_passing: false,
+            is_read_failure_transient: false,
             before_read: None,
             has_failed: false,
             is_nfs: false,
@@ -116,7 +118,7 @@ impl NameChange {
         }
     }
 
-    /// The directories that it changes. The sync of either brings the whole of it.
+    /// Returns the affected directories. A sync of either makes the whole change durable.
     fn directories(&self) -> impl Iterator<Item = &str> {
         self.removed.iter().chain(&self.set).map(|(name, _)| directory_of(name))
     }
@@ -130,8 +132,8 @@ struct Inode {
     durable_length: usize,
     /// What each sector written since the last sync held before, oldest first.
     earlier: BTreeMap<usize, Vec<Sector>>,
-    /// What the platter has of sectors whose sync failed. They look clean.
-    forgotten: BTreeMap<usize, Sector>,
+    /// The on-disk contents of sectors whose sync failed. The cache treats these sectors as clean.
+    failed_sectors: BTreeMap<usize, Sector>,
     open_handles: u64,
 }
 
@@ -150,9 +152,9 @@ impl Inode {
         }
         for number in start / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES {
             let sector = self.sector(number);
-            let on_platter = self.forgotten.remove(&number);
+            let on_disk = self.failed_sectors.remove(&number);
             let versions = self.earlier.entry(number).or_default();
-            versions.extend(on_platter);
+            versions.extend(on_disk);
             if versions.len() == SECTOR_VERSIONS_MAX {
                 versions.remove(1);
             }
@@ -179,7 +181,7 @@ impl Inode {
         self.durable_length = self.bytes.len();
     }
 
-    fn put_back(&mut self, number: usize, sector: &Sector) {
+    fn restore_sector(&mut self, number: usize, sector: &Sector) {
         let start = number * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.bytes.len());
         if start < end {
@@ -187,29 +189,29 @@ impl Inode {
         }
     }
 
-    /// What only looks clean is read from the platter again, as far as nobody else uses its page.
+    /// Reverts some of the sectors whose sync failed to their on-disk contents. The others model pages that cannot be evicted.
     fn forget_cached(&mut self, random: &mut SeededRandom) {
-        for (number, on_platter) in std::mem::take(&mut self.forgotten) {
+        for (number, on_disk) in std::mem::take(&mut self.failed_sectors) {
             if random.one_in(2) {
-                self.put_back(number, &on_platter);
+                self.restore_sector(number, &on_disk);
             } else {
-                self.forgotten.insert(number, on_platter);
+                self.failed_sectors.insert(number, on_disk);
             }
         }
     }
 
-    /// A sync that failed: some sectors reached the platter.
+    /// Simulates a failed sync, in which only some sectors reach the disk.
     fn fail_to_sync(&mut self, random: &mut SeededRandom) {
         for (number, versions) in std::mem::take(&mut self.earlier) {
             if random.one_in(2) {
-                self.forgotten.insert(number, versions[0]);
+                self.failed_sectors.insert(number, versions[0]);
             }
         }
     }
 
     fn lose_power(&mut self, random: &mut SeededRandom) {
-        for (number, on_platter) in std::mem::take(&mut self.forgotten) {
-            self.put_back(number, &on_platter);
+        for (number, on_disk) in std::mem::take(&mut self.failed_sectors) {
+            self.restore_sector(number, &on_disk);
         }
         if self.earlier.is_empty() && self.durable_length == self.bytes.len() {
             return;
@@ -230,7 +232,7 @@ impl Inode {
             }
             // Mostly what was synced; sometimes a state in between that reached the platter.
             let version = if random.one_in(4) { random.below(versions.len() as u64) as usize } else { 0 };
-            self.put_back(number, &versions[version]);
+            self.restore_sector(number, &versions[version]);
         }
         self.bytes.resize(length_kept, 0);
         self.durable_length = length_kept;
@@ -272,9 +274,9 @@ impl MemoryDisk {
         disk
     }
 
-    /// What the process that now begins opens its files through.
+    /// Returns the handle through which a new process accesses the disk.
     pub fn handle(&self) -> Arc<dyn Disk> {
-        Arc::new(Self { state: self.state.clone(), life: Some(self.state.lock().life) })
+        Arc::new(Self { state: self.state.clone(), incarnation: Some(self.state.lock().incarnation) })
     }
 
     /// How many operations that change the disk (creations, writes, cuts, syncs, renames, removals) were asked for.
@@ -287,14 +289,14 @@ impl MemoryDisk {
         self.state.lock().bytes_read
     }
 
-    /// Lets the operation after `count` more fail, without effect. Later ones work again.
+    /// Lets `count` more operations succeed, and makes the next one fail without effect. Later operations succeed again.
     pub fn fail_after(&self, count: u64) {
         let mut state = self.state.lock();
         state.fault = Fault::FailOnce(state.operations + count);
     }
 
-    /// Takes the power away at the operation after `count` more: that one may have reached the disk or not, and everything fails until
-    /// the process ends.
+    /// Cuts the power after `count` more operations. The next operation may or may not reach the disk, and everything fails
+    /// until the process ends.
     pub fn halt_after(&self, count: u64) {
         let mut state = self.state.lock();
         state.fault = Fault::Halt(state.operations + count);
@@ -303,13 +305,13 @@ impl MemoryDisk {
     /// After this many further reads one fails, and everything after it fails too.
     pub fn halt_after_reads(&self, reads: u64) {
         let mut state = self.state.lock();
-        (state.reads_left, state.is_read_failure_passing) = (Some(reads), false);
+        (state.reads_left, state.is_read_failure_transient) = (Some(reads), false);
     }
 
     /// After this many further reads one times out. Later ones work again.
     pub fn fail_read_after(&self, reads: u64) {
         let mut state = self.state.lock();
-        (state.reads_left, state.is_read_failure_passing) = (Some(reads), true);
+        (state.reads_left, state.is_read_failure_transient) = (Some(reads), true);
     }
 
     /// Sets the free space that the disk reports now. The figure then follows the files, but writes succeed regardless.
@@ -318,13 +320,13 @@ impl MemoryDisk {
         self.state.lock().capacity_bytes = Some(capacity_bytes);
     }
 
-    /// No failure is planned any more; one that happened stays until the process ends.
+    /// Cancels all planned failures. A failure that has already occurred lasts until the process ends.
     pub fn cancel_failures(&self) {
         let mut state = self.state.lock();
         (state.fault, state.reads_left) = (Fault::None, None);
     }
 
-    /// Whether a planned failure struck in this life of the process, and lasts.
+    /// Returns whether a permanent injected failure has occurred since the process started.
     pub fn has_failed(&self) -> bool {
         self.state.lock().has_failed
     }
@@ -336,11 +338,11 @@ impl MemoryDisk {
         self.end_life(Loss::Unsynced);
     }
 
-    /// The process ended: its handles are dead, planned failures are over, and what it lost is lost.
+    /// Ends the process: invalidates its handles, cancels planned failures, and discards the data that `loss` names.
     pub fn end_life(&self, loss: Loss) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        state.life += 1;
+        state.incarnation += 1;
         (state.fault, state.reads_left, state.has_failed) = (Fault::None, None, false);
         let open: Vec<u64> =
             state.inodes.iter().filter(|(_, inode)| inode.open_handles > 0).map(|(id, _)| *id).collect();
@@ -353,16 +355,16 @@ impl MemoryDisk {
         inodes.into_iter().for_each(|inode| state.collect(inode));
     }
 
-    /// Makes reads slow: each of them lasts until `meanwhile` has returned.
-    pub fn during_reads(&self, meanwhile: impl Fn() + Send + Sync + 'static) {
-        self.state.lock().before_read = Some(Arc::new(meanwhile));
+    /// Makes reads slow: each of them lasts until `hook` has returned.
+    pub fn during_reads(&self, hook: impl Fn() + Send + Sync + 'static) {
+        self.state.lock().before_read = Some(Arc::new(hook));
     }
 
     /// An independent copy of the disk as it is, unsynced bytes and power included. Handles stay with the original.
     pub fn fork(&self) -> Self {
         let mut state = self.state.lock().clone();
         state.inodes.values_mut().for_each(|inode| inode.open_handles = 0);
-        Self { state: Arc::new(Mutex::new(state)), life: None }
+        Self { state: Arc::new(Mutex::new(state)), incarnation: None }
     }
 
     /// Paths of all files, sorted.
@@ -380,22 +382,22 @@ impl MemoryDisk {
     ///
     /// Panics when there is no such file.
     pub fn overwrite(&self, path: &str, contents: &[u8]) {
-        self.change_behind(path, |bytes| *bytes = contents.to_vec());
+        self.change_durably(path, |bytes| *bytes = contents.to_vec());
     }
 
-    /// Turns one bit of a file over, on the platter.
+    /// Flips one bit of a file on the disk.
     pub fn flip_bit(&self, path: &str, byte: usize, bit: u8) {
         let mut state = self.state.lock();
         let inode = state.names[path];
         state.inodes.get_mut(&inode).expect("a name's file exists").bytes[byte] ^= 1 << bit;
     }
 
-    fn change_behind(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    fn change_durably(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state.lock();
         let inode = *state.names.get(path).unwrap_or_else(|| panic!("no file {path}"));
         let inode = state.inodes.entry(inode).or_default();
         change(&mut inode.bytes);
-        inode.forgotten.clear();
+        inode.failed_sectors.clear();
         inode.sync();
     }
 
@@ -405,11 +407,13 @@ impl MemoryDisk {
         state.names.values().map(|inode| state.inodes[inode].bytes.len() as u64).sum()
     }
 
-    /// The state, for a process that still runs.
-    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state. Fails if this handle's process has ended.
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
-        match self.life {
-            Some(life) if life != state.life => Err(io::Error::other("a handle of a process that ended")),
+        match self.incarnation {
+            Some(incarnation) if incarnation != state.incarnation => {
+                Err(io::Error::other("a handle of a process that ended"))
+            }
             _ => Ok(state),
         }
     }
@@ -419,7 +423,7 @@ impl MemoryDisk {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Permit {
     Whole,
-    /// A part of it may be done; its caller is told that it failed.
+    /// The operation may take partial effect, and returns an error.
     Half,
 }
 
@@ -441,7 +445,7 @@ impl State {
         }
     }
 
-    /// The same for what is done or not: the error when it is not, or when its caller must not know.
+    /// Runs an atomic operation, subject to injected faults. At a power loss, it fails but may still have taken effect.
     fn change(&mut self, apply: impl FnOnce(&mut Self)) -> io::Result<()> {
         match self.permit()? {
             Permit::Whole => {
@@ -458,7 +462,7 @@ impl State {
     }
 
     fn read(&mut self) -> io::Result<()> {
-        if self.is_read_failure_passing && self.reads_left.take_if(|reads| *reads == 0).is_some() {
+        if self.is_read_failure_transient && self.reads_left.take_if(|reads| *reads == 0).is_some() {
             return Err(io::ErrorKind::TimedOut.into());
         }
         if self.reads_left == Some(0) {
@@ -481,11 +485,11 @@ impl State {
         self.pending.push(change);
     }
 
-    /// Takes a file's name away; `false`: it has another one instead until it is closed.
+    /// Removes a file's name. Returns `false` if the file keeps an NFS leftover name until it is closed.
     fn unlink(&mut self, path: &str) -> bool {
         let inode = self.names[path];
         let is_kept = self.is_nfs && self.inodes.get(&inode).is_some_and(|inode| inode.open_handles > 0);
-        if is_kept && is_left_behind(name_of(path)) {
+        if is_kept && is_nfs_leftover(name_of(path)) {
             return false;
         }
         let left = |number: u32| format!("{}/.nfs{inode:08x}{number:04x}", directory_of(path));
@@ -501,7 +505,7 @@ impl State {
             return;
         }
         let is_kept =
-            |(path, named): (&String, &u64)| (*named == inode && is_left_behind(name_of(path))).then(|| path.clone());
+            |(path, named): (&String, &u64)| (*named == inode && is_nfs_leftover(name_of(path))).then(|| path.clone());
         let kept: Vec<String> = self.names.iter().filter_map(is_kept).collect();
         for path in kept {
             self.unlink(&path);
@@ -529,7 +533,7 @@ impl State {
         inodes.values_mut().for_each(|inode| inode.lose_power(random));
     }
 
-    /// Forgets a file that no name, no pending change and no handle leads to.
+    /// Frees an inode that no name, pending change or handle refers to.
     fn collect(&mut self, inode: u64) {
         let is_reachable = self.inodes.get(&inode).is_none_or(|inode| inode.open_handles > 0)
             || self.names.values().chain(self.durable_names.values()).any(|&named| named == inode)
@@ -548,7 +552,7 @@ fn children<'a>(paths: impl Iterator<Item = &'a String>, directory: &str) -> Vec
 impl MemoryDisk {
     fn open_inode(&self, state: &mut State, inode: u64) -> Arc<dyn DiskFile> {
         state.inodes.entry(inode).or_default().open_handles += 1;
-        Arc::new(MemoryFile { state: self.state.clone(), inode, life: state.life })
+        Arc::new(MemoryFile { state: self.state.clone(), inode, incarnation: state.incarnation })
     }
 }
 
@@ -559,7 +563,7 @@ impl Disk for MemoryDisk {
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let directory = directory_of(path);
         if !directory.is_empty() && !state.directories.contains(directory) {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no directory for {path}")));
@@ -578,26 +582,26 @@ impl Disk for MemoryDisk {
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.read()?;
         let inode = state.inode_of(path)?;
         Ok(self.open_inode(&mut state, inode))
     }
 
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.read()?;
         Ok(children(state.names.keys(), directory))
     }
 
     fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.read()?;
         Ok(children(state.directories.iter(), directory))
     }
 
     fn create_directory(&self, directory: &str) -> io::Result<()> {
-        self.alive()?.change(|state| {
+        self.lock_if_alive()?.change(|state| {
             let mut directory = directory;
             while !directory.is_empty() && state.directories.insert(directory.to_owned()) {
                 directory = directory_of(directory);
@@ -606,13 +610,13 @@ impl Disk for MemoryDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let inode = state.inode_of(from)?;
         state.change(|state| state.change_names(Some((from.to_owned(), inode)), Some((to.to_owned(), inode))))
     }
 
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let inode = state.inode_of(from)?;
         if state.names.contains_key(to) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{to} exists")));
@@ -621,18 +625,18 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let inode = state.inode_of(path)?;
         let mut is_busy = false;
         state.change(|state| {
-            is_busy = !state.unlink(path) && is_left_behind(name_of(path));
+            is_busy = !state.unlink(path) && is_nfs_leftover(name_of(path));
             state.collect(inode);
         })?;
         if is_busy { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(()) }
     }
 
     fn remove_directory(&self, directory: &str) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         let below = format!("{directory}/");
         let mut left = 0;
         state.change(|state| {
@@ -646,7 +650,7 @@ impl Disk for MemoryDisk {
     }
 
     fn sync_dir(&self, directory: &str) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_if_alive()?;
         state.change(|state| {
             let below = format!("{directory}/");
             let State { pending, durable_names, directories, .. } = state;
@@ -668,20 +672,20 @@ impl Disk for MemoryDisk {
 struct MemoryFile {
     state: Arc<Mutex<State>>,
     inode: u64,
-    life: u64,
+    incarnation: u64,
 }
 
 impl MemoryFile {
     fn with<T>(&self, work: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state.lock();
-        if state.life != self.life {
+        if state.incarnation != self.incarnation {
             return Err(io::Error::other("a handle of a process that ended"));
         }
         work(&mut state)
     }
 }
 
-/// The file of a handle of this life, and the disk's choices.
+/// Returns the inode of a valid handle, and the disk's random generator.
 fn parts(state: &mut State, inode: u64) -> (&mut Inode, &mut SeededRandom) {
     (state.inodes.get_mut(&inode).expect("a file outlives the handles of its life"), &mut state.random)
 }
@@ -702,8 +706,8 @@ impl Drop for MemoryFile {
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if let Some(meanwhile) = self.with(|state| Ok(state.before_read.clone()))? {
-            meanwhile();
+        if let Some(hook) = self.with(|state| Ok(state.before_read.clone()))? {
+            hook();
         }
 
         self.with(|state| {

@@ -4,8 +4,8 @@ use super::{BucketPairs, FileError, Measure, Pairs, Reader, Writer};
 use bytes::Bytes;
 use std::io::Write;
 
-/// Written at once, bytes.
-const PIECE_BYTES: usize = 1 << 20;
+/// The size of one write.
+const CHUNK_BYTES: usize = 1 << 20;
 
 impl BucketPairs for Pairs<'_> {
     type Error = FileError;
@@ -29,8 +29,8 @@ pub fn compact(source: &Reader, target: &mut dyn Write) -> Result<u64, FileError
     }
     let layout = measure.finish();
     let mut writer = Writer::new(layout, buckets);
-    while let Some(piece) = writer.next(PIECE_BYTES)? {
-        target.write_all(&piece)?;
+    while let Some(chunk) = writer.next(CHUNK_BYTES)? {
+        target.write_all(&chunk)?;
     }
     Ok(layout.bytes())
 }

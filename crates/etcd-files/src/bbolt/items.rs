@@ -1,7 +1,7 @@
 //! The contents of one page of a file that may be damaged. Every offset is checked before it is used.
 
 use super::page::{
-    BUCKET_BYTES, COUNT_ELSEWHERE, ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
+    BUCKET_BYTES, COUNT_OVERFLOW, ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
     HEAD_BYTES, Head, u32_at, u64_at,
 };
 use thiserror::Error;
@@ -118,7 +118,7 @@ impl Page {
             return corrupt(self.head.id, format!("flags {:x}, expected a freelist", self.head.flags));
         }
         let (count, start) = match self.head.count {
-            COUNT_ELSEWHERE => (u64_at(&self.bytes, HEAD_BYTES).unwrap_or_default(), HEAD_BYTES + 8),
+            COUNT_OVERFLOW => (u64_at(&self.bytes, HEAD_BYTES).unwrap_or_default(), HEAD_BYTES + 8),
             count => (count.into(), HEAD_BYTES),
         };
         let (free, _) = self.bytes.get(start..).unwrap_or_default().as_chunks();

@@ -25,8 +25,8 @@ pub(super) const MAGIC: u32 = 0xed0c_daed;
 pub(super) const VERSION: u32 = 2;
 /// The page number which says that no freelist is stored.
 pub(super) const NO_FREELIST: u64 = u64::MAX;
-/// The count of a freelist that is too long for the head.
-pub(super) const COUNT_ELSEWHERE: u16 = 0xffff;
+/// The value of `count` in the head of a freelist whose real count is too large for the head.
+pub(super) const COUNT_OVERFLOW: u16 = 0xffff;
 
 /// Head of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 /// The maximum size of a page with its overflow. A longer value is refused.
 pub(super) const LARGE_PAGE_BYTES_MAX: u64 = 1 << 30;
-/// Levels of a tree at the most: with two children each, more pages than a file can have.
+/// The most levels of a tree. Even with two children per page, such a tree has more pages than a file can hold.
 const DEPTH_MAX: usize = 64;
 /// Buckets in a file at the most (etcd's has ten).
 const BUCKETS_MAX: usize = 1024;
-/// Sizes of pages that are looked for when the first meta page is corrupt, bytes.
-const PAGE_BYTES_KNOWN: std::ops::RangeInclusive<u32> = 512..=64 << 10;
+/// The page sizes to try if the first meta page is corrupt.
+const PAGE_BYTES_RANGE: std::ops::RangeInclusive<u32> = 512..=64 << 10;
 
 /// A bucket found in a file.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ fn read_meta(file: &dyn DiskFile, offset: u64) -> Result<Result<Meta, &'static s
 }
 
 impl Reader {
-    /// Opens a file by the newer of its two meta pages; what follows the last page (a checksum) is passed over.
+    /// Opens a file, using the newer of its two meta pages. Ignores anything after the last page, such as a checksum.
     pub fn open(file: Arc<dyn DiskFile>) -> Result<Self, FileError> {
         let length = file.len()?;
         let mut metas: Vec<Meta> = Vec::new();
@@ -77,9 +77,9 @@ impl Reader {
             metas.push(first);
             metas.extend(read_meta(&*file, first.page_bytes.into())?);
         } else {
-            // Its size of pages is unknown then: the second one is looked for at every size.
-            let mut page_bytes = *PAGE_BYTES_KNOWN.start();
-            while page_bytes <= *PAGE_BYTES_KNOWN.end() {
+            // The page size is then unknown, so look for the second meta page at every possible size.
+            let mut page_bytes = *PAGE_BYTES_RANGE.start();
+            while page_bytes <= *PAGE_BYTES_RANGE.end() {
                 metas.extend(read_meta(&*file, page_bytes.into())?.ok().filter(|meta| meta.page_bytes == page_bytes));
                 page_bytes *= 2;
             }
@@ -87,7 +87,7 @@ impl Reader {
         let Some(meta) = metas.into_iter().max_by_key(|meta| meta.transaction) else {
             return Err(FileError::NotADatabase);
         };
-        if !meta.page_bytes.is_power_of_two() || !PAGE_BYTES_KNOWN.contains(&meta.page_bytes) {
+        if !meta.page_bytes.is_power_of_two() || !PAGE_BYTES_RANGE.contains(&meta.page_bytes) {
             return corrupt(0, format!("pages of {} bytes", meta.page_bytes));
         }
         let page_bytes = u64::from(meta.page_bytes);
@@ -139,7 +139,7 @@ impl Reader {
         Ok(Page { head, bytes })
     }
 
-    /// Reads a page that another one refers to, which only one may do.
+    /// Reads a page that another page refers to. Fails if the page was already visited.
     fn visit(&self, id: u64, visited: &mut Visited) -> Result<Page, FileError> {
         if id < 2 {
             return corrupt(id, format!("out of bounds: {}", self.meta.pages));

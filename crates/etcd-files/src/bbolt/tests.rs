@@ -41,8 +41,8 @@ fn written(model: &Model, piece_bytes: usize) -> Vec<u8> {
     };
     let mut writer = Writer::new(layout, model.iter().map(|(&name, pairs)| (name, listed(pairs))).collect());
     let mut file = Vec::new();
-    while let Ok(Some(piece)) = writer.next(piece_bytes) {
-        file.extend_from_slice(&piece);
+    while let Ok(Some(chunk)) = writer.next(piece_bytes) {
+        file.extend_from_slice(&chunk);
     }
     assert_eq!(file.len() as u64, layout.bytes());
     file

@@ -2,7 +2,7 @@
 //!
 //! The meta pages come first but name the root, which comes last. So [`Measure`] counts the pages beforehand, from keys
 //! and lengths alone. Invariants: the file is exactly as long as the layout says. Memory holds only the requested
-//! piece, and one page per level of one tree.
+//! chunk, and one page per level of one tree.
 
 use super::page::{FLAG_FREELIST, Head, Meta, PAGE_BYTES};
 use super::tree::{Pages, Tree, Value};
@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 /// The first page behind the meta pages and the freelist.
 const FIRST_PAGE: u64 = 3;
 const FREELIST_PAGE: u64 = 2;
-/// Of the first meta page; the other one has one less.
+/// The transaction id of the first meta page. That of the second is one less.
 const TRANSACTION: u64 = 2;
 
 /// The layout of a file, as counted before it is written.
@@ -83,7 +83,7 @@ pub trait BucketPairs {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Self::Error>;
 }
 
-/// Gives the file piece by piece.
+/// Produces the file in chunks.
 pub struct Writer<P, Name = &'static str> {
     layout: Layout,
     /// The second pass: it takes the steps of the first one, and writes its pages.
@@ -101,7 +101,7 @@ impl<P: BucketPairs, Name: AsRef<[u8]>> Writer<P, Name> {
         Self { layout, pass: Measure { pages, ..Measure::default() }, sources: buckets.into(), is_done: false }
     }
 
-    /// The next piece: at least `bytes` (unless the file ends), and at most a page more. `None` at the end.
+    /// The next chunk: at least `bytes` (unless the file ends), and at most a page more. `None` at the end.
     pub fn next(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, P::Error> {
         while self.pass.pages.out.len() < bytes && !self.is_done {
             self.write_pair()?;

@@ -119,7 +119,7 @@ impl Snapshot {
     fn read_tree(index: u64, json: &[u8]) -> Result<Self, String> {
         let Tree { root, watcher_hub, current_index } = serde_json::from_slice(json).map_err(|error| {
             let text = error.to_string();
-            // An object in an object for each directory in a directory: the library reads about sixty.
+            // Each directory level nests JSON objects, and the parser's recursion limit allows about sixty levels.
             let is_deep = text.starts_with("recursion limit");
             if is_deep { "keys in more than 60 directories: use `quorate ctl --v2 copy`".to_owned() } else { text }
         })?;

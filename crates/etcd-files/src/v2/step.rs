@@ -110,7 +110,7 @@ impl Members {
         match change {
             MemberChange::Add => u32::from(!self.removed.contains(&id) && self.present.insert(id)),
             MemberChange::Update => u32::from(self.present.contains(&id)),
-            // Its record goes, and another one says that it was there.
+            // etcd deletes the member's record, and adds a record that marks the member as removed.
             MemberChange::Remove if self.present.remove(&id) => {
                 self.removed.insert(id);
                 2

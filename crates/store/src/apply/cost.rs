@@ -9,7 +9,7 @@
 //! counts as no work, for two reasons. Repeating a deletion is cheap, since the keys are already gone. And a large
 //! deletion must not be refused as too costly, since it is the way to free a full store.
 
-use crate::apply::txn::ends_comparison;
+use crate::apply::txn::fails_comparison;
 use crate::kv::range::KeyRange;
 use crate::meta::command::Footprint;
 use crate::meta::feature_level::FeatureLevel;
@@ -136,10 +136,10 @@ fn counts(source: Source<'_>, state: &State, versions: Versions<'_>) -> bool {
 }
 
 /// A callback that estimates the work of visiting one key, given the key and its versions.
-type Price<'a> = dyn FnMut(&State, &[u8], Versions<'_>) -> KeyPrice + 'a;
+type KeyCostFn<'a> = dyn FnMut(&State, &[u8], Versions<'_>) -> KeyCost + 'a;
 
 /// The result of visiting one key while `Meter::walk` iterates over a range.
-struct KeyPrice {
+struct KeyCost {
     work: u64,
     /// Whether the range request or comparison would stop at this key, so that later keys cost nothing.
     is_last: bool,
@@ -222,9 +222,9 @@ impl<'a> Meter<'a> {
         let keys = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let reads_values = compare.target == CompareTarget::Value as i32;
         self.walk(keys, false, &mut |_, key, versions| match versions.last() {
-            Some(newest) if reads_values => KeyPrice { work: key_work(key) + read_work(&newest), is_last: false },
-            Some(newest) => KeyPrice { work: key_work(key), is_last: ends_comparison(compare, &newest) },
-            None => KeyPrice { work: key_work(key), is_last: false },
+            Some(newest) if reads_values => KeyCost { work: key_work(key) + read_work(&newest), is_last: false },
+            Some(newest) => KeyCost { work: key_work(key), is_last: fails_comparison(compare, &newest) },
+            None => KeyCost { work: key_work(key), is_last: false },
         })
     }
 
@@ -259,7 +259,7 @@ impl<'a> Meter<'a> {
         self.walk(tail.unwrap_or_else(|| plan.keys.clone()), is_historic, &mut |state, key, versions| {
             let seen = visible(versions, if is_historic { range.revision } else { state.revision });
             visited += 1;
-            KeyPrice { work: price(key, seen.as_ref().map_or(0, read_work)), is_last: visited >= keys_max }
+            KeyCost { work: price(key, seen.as_ref().map_or(0, read_work)), is_last: visited >= keys_max }
         })?;
 
         // The read also visits the keys that earlier puts of this transaction write into its range.
@@ -275,7 +275,7 @@ impl<'a> Meter<'a> {
 
     /// Adds to `self.work` the work of visiting each existing key in `keys`, as computed by `price`. If `is_historic`
     /// is true, the read is at a past revision, so deleted keys are visited, too.
-    fn walk(&mut self, mut keys: KeyRange, is_historic: bool, price: &mut Price<'_>) -> Option<()> {
+    fn walk(&mut self, mut keys: KeyRange, is_historic: bool, price: &mut KeyCostFn<'_>) -> Option<()> {
         let source = self.source;
         loop {
             let mut turn_work = 0;
@@ -289,7 +289,7 @@ impl<'a> Meter<'a> {
                     if !counts(source, state, versions) {
                         return ControlFlow::Continue(());
                     }
-                    let KeyPrice { work, is_last } = price(state, key, versions);
+                    let KeyCost { work, is_last } = price(state, key, versions);
                     turn_work += work;
                     if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                 };

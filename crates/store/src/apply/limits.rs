@@ -58,8 +58,8 @@ fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &m
         }
     }
 
-    let room = tracked.limit.amount.saturating_sub(tracked.used);
-    let fits = |freed: u64| added <= freed.saturating_add(room);
+    let capacity = tracked.limit.amount.saturating_sub(tracked.used);
+    let fits = |freed: u64| added <= freed.saturating_add(capacity);
     for step in steps {
         let Step::DeleteRange(delete) = step else { continue };
         let deleted = KeyRange::new(delete.key.clone(), delete.range_end.clone());

@@ -83,7 +83,7 @@ impl<'a> Applier<'a> {
     pub(crate) fn apply(&mut self, command: &'a Command, answer: bool) -> Result<(), DiskError> {
         self.author = &command.author;
         let operation = command.operation.as_ref();
-        let refusal = operation.and_then(|operation| self.alarm_against(operation)).or_else(|| {
+        let refusal = operation.and_then(|operation| self.blocking_alarm(operation)).or_else(|| {
             let act = Act::of(operation);
             self.state.auth.authorize(command.caller.as_ref(), act, &self.state.leases).err().map(Error::Auth)
         });
@@ -118,7 +118,7 @@ impl<'a> Applier<'a> {
 
     /// Returns the error for the client if an active alarm forbids the operation. As in etcd, alarms are checked before
     /// permissions.
-    fn alarm_against(&self, operation: &Operation) -> Option<Error> {
+    fn blocking_alarm(&self, operation: &Operation) -> Option<Error> {
         if self.state.alarms.is_empty() {
             return None;
         }

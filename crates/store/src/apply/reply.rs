@@ -1,7 +1,7 @@
 //! Replies to writes and transactions. The key-values in a reply stay on disk until they are sent.
 //!
 //! A transaction of a few kilobytes can ask for the whole store a thousand times. So a reply holds only the locations
-//! of records, and is encoded piece by piece while the client receives it. Protobuf needs the length of each message
+//! of records, and is encoded incrementally while the client receives it. Protobuf needs the length of each message
 //! before its contents; these lengths are computed from the key index.
 
 use crate::error::Error;
@@ -96,7 +96,7 @@ impl PutAnswer {
         AnswerFields::of(|fields| self.write(fields))
     }
 
-    fn write(self, fields: &mut Backwards) {
+    fn write(self, fields: &mut ReverseEncoder) {
         fields.items(self.previous.map(|items| *items));
     }
 }
@@ -113,7 +113,7 @@ impl DeleteAnswer {
         AnswerFields::of(|fields| self.write(fields))
     }
 
-    fn write(self, fields: &mut Backwards) {
+    fn write(self, fields: &mut ReverseEncoder) {
         fields.items(self.previous.map(|items| *items));
         fields.number(TAG_DELETED, self.deleted as u64);
     }
@@ -131,7 +131,7 @@ impl TxnAnswer {
         AnswerFields::of(|fields| self.write(fields))
     }
 
-    fn write(self, fields: &mut Backwards) {
+    fn write(self, fields: &mut ReverseEncoder) {
         for operation in self.operations.into_iter().rev() {
             fields.message(TAG_RESPONSES, |fields| operation.write(fields));
         }
@@ -156,7 +156,7 @@ impl OperationAnswer {
         Ok(ResponseOp { response })
     }
 
-    fn write(self, fields: &mut Backwards) {
+    fn write(self, fields: &mut ReverseEncoder) {
         match self {
             Self::Nothing => {}
             Self::Range(reply) => fields.message(TAG_RANGE, |fields| {
@@ -185,8 +185,8 @@ impl OperationAnswer {
 }
 
 /// A part of an encoded response: either finished bytes, or key-values that are read when they are sent.
-enum Piece {
-    /// Encoded fields. Their bytes are in reverse order, because `Backwards` builds the message from its end.
+enum Part {
+    /// Encoded fields. Their bytes are in reverse order, because `ReverseEncoder` builds the message from its end.
     Bytes(Vec<u8>),
     Items(RangeItems),
 }
@@ -194,14 +194,14 @@ enum Piece {
 /// Encodes a protobuf message back to front, so that the length of each nested message is known when its prefix is
 /// written.
 #[derive(Default)]
-struct Backwards {
-    /// The pieces of the message, in reverse order.
-    pieces: Vec<Piece>,
-    /// Total encoded length of all pieces.
+struct ReverseEncoder {
+    /// The parts of the message, in reverse order.
+    parts: Vec<Part>,
+    /// Total encoded length of all parts.
     bytes: u64,
 }
 
-impl Backwards {
+impl ReverseEncoder {
     /// Prepends a tag and a varint.
     fn put(&mut self, tag: u8, number: u64) {
         let mut encoded = [tag; 11];
@@ -210,9 +210,9 @@ impl Backwards {
         let reversed = encoded[..length].iter().rev();
 
         self.bytes += length as u64;
-        match self.pieces.last_mut() {
-            Some(Piece::Bytes(bytes)) => bytes.extend(reversed),
-            _ => self.pieces.push(Piece::Bytes(reversed.copied().collect())),
+        match self.parts.last_mut() {
+            Some(Part::Bytes(bytes)) => bytes.extend(reversed),
+            _ => self.parts.push(Part::Bytes(reversed.copied().collect())),
         }
     }
 
@@ -226,7 +226,7 @@ impl Backwards {
     fn items(&mut self, items: Option<RangeItems>) {
         if let Some(items) = items.filter(|items| !items.is_empty()) {
             self.bytes += items.encoded_bytes();
-            self.pieces.push(Piece::Items(items));
+            self.parts.push(Part::Items(items));
         }
     }
 
@@ -244,18 +244,18 @@ impl Backwards {
 
 /// A streaming encoder for the fields that follow the header of a response.
 pub struct AnswerFields {
-    /// The remaining pieces, as a stack: the piece to send next is last.
-    pieces: Vec<Piece>,
+    /// The remaining parts, as a stack: the part to send next is last.
+    parts: Vec<Part>,
     bytes: u64,
     reading_work: u64,
 }
 
 impl AnswerFields {
-    fn of(write: impl FnOnce(&mut Backwards)) -> Self {
-        let mut backwards = Backwards::default();
+    fn of(write: impl FnOnce(&mut ReverseEncoder)) -> Self {
+        let mut backwards = ReverseEncoder::default();
         write(&mut backwards);
 
-        let mut fields = Self { pieces: backwards.pieces, bytes: backwards.bytes, reading_work: 0 };
+        let mut fields = Self { parts: backwards.parts, bytes: backwards.bytes, reading_work: 0 };
         fields.reading_work = fields.items().map(RangeItems::reading_work).sum();
         fields
     }
@@ -274,15 +274,15 @@ impl AnswerFields {
     /// more bytes remain.
     pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
         while out.len() < bytes_max
-            && let Some(piece) = self.pieces.last_mut()
+            && let Some(part) = self.parts.last_mut()
         {
-            let has_more = match piece {
-                Piece::Bytes(bytes) => {
+            let has_more = match part {
+                Part::Bytes(bytes) => {
                     let left = bytes.len().saturating_sub(bytes_max - out.len());
                     out.extend(bytes.drain(left..).rev());
                     left > 0
                 }
-                Piece::Items(items) => {
+                Part::Items(items) => {
                     let work_before = items.reading_work();
                     let has_more = items.next_encoded(out, bytes_max);
                     self.reading_work -= work_before - items.reading_work();
@@ -290,16 +290,16 @@ impl AnswerFields {
                 }
             };
             if !has_more {
-                self.pieces.pop();
+                self.parts.pop();
             }
         }
-        Ok(!self.pieces.is_empty())
+        Ok(!self.parts.is_empty())
     }
 
     fn items(&self) -> impl DoubleEndedIterator<Item = &RangeItems> {
-        self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Items(items) => Some(items),
-            Piece::Bytes(_) => None,
+        self.parts.iter().filter_map(|part| match part {
+            Part::Items(items) => Some(items),
+            Part::Bytes(_) => None,
         })
     }
 
@@ -311,11 +311,11 @@ impl AnswerFields {
 
     /// Returns the bytes of memory that the answer occupies until it is sent.
     pub fn held_bytes(&self) -> usize {
-        let of_piece = |piece: &Piece| match piece {
-            Piece::Bytes(bytes) => bytes.capacity(),
-            Piece::Items(items) => items.held_bytes(),
+        let of_part = |part: &Part| match part {
+            Part::Bytes(bytes) => bytes.capacity(),
+            Part::Items(items) => items.held_bytes(),
         };
-        self.pieces.iter().map(|piece| size_of::<Piece>() + of_piece(piece)).sum()
+        self.parts.iter().map(|part| size_of::<Part>() + of_part(part)).sum()
     }
 
     /// Returns the segment files that the answer keeps open.

@@ -6,7 +6,7 @@
 
 mod choosing;
 
-pub(crate) use choosing::{Choosing, Step, ends_comparison};
+pub(crate) use choosing::{BranchChooser, Step, fails_comparison};
 
 use crate::apply::change::Change;
 use crate::apply::reply::{
@@ -46,7 +46,7 @@ impl From<DiskError> for Failure {
 /// Evaluates all comparisons of a transaction at `revision`, with no limit on the work. Returns the operations
 /// of the branches that the comparisons select, as a flat list of steps.
 pub(crate) fn choose<'a>(source: Source<'_>, revision: i64, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
-    let mut choosing = Choosing::new(request);
+    let mut choosing = BranchChooser::new(request);
     loop {
         if let Some(steps) = choosing.turn(source, revision, &mut { u64::MAX })? {
             return Ok(steps);

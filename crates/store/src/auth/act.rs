@@ -1,4 +1,4 @@
-//! The acts that a caller can request, distinguished as far as permissions require.
+//! The actions that a caller can request, distinguished as far as permissions require.
 
 use crate::v2;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::CommandBatch;
 use quorate_proto::quoratepb::command::Operation;
 
-/// An act to authorize. It borrows the fields of the request as the client sent them, so they may be invalid.
+/// An action to authorize. It borrows the fields of the request as the client sent them, so they may be invalid.
 #[derive(Clone, Copy, Debug)]
 pub enum Act<'a> {
     /// A Range or RangeStream request.
@@ -90,7 +90,7 @@ pub enum Act<'a> {
 }
 
 impl<'a> Act<'a> {
-    /// Returns the act that a command in the log performs.
+    /// Returns the action that a command in the log performs.
     pub fn of(operation: Option<&'a Operation>) -> Self {
         let Some(operation) = operation else {
             return Self::Unknown;
@@ -149,7 +149,7 @@ impl<'a> Act<'a> {
         })
     }
 
-    /// Returns whether the authorization of this act may depend on the keys that are attached to leases.
+    /// Returns whether the authorization of this action may depend on the keys that are attached to leases.
     pub(crate) fn names_lease(&self) -> bool {
         match self {
             Self::Put(request) => request.lease != 0,

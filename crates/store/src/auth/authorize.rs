@@ -1,7 +1,7 @@
 //! The authorization function, which guards every access to the data.
 //!
-//! An act is allowed only if the user may read every key that it reads and write every key that it writes, including
-//! the keys of nested transactions. An unknown act is denied.
+//! An action is allowed only if the user may read every key that it reads and write every key that it writes, including
+//! the keys of nested transactions. An unknown action is denied.
 
 use super::act::Act;
 use super::user::User;
@@ -27,51 +27,53 @@ pub fn cluster_caller() -> Caller {
 
 /// Returns the caller if it has authenticated, without checking that its user exists. An empty name is treated like any
 /// other name that has no user.
-fn named(caller: Option<&Caller>) -> Result<&Caller, AuthError> {
+fn authenticated(caller: Option<&Caller>) -> Result<&Caller, AuthError> {
     caller.filter(|caller| caller.auth_revision != 0).ok_or(AuthError::UserEmpty)
 }
 
 impl AuthView {
-    /// Checks that the caller may perform the act, according to this view.
+    /// Checks that the caller may perform the action, according to this view.
     ///
     /// `None` is a client without credentials, which may do almost nothing while auth is on. A caller carries the auth
     /// revision at which its credentials were valid. It is refused as outdated if its own user has since been deleted,
     /// recreated, or given another password or other permissions, or if auth was disabled in between. Changes of other
     /// users do not affect it.
-    pub fn authorize(&self, caller: Option<&Caller>, act: Act<'_>, leases: &Leases) -> Result<(), AuthError> {
+    pub fn authorize(&self, caller: Option<&Caller>, action: Act<'_>, leases: &Leases) -> Result<(), AuthError> {
         if !self.enabled || caller.is_some_and(|caller| caller.cluster) {
             return Ok(());
         }
 
-        let permitted = match act {
+        let permitted = match action {
             Act::Members => true,
             Act::Unknown => false,
             Act::Call(method) => match method.access() {
                 Access::Public | Access::Anonymous => true,
-                Access::Named => self.is_named(caller)?,
-                Access::Root => self.administrator(caller)?.is_root(),
+                Access::Named => self.is_authenticated(caller)?,
+                Access::Root => self.user_for_admin(caller)?.is_root(),
                 Access::ByRequest => false,
             },
-            Act::Alarm(action) if action == AlarmAction::Get as i32 => self.is_named(caller)?,
-            Act::Alarm(_) | Act::Compact | Act::AuthChange => self.administrator(caller)?.is_root(),
+            Act::Alarm(alarm_action) if alarm_action == AlarmAction::Get as i32 => self.is_authenticated(caller)?,
+            Act::Alarm(_) | Act::Compact | Act::AuthChange => self.user_for_admin(caller)?.is_root(),
             Act::UserGet(name) => {
-                let user = self.administrator(caller)?;
+                let user = self.user_for_admin(caller)?;
                 user.is_root() || caller.is_some_and(|caller| caller.user == name)
             }
             Act::RoleGet(role) => {
-                let user = self.administrator(caller)?;
+                let user = self.user_for_admin(caller)?;
                 user.is_root() || user.holds(role)
             }
             Act::LeaseGrant | Act::LeaseTimeToLive { keys: false, .. } => self.user_of(caller).map(|_| true)?,
             Act::LeaseRevoke(id) | Act::LeaseRenew(id) => {
-                self.user_of(caller)?.is_root() || self.attached(caller, keys_of(leases, id), |user| &user.write)?
+                self.user_of(caller)?.is_root()
+                    || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.write)?
             }
             Act::LeaseTimeToLive { id, keys: true } => {
-                self.user_of(caller)?.is_root() || self.attached(caller, keys_of(leases, id), |user| &user.read)?
+                self.user_of(caller)?.is_root()
+                    || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.read)?
             }
             Act::LeaseLeases => {
                 let keys = leases.iter().map(|(_, lease)| &lease.keys);
-                self.user_of(caller)?.is_root() || self.attached(caller, keys, |user| &user.read)?
+                self.user_of(caller)?.is_root() || self.covers_attached_keys(caller, keys, |user| &user.read)?
             }
             Act::Range(_)
             | Act::Put(_)
@@ -84,27 +86,27 @@ impl AuthView {
             | Act::Proclaim { .. }
             | Act::Resign(_)
             | Act::Observe(_) => {
-                let user = self.holder(caller)?;
-                user.is_root() || user.may(act, leases)
+                let user = self.user_for_keys(caller)?;
+                user.is_root() || user.permits(action, leases)
             }
         };
 
         if permitted { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
-    /// Returns the caller's user for an administrative act. A missing user gives the error `UserNotFound`.
-    fn administrator(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
-        let caller = named(caller)?;
+    /// Returns the caller's user for an administrative action. A missing user gives the error `UserNotFound`.
+    fn user_for_admin(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
+        let caller = authenticated(caller)?;
         let user = self.user(&caller.user).ok_or(AuthError::UserNotFound)?;
-        same_identity(user, caller)
+        check_identity(user, caller)
     }
 
     /// Returns the caller's user. If the user does not exist, credentials from an older auth revision are refused as
     /// outdated, because deleting a user invalidates its tokens.
     fn user_of(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
-        let caller = named(caller)?;
+        let caller = authenticated(caller)?;
         match self.user(&caller.user) {
-            Some(user) => same_identity(user, caller),
+            Some(user) => check_identity(user, caller),
             None if caller.auth_revision < self.revision() => Err(AuthError::AuthOldRevision),
             None => Err(AuthError::PermissionDenied),
         }
@@ -112,7 +114,7 @@ impl AuthView {
 
     /// Returns true if the caller has authenticated and its credentials are not outdated, and an error otherwise. The
     /// name does not have to belong to a user.
-    fn is_named(&self, caller: Option<&Caller>) -> Result<bool, AuthError> {
+    fn is_authenticated(&self, caller: Option<&Caller>) -> Result<bool, AuthError> {
         match self.user_of(caller) {
             Ok(_) | Err(AuthError::PermissionDenied) => Ok(true),
             Err(error) => Err(error),
@@ -120,9 +122,9 @@ impl AuthView {
     }
 
     /// Returns the caller's user, unless the user's permissions have changed since the caller's auth revision.
-    fn holder(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
+    fn user_for_keys(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
         let user = self.user_of(caller)?;
-        if named(caller)?.auth_revision < user.grants_revision() {
+        if authenticated(caller)?.auth_revision < user.grants_revision() {
             return Err(AuthError::AuthOldRevision);
         }
         Ok(user)
@@ -130,14 +132,14 @@ impl AuthView {
 
     /// Returns whether the user's ranges that `spans` selects cover all keys attached to the given leases. A lease
     /// without keys needs no permission.
-    fn attached<'a>(
+    fn covers_attached_keys<'a>(
         &self,
         caller: Option<&Caller>,
         keys: impl Iterator<Item = &'a BTreeSet<Bytes>>,
         spans: fn(&User) -> &KeyUnion,
     ) -> Result<bool, AuthError> {
         for keys in keys.filter(|keys| !keys.is_empty()) {
-            if !spans(self.holder(caller)?).covers_all(keys) {
+            if !spans(self.user_for_keys(caller)?).covers_all(keys) {
                 return Ok(false);
             }
         }
@@ -147,7 +149,7 @@ impl AuthView {
 
 /// Returns the user, unless the caller's credentials are older than the creation of the user, its last change of
 /// password, or the last time that auth was disabled.
-fn same_identity<'a>(user: &'a User, caller: &Caller) -> Result<&'a User, AuthError> {
+fn check_identity<'a>(user: &'a User, caller: &Caller) -> Result<&'a User, AuthError> {
     if caller.auth_revision < user.identity_revision() { Err(AuthError::AuthOldRevision) } else { Ok(user) }
 }
 
@@ -157,74 +159,74 @@ fn keys_of(leases: &Leases, id: i64) -> impl Iterator<Item = &BTreeSet<Bytes>> {
 }
 
 impl User {
-    /// Returns whether the user's key permissions allow the act. The role root is not considered here.
-    fn may(&self, act: Act<'_>, leases: &Leases) -> bool {
-        match act {
-            Act::Range(request) => self.reads(&request.key, &request.range_end),
-            Act::Put(request) => self.puts(request, leases),
-            Act::DeleteRange(request) => self.deletes(request),
-            Act::Txn(request) => self.transacts(request, leases),
+    /// Returns whether the user's key permissions allow the action. The role root is not considered here.
+    fn permits(&self, action: Act<'_>, leases: &Leases) -> bool {
+        match action {
+            Act::Range(request) => self.can_read(&request.key, &request.range_end),
+            Act::Put(request) => self.can_put(request, leases),
+            Act::DeleteRange(request) => self.can_delete(request),
+            Act::Txn(request) => self.can_run_txn(request, leases),
             Act::Watch { key, range_end } | Act::Inspect { key, range_end } => {
-                self.reads(if key.is_empty() { &[0] } else { key }, range_end)
+                self.can_read(if key.is_empty() { &[0] } else { key }, range_end)
             }
             Act::Contend { name, lease } => {
                 let queue = Queue::new(name);
-                self.reads_queue(&queue) && self.writes(&queue.key(lease), &[]) && self.attaches(lease, leases)
+                self.can_read_queue(&queue) && self.can_write(&queue.key(lease), &[]) && self.can_attach(lease, leases)
             }
-            Act::Unlock(key) => self.writes(key, &[]),
+            Act::Unlock(key) => self.can_write(key, &[]),
             Act::Proclaim { key, lease } => {
-                self.reads(key, &[]) && self.writes(key, &[]) && self.attaches(lease, leases)
+                self.can_read(key, &[]) && self.can_write(key, &[]) && self.can_attach(lease, leases)
             }
-            Act::Resign(key) => self.reads(key, &[]) && self.writes(key, &[]),
-            Act::Observe(name) => self.reads_queue(&Queue::new(name)),
+            Act::Resign(key) => self.can_read(key, &[]) && self.can_write(key, &[]),
+            Act::Observe(name) => self.can_read_queue(&Queue::new(name)),
             _ => false,
         }
     }
 
-    fn reads(&self, key: &[u8], range_end: &[u8]) -> bool {
+    fn can_read(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.read.covers(key, range_end)
     }
 
-    fn reads_queue(&self, queue: &Queue) -> bool {
-        self.reads(queue.prefix(), &prefix_end(queue.prefix()))
+    fn can_read_queue(&self, queue: &Queue) -> bool {
+        self.can_read(queue.prefix(), &prefix_end(queue.prefix()))
     }
 
-    fn writes(&self, key: &[u8], range_end: &[u8]) -> bool {
+    fn can_write(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.write.covers(key, range_end)
     }
 
     /// Returns whether the user may attach a key to a lease. The end of a lease deletes all its keys, so the user must
     /// be allowed to write all of them.
-    fn attaches(&self, lease: i64, leases: &Leases) -> bool {
+    fn can_attach(&self, lease: i64, leases: &Leases) -> bool {
         leases.get(lease).is_none_or(|lease| self.write.covers_all(&lease.keys))
     }
 
-    fn puts(&self, request: &PutRequest, leases: &Leases) -> bool {
-        self.writes(&request.key, &[])
-            && self.attaches(request.lease, leases)
-            && (!request.prev_kv || self.reads(&request.key, &[]))
+    fn can_put(&self, request: &PutRequest, leases: &Leases) -> bool {
+        self.can_write(&request.key, &[])
+            && self.can_attach(request.lease, leases)
+            && (!request.prev_kv || self.can_read(&request.key, &[]))
     }
 
-    fn deletes(&self, request: &DeleteRangeRequest) -> bool {
-        self.writes(&request.key, &request.range_end)
-            && (!request.prev_kv || self.reads(&request.key, &request.range_end))
+    fn can_delete(&self, request: &DeleteRangeRequest) -> bool {
+        self.can_write(&request.key, &request.range_end)
+            && (!request.prev_kv || self.can_read(&request.key, &request.range_end))
     }
 
     /// Returns whether the user may run a transaction. Every comparison counts as a read, and both branches must be
     /// permitted. Nested transactions are visited with a work list instead of recursion, so deep nesting cannot
     /// overflow the stack.
-    fn transacts(&self, request: &TxnRequest, leases: &Leases) -> bool {
+    fn can_run_txn(&self, request: &TxnRequest, leases: &Leases) -> bool {
         let mut left = vec![request];
         while let Some(request) = left.pop() {
-            if !request.compare.iter().all(|compare| self.reads(&compare.key, &compare.range_end)) {
+            if !request.compare.iter().all(|compare| self.can_read(&compare.key, &compare.range_end)) {
                 return false;
             }
 
             for operation in request.success.iter().chain(&request.failure) {
                 let permitted = match &operation.request {
-                    Some(Request::RequestRange(range)) => self.reads(&range.key, &range.range_end),
-                    Some(Request::RequestPut(put)) => self.puts(put, leases),
-                    Some(Request::RequestDeleteRange(delete)) => self.deletes(delete),
+                    Some(Request::RequestRange(range)) => self.can_read(&range.key, &range.range_end),
+                    Some(Request::RequestPut(put)) => self.can_put(put, leases),
+                    Some(Request::RequestDeleteRange(delete)) => self.can_delete(delete),
                     Some(Request::RequestTxn(nested)) => {
                         left.push(nested);
                         true

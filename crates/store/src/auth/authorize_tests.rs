@@ -1,4 +1,4 @@
-//! Tests authorization: a table of acts and roles, the parts of transactions, and tokens that predate a change.
+//! Tests authorization: a table of actions and roles, the parts of transactions, and tokens that predate a change.
 
 use super::{Act, AuthError, AuthView, ROOT, cluster_caller};
 use crate::meta::lease::Leases;
@@ -109,16 +109,16 @@ fn comparing(key: &'static str, range_end: &'static str) -> TxnRequest {
 /// `e` user name is empty, `n` user name not found.
 const CALLERS: [&str; 7] = ["", "unknown", "nobody", "reader", "writer", "owner", ROOT];
 
-fn told(view: &AuthView, act: Act<'_>) -> String {
+fn told(view: &AuthView, action: Act<'_>) -> String {
     CALLERS
         .map(|user| {
             let caller = Some(caller(view, user)).filter(|_| !user.is_empty());
-            match view.authorize(caller.as_ref(), act, &leases()) {
+            match view.authorize(caller.as_ref(), action, &leases()) {
                 Ok(()) => '+',
                 Err(AuthError::PermissionDenied) => '-',
                 Err(AuthError::UserEmpty) => 'e',
                 Err(AuthError::UserNotFound) => 'n',
-                Err(other) => panic!("{act:?} of {user}: {other}"),
+                Err(other) => panic!("{action:?} of {user}: {other}"),
             }
         })
         .iter()
@@ -126,8 +126,8 @@ fn told(view: &AuthView, act: Act<'_>) -> String {
 }
 
 #[track_caller]
-fn check(act: Act<'_>, expected: &str) {
-    assert_eq!(told(&view(), act), expected, "{act:?} of {CALLERS:?}");
+fn check(action: Act<'_>, expected: &str) {
+    assert_eq!(told(&view(), action), expected, "{action:?} of {CALLERS:?}");
 }
 
 #[test]
@@ -267,8 +267,8 @@ fn members_and_the_cluster_are_not_asked_for_a_name() {
 fn while_auth_is_off_everything_is_permitted() {
     let mut view = view();
     change(&mut view, Operation::AuthDisable(AuthDisableRequest {}));
-    for act in [Act::Compact, Act::Unknown, Act::AuthChange, Act::LeaseRevoke(2), Act::Range(&range("a", "\0"))] {
-        assert_eq!(told(&view, act), "+++++++");
+    for action in [Act::Compact, Act::Unknown, Act::AuthChange, Act::LeaseRevoke(2), Act::Range(&range("a", "\0"))] {
+        assert_eq!(told(&view, action), "+++++++");
     }
 }
 
@@ -326,8 +326,8 @@ fn a_caller_is_old_only_when_its_own_user_changed() {
 fn a_caller_without_a_revision_is_none() {
     let view = view();
     let caller = Caller { auth_revision: 0, ..caller(&view, ROOT) };
-    for act in [Act::Compact, Act::LeaseGrant, Act::Put(&put("c", 0, false))] {
-        assert_eq!(view.authorize(Some(&caller), act, &leases()), Err(AuthError::UserEmpty));
+    for action in [Act::Compact, Act::LeaseGrant, Act::Put(&put("c", 0, false))] {
+        assert_eq!(view.authorize(Some(&caller), action, &leases()), Err(AuthError::UserEmpty));
     }
 }
 
@@ -394,13 +394,13 @@ fn a_transaction_is_let_through_when_each_of_its_parts_would_be() {
         let mut leaves = Vec::new();
         let request = draw_txn(&mut random, 3, &mut leaves);
         let alone = |leaf: &Request| {
-            let act = match leaf {
+            let action = match leaf {
                 Request::RequestRange(range) => Act::Range(range),
                 Request::RequestPut(put) => Act::Put(put),
                 Request::RequestDeleteRange(delete) => Act::DeleteRange(delete),
                 Request::RequestTxn(_) => unreachable!("leaves only"),
             };
-            view.authorize(Some(&owner), act, &leases).is_ok()
+            view.authorize(Some(&owner), action, &leases).is_ok()
         };
         let expected = leaves.iter().all(alone);
         let answered = view.authorize(Some(&owner), Act::Txn(&request), &leases).is_ok();

@@ -17,23 +17,23 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use std::sync::Arc;
 
-/// What a change that is not refused came to.
+/// Whether an accepted change has modified the view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
-    /// The view is another.
+    /// The view was modified.
     Yes,
-    /// Everything was so already.
+    /// The change had no effect.
     No,
 }
 
-/// A password's hash as a request carries it. The password itself is never hashed here: each member would draw another
+/// Decodes the password hash of a request. The password is never hashed here, because each member would choose a different
 /// salt.
 fn password_hash(hashed_password: &str) -> Result<Bytes, AuthError> {
     STANDARD.decode(hashed_password).map(Bytes::from).map_err(|_| AuthError::NoPasswordUser)
 }
 
 impl AuthView {
-    /// Makes a change; the caller was authorised. Other operations change nothing here.
+    /// Applies a change that is already authorized. Operations that do not concern auth have no effect.
     pub(crate) fn change(&mut self, operation: &Operation) -> Result<Changed, AuthError> {
         match operation {
             Operation::AuthEnable(_) => self.enable(),
@@ -64,7 +64,7 @@ impl AuthView {
         Ok(Changed::Yes)
     }
 
-    /// Tokens from before are void when auth is enabled again, as in etcd.
+    /// Disables auth. As in etcd, existing tokens stay invalid when auth is enabled again.
     fn disable(&mut self) -> Changed {
         if !self.enabled {
             return Changed::No;
@@ -78,7 +78,7 @@ impl AuthView {
         Changed::Yes
     }
 
-    /// The first key stands. No user and no role changes, so the auth revision stays.
+    /// Sets the token key, unless one is set. No user and no role changes, so the auth revision stays the same.
     fn set_token_key(&mut self, key: &Bytes) -> Changed {
         if !self.enabled || !self.token_key.is_empty() || key.is_empty() {
             return Changed::No;
@@ -112,7 +112,7 @@ impl AuthView {
         Ok(Changed::Yes)
     }
 
-    /// As in etcd a user without a password stays one.
+    /// As in etcd, a user that was created without a password cannot get one.
     fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Result<Changed, AuthError> {
         let user = self.users.get_mut(&request.name).ok_or(AuthError::UserNotFound)?;
         let hash = if user.no_password { Bytes::new() } else { password_hash(&request.hashed_password)? };
@@ -123,7 +123,7 @@ impl AuthView {
         Ok(Changed::Yes)
     }
 
-    /// The role root can be granted without being there.
+    /// The role root can be granted even if it does not exist.
     fn grant_role(&mut self, name: &str, role: &str) -> Result<Changed, AuthError> {
         let user = self.users.get_mut(name).ok_or(AuthError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(role) {
@@ -165,7 +165,7 @@ impl AuthView {
         }
         self.roles.insert(name.to_owned(), Arc::new(Role::default()));
         self.revision += 1;
-        // Only this one may have been granted before it was there.
+        // Only the role root can have been granted before it existed.
         if name == ROOT {
             self.recompile(name);
         }
@@ -209,7 +209,7 @@ impl AuthView {
         Ok(Changed::Yes)
     }
 
-    /// A role is another: so is what its holders may do.
+    /// Recomputes the permissions of all users that hold a role, after the role has changed.
     fn recompile(&mut self, role: &str) {
         for user in self.users.values_mut().filter(|user| user.holds(role)) {
             let user = Arc::make_mut(user);

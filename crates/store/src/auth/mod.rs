@@ -1,6 +1,6 @@
 //! Role-based access control (RBAC): the replicated users, roles and permissions, and the authorization of requests against them.
 //!
-//! [`AuthView::authorize`] decides which user may perform which act, and denies every act that it does not know.
+//! [`AuthView::authorize`] decides which user may perform which action, and denies every action that it does not know.
 //! Authentication is not part of this module: the server checks tokens, passwords and certificates, and passes in the
 //! name of the user.
 

@@ -23,12 +23,12 @@ impl Role {
         authpb::Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission: self.permissions.clone() }
     }
 
-    /// What was granted, ascending keys. Of the role root it says nothing: see [`Self::shown`].
+    /// Returns the granted permissions in key order. They are irrelevant for the role root: see [`Self::shown`].
     pub fn permissions(&self) -> &[authpb::Permission] {
         &self.permissions
     }
 
-    /// What RoleGet answers: the role root permits everything, whatever was granted to it.
+    /// Returns the permissions that RoleGet reports. The role root permits everything, whatever was granted to it.
     pub fn shown(&self, name: &str) -> Vec<authpb::Permission> {
         if name == ROOT {
             let all = Bytes::from_static(&[0]);
@@ -37,7 +37,7 @@ impl Role {
         self.permissions.clone()
     }
 
-    /// Grants; a permission on exactly the same range is replaced.
+    /// Grants a permission, and replaces any permission on exactly the same range.
     pub(super) fn grant(&mut self, permission: &authpb::Permission) {
         let same =
             |held: &&mut authpb::Permission| held.key == permission.key && held.range_end == permission.range_end;
@@ -49,7 +49,7 @@ impl Role {
         self.permissions.insert(place, permission.clone());
     }
 
-    /// Takes the permission on exactly this range away; answers whether there was one.
+    /// Revokes the permission on exactly this range. Returns whether there was one.
     pub(super) fn revoke(&mut self, key: &[u8], range_end: &[u8]) -> bool {
         let before = self.permissions.len();
         self.permissions.retain(|held| held.key != key || held.range_end != range_end);
@@ -62,12 +62,12 @@ pub(super) fn is_grantable(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 
-/// Whether a permission lets read.
+/// Returns whether a permission allows reading.
 pub(super) fn reads(permission: &authpb::Permission) -> bool {
     matches!(Type::try_from(permission.perm_type), Ok(Type::Read | Type::Readwrite))
 }
 
-/// Whether a permission lets write.
+/// Returns whether a permission allows writing.
 pub(super) fn writes(permission: &authpb::Permission) -> bool {
     matches!(Type::try_from(permission.perm_type), Ok(Type::Write | Type::Readwrite))
 }

@@ -25,7 +25,7 @@ pub struct User {
 }
 
 impl User {
-    /// As a checkpoint recorded it; compiled by the caller.
+    /// Loads a user from a checkpoint's record. The caller must then call `compile`.
     pub(super) fn load(record: &UserRecord) -> Self {
         let user = record.user.clone().unwrap_or_default();
         Self {
@@ -76,14 +76,14 @@ impl User {
         self.roles.binary_search_by(|held| held.as_str().cmp(role)).is_ok()
     }
 
-    /// The auth revision below which a token or login of this user is void for everything: the user was created, its
-    /// password changed or auth was disabled then.
+    /// Returns the auth revision at which the user was created, its password changed, or auth was disabled. Older tokens and
+    /// logins of this user are invalid for every request.
     pub fn identity_revision(&self) -> u64 {
         self.identity_revision
     }
 
-    /// The auth revision at which its roles, or what they permit, changed last: an older token must be renewed before it
-    /// reads or writes keys.
+    /// Returns the auth revision of the last change to the user's roles or their permissions. An older token must be renewed
+    /// before it reads or writes keys.
     pub fn grants_revision(&self) -> u64 {
         self.grants_revision
     }

@@ -1,9 +1,10 @@
 //! The queues of keys on which locks and elections are built: the requests to the store, and the meaning of its responses.
 //!
-//! A client joins a queue by putting a key with a lease below the queue's name. The oldest key has the turn. A member's lock and
-//! election services use this module, and so does `quorate ctl`, which keeps its position when a member fails. Each of them says
-//! how it reaches the store ([`Access`]). Invariants: a client whose key is gone never has the turn. Turns come in the order in
-//! which the keys were created. A compaction never makes a wait fail.
+//! A client joins a queue by putting a key with a lease below the queue's name. The client with the oldest key is the *owner*:
+//! it holds the lock, or leads. A member's lock and election services use this module, and so does `quorate ctl`, which keeps
+//! its position when a member fails. Each of them provides its own way to reach the store ([`Access`]). Invariants: a client
+//! whose key is gone is never the owner. Clients become the owner in the order in which their keys were created. A compaction
+//! never makes a wait fail.
 
 use crate::kv::range::prefix_end;
 use bytes::Bytes;
@@ -18,54 +19,54 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use std::collections::VecDeque;
 
-/// How somebody reaches the store.
+/// A way to read and watch the store.
 pub trait Access: Send {
-    /// Why it could not be reached, or refused.
+    /// The error if the store is unreachable or refuses a request.
     type Error: Send;
     /// See [`Self::follow`].
     type Changes: Changes<Error = Self::Error>;
 
-    /// Reads what is newest.
+    /// Reads a range at the newest revision.
     fn read(&mut self, request: RangeRequest) -> impl Future<Output = Result<RangeResponse, Self::Error>> + Send;
 
-    /// What happens to some keys.
+    /// Starts a watch.
     fn follow(&mut self, request: WatchCreateRequest) -> Self::Changes;
 }
 
-/// What happens to some keys, from a revision on.
+/// The events of a watch.
 pub trait Changes: Send {
-    /// Why there is no more.
+    /// The error that ends the watch.
     type Error;
 
-    /// The next events, complete up to the revision of the header; `None`: they are compacted, and the keys themselves must be
-    /// read again.
+    /// Returns the next events, which are complete up to the header's revision. Returns `None` if the events were compacted;
+    /// the caller must then read the keys again.
     fn next(&mut self) -> impl Future<Output = Result<Option<(ResponseHeader, Vec<Event>)>, Self::Error>> + Send;
 }
 
-/// A queue.
+/// The queue of one lock or election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
     prefix: Bytes,
 }
 
 impl Queue {
-    /// The queue of a name: its keys lie below `name/`.
+    /// Returns the queue with this name. Its keys lie below `name/`.
     pub fn new(name: &[u8]) -> Self {
         Self { prefix: [name, b"/"].concat().into() }
     }
 
-    /// What all its keys begin with.
+    /// Returns the prefix of the queue's keys.
     pub fn prefix(&self) -> &Bytes {
         &self.prefix
     }
 
-    /// The key of a lease: the lease in hexadecimal, as Go prints it.
+    /// Returns the key for a lease: the prefix and the lease id in hexadecimal, as Go prints it.
     pub fn key(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         [&self.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    /// Asks for the key that has the turn.
+    /// Returns a request for the owner's key.
     pub fn oldest(&self) -> RangeRequest {
         RangeRequest {
             key: self.prefix.clone(),
@@ -77,7 +78,7 @@ impl Queue {
         }
     }
 
-    /// Asks for the key that has the turn right before the one of a create revision.
+    /// Returns a request for the newest key that was created before `create_revision`.
     fn before(&self, create_revision: i64) -> RangeRequest {
         RangeRequest {
             sort_order: SortOrder::Descend as i32,
@@ -87,7 +88,7 @@ impl Queue {
     }
 }
 
-/// Holds if the key was made at this revision; 0: if it does not exist.
+/// Returns a comparison that holds if the key was created at `revision`. For revision 0, it holds if the key does not exist.
 pub fn made_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
@@ -98,23 +99,23 @@ pub fn made_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// Puts a key on a lease, within a transaction.
+/// Returns a transaction operation that puts a key with a lease.
 pub fn put(key: &Bytes, value: Bytes, lease: i64) -> RequestOp {
     let request = PutRequest { key: key.clone(), value, lease, ..Default::default() };
     RequestOp { request: Some(Request::RequestPut(request)) }
 }
 
-/// Reads within a transaction.
+/// Returns a transaction operation that reads a range.
 pub fn range(request: RangeRequest) -> RequestOp {
     RequestOp { request: Some(Request::RequestRange(request)) }
 }
 
-/// Asks for one key.
+/// Returns a request for one key.
 pub fn get(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// The store's revision in an answer.
+/// Returns the revision in a response header, or 0 without a header.
 pub fn revision(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
@@ -127,22 +128,23 @@ pub fn found(response: &TxnResponse, operation: usize) -> &[KeyValue] {
     }
 }
 
-/// Whether the key is gone with this event.
+/// Returns whether the event deletes its key.
 pub fn is_deletion(event: &Event) -> bool {
     event.r#type == EventType::Delete as i32
 }
 
-/// A key that was made at some revision, such as a place in a queue.
+/// A key and its create revision, which together identify a client's entry in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The key.
     pub key: Bytes,
-    /// The revision at which it was made.
+    /// The key's create revision.
     pub revision: i64,
 }
 
 impl Place {
-    /// Makes a key on a lease. If it is there it stays as it is, whosesoever it is.
+    /// Returns a transaction that creates the key with a lease. If the key exists, the transaction only reads it, whatever its
+    /// lease is.
     pub fn take(key: &Bytes, value: Bytes, lease: i64) -> TxnRequest {
         TxnRequest {
             compare: vec![made_at(key, 0)],
@@ -151,14 +153,14 @@ impl Place {
         }
     }
 
-    /// The place after [`Self::take`], and the record that was there before.
+    /// Reads the response to that transaction. Returns the entry, and the key-value if the key already existed.
     pub fn taken(key: Bytes, response: &TxnResponse) -> (Self, Option<&KeyValue>) {
         let known = if response.succeeded { None } else { found(response, 0).first() };
         let revision = known.map_or(revision(response.header.as_ref()), |known| known.create_revision);
         (Self { key, revision }, known)
     }
 
-    /// Gives the place up, if it is still the same.
+    /// Returns a transaction that deletes the key, unless the key was created again since.
     pub fn leave(&self) -> TxnRequest {
         let delete = DeleteRangeRequest { key: self.key.clone(), ..Default::default() };
         TxnRequest {
@@ -168,10 +170,10 @@ impl Place {
         }
     }
 
-    /// Gives the place up, if it is still the same and still waits. A place that has the turn stays.
+    /// Like [`Self::leave`], but the transaction keeps the key if it is the owner's.
     ///
-    /// This is the only way to clean up after a call that has ended. Its caller may have asked again with the same lease, at any
-    /// member, and been told that it has the turn. The store decides when it applies the transaction, however late that is.
+    /// This is the only safe way to clean up after a call that has ended. The client may have retried with the same lease, at
+    /// any member, and learned that it is the owner. The store decides when it applies the transaction, however late that is.
     pub fn abandon(&self, queue: &Queue) -> TxnRequest {
         let none_is_older = Compare {
             result: CompareResult::Greater as i32,
@@ -182,33 +184,33 @@ impl Place {
         TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure: vec![leave] }
     }
 
-    /// Waits until every older key of the queue is gone, and answers with the place's own key as it is then. `None`: that is gone,
-    /// and another one may have the turn.
+    /// Waits until every older key of the queue is deleted, and returns this entry's key as it is then. Returns `None` if this
+    /// key is deleted too; another client may then be the owner.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns any error from reading or watching the store.
     pub async fn await_turn<A: Access>(&self, queue: &Queue, store: &mut A) -> Result<Option<RangeResponse>, A::Error> {
         loop {
             let reply = store.read(queue.before(self.revision)).await?;
             let Some(older) = reply.kvs.first() else { break };
             let key = older.key.clone();
-            let mut changes = store.follow(following(key, Bytes::new(), revision(reply.header.as_ref())));
+            let mut changes = store.follow(watch_after(key, Bytes::new(), revision(reply.header.as_ref())));
             while let Some((_, events)) = changes.next().await? {
                 if events.iter().any(is_deletion) {
                     break;
                 }
             }
         }
-        // Behind the last look at the others: the lease may have ended while this one waited.
+        // Read this key after the last check of the older keys, because the lease may have expired during the wait.
         let own = store.read(get(&self.key)).await?;
-        let stands = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
-        Ok(stands.then_some(own))
+        let still_exists = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
+        Ok(still_exists.then_some(own))
     }
 
-    /// Waits until the place's own key is gone.
+    /// Waits until this entry's key is deleted.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns any error from reading or watching the store.
     pub async fn await_end<A: Access>(&self, store: &mut A) -> Result<(), A::Error> {
         loop {
             let own = store.read(get(&self.key)).await?;
@@ -216,7 +218,7 @@ impl Place {
                 return Ok(());
             }
 
-            let mut changes = store.follow(following(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
+            let mut changes = store.follow(watch_after(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
             while let Some((_, events)) = changes.next().await? {
                 if events.iter().any(is_deletion) {
                     return Ok(());
@@ -226,38 +228,38 @@ impl Place {
     }
 }
 
-/// Follows keys behind what was seen of them.
-fn following(key: Bytes, range_end: Bytes, seen_revision: i64) -> WatchCreateRequest {
+/// Returns a request to watch keys from the revision after `seen_revision`.
+fn watch_after(key: Bytes, range_end: Bytes, seen_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key, range_end, start_revision: seen_revision + 1, ..Default::default() }
 }
 
-/// Tells who has the turn, and every word of theirs.
+/// Reports the owner of a queue (the leader of an election), and every value that the owner proclaims.
 pub struct Observer<A: Access> {
     store: A,
     queue: Queue,
     phase: Phase<A::Changes>,
-    /// Words that were read and not told yet. At most one batch of events.
-    said: VecDeque<(ResponseHeader, KeyValue)>,
-    /// The newest word: its key, and the revision of its change.
+    /// Updates that were read but not yet returned. They come from at most one batch of events.
+    pending: VecDeque<(ResponseHeader, KeyValue)>,
+    /// The key and the modification revision of the newest update.
     newest: (Bytes, i64),
 }
 
 enum Phase<C> {
-    /// It is not known who has the turn.
+    /// The owner is unknown.
     Find,
-    /// Nobody has; the first key decides.
+    /// The queue is empty. The next key that is put becomes the owner.
     Await(C),
-    /// This one's key is followed until it is gone.
+    /// The owner's key is watched until it is deleted.
     Follow(C),
 }
 
 impl<A: Access> Observer<A> {
-    /// Begins with who has the turn now.
+    /// Creates an observer whose first update is the current owner.
     pub fn new(store: A, queue: Queue) -> Self {
-        Self { store, queue, phase: Phase::Find, said: VecDeque::new(), newest: (Bytes::new(), 0) }
+        Self { store, queue, phase: Phase::Find, pending: VecDeque::new(), newest: (Bytes::new(), 0) }
     }
 
-    /// How the store is reached.
+    /// Returns the observer's access to the store.
     pub fn store(&self) -> &A {
         &self.store
     }
@@ -267,16 +269,16 @@ impl<A: Access> Observer<A> {
         &self.queue
     }
 
-    /// The next word.
+    /// Waits for the next update: a new owner, or a new value of the owner.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns any error from reading or watching the store.
     pub async fn next(&mut self) -> Result<(ResponseHeader, KeyValue), A::Error> {
         loop {
-            if let Some(said) = self.said.pop_front() {
-                return Ok(said);
+            if let Some(pending) = self.pending.pop_front() {
+                return Ok(pending);
             }
-            // Whatever was lost of the history, looking again finds who has the turn.
+            // If events were compacted, reading the queue again finds the owner.
             self.phase = match std::mem::replace(&mut self.phase, Phase::Find) {
                 Phase::Find => self.find().await?,
                 Phase::Await(mut changes) => match changes.next().await? {
@@ -295,7 +297,7 @@ impl<A: Access> Observer<A> {
                         let still = events.iter().take_while(|event| !is_deletion(event)).count();
                         let is_gone = still < events.len();
                         for event in events.into_iter().take(still) {
-                            self.hear(header, event.kv.unwrap_or_default());
+                            self.push_update(header, event.kv.unwrap_or_default());
                         }
                         if is_gone { Phase::Find } else { Phase::Follow(changes) }
                     }
@@ -311,22 +313,22 @@ impl<A: Access> Observer<A> {
         let header = reply.header.unwrap_or_default();
         Ok(match reply.kvs.into_iter().next() {
             Some(first) => self.follow(header, header.revision, first),
-            None => Phase::Await(self.store.follow(following(key, range_end, header.revision))),
+            None => Phase::Await(self.store.follow(watch_after(key, range_end, header.revision))),
         })
     }
 
     fn follow(&mut self, header: ResponseHeader, seen_revision: i64, first: KeyValue) -> Phase<A::Changes> {
-        let changes = self.store.follow(following(first.key.clone(), Bytes::new(), seen_revision));
-        self.hear(header, first);
+        let changes = self.store.follow(watch_after(first.key.clone(), Bytes::new(), seen_revision));
+        self.push_update(header, first);
         Phase::Follow(changes)
     }
 
-    /// Notes a word, unless it is the newest one, found again.
-    fn hear(&mut self, header: ResponseHeader, kv: KeyValue) {
-        let word = (kv.key.clone(), kv.mod_revision);
-        if word != self.newest {
-            self.newest = word;
-            self.said.push_back((header, kv));
+    /// Queues an update, unless it repeats the newest one.
+    fn push_update(&mut self, header: ResponseHeader, kv: KeyValue) {
+        let update = (kv.key.clone(), kv.mod_revision);
+        if update != self.newest {
+            self.newest = update;
+            self.pending.push_back((header, kv));
         }
     }
 }

@@ -8,22 +8,22 @@ use crate::meta::members::Membership;
 use quorate_proto::quoratepb::{DigestReport, DigestRound};
 use std::collections::BTreeMap;
 
-/// The newest round.
+/// The newest round of digest reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Round {
-    /// The entry that opened it; 0: there was none.
+    /// The index of the log entry that opened the round, or 0 if there has been no round.
     index: u64,
     reports: BTreeMap<u64, u64>,
 }
 
-/// What a report led to.
+/// The state of a round after a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Nothing is known to be wrong.
     None,
     /// These members differ from the majority.
     Differing(Vec<u64>),
-    /// All voters have spoken, and no majority of them agrees.
+    /// All voters have reported, and no majority of them agrees.
     Undecidable,
 }
 
@@ -39,13 +39,13 @@ impl Round {
         (self.index != 0).then(|| DigestRound { index: self.index, reports: self.reports.iter().map(report).collect() })
     }
 
-    /// A new round begins at this entry; what is missing of the one before is not waited for.
+    /// Opens a new round at this log index. Missing reports of the previous round are no longer awaited.
     pub(crate) fn open(&mut self, index: u64) {
         self.index = index;
         self.reports.clear();
     }
 
-    /// Takes a member's word; the first one counts.
+    /// Records a member's report. Only its first report in a round counts.
     pub(crate) fn take(&mut self, report: &DigestReport, members: &Membership) -> Verdict {
         let is_new = report.index == self.index
             && members.get(report.member_id).is_some()

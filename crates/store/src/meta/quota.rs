@@ -29,12 +29,12 @@ const SHARES: u64 = 8;
 
 /// The alarm type that a member raises when its store has reached the quota. Clients see it as NOSPACE.
 ///
-/// While this alarm is active, members refuse writes that grow the store, but admit upkeep (see
+/// While this alarm is active, members refuse writes that grow the store, but admit maintenance writes (see
 /// [`crate::reader::upkeep`]). A real NOSPACE alarm refuses every put, as in etcd. Releases up to 0.1.0 know only
 /// NOSPACE, and refuse nothing for this alarm.
 pub const SHORTAGE: i32 = 0x101;
 
-/// The reserve for upkeep writes comes on top of the quota, and is `1 / RESERVE_PART` of it. A small quota instead gets
+/// The reserve for maintenance writes comes on top of the quota, and is `1 / RESERVE_PART` of it. A small quota instead gets
 /// `1 / SMALL_RESERVE_PART`, up to `SMALL_RESERVE_BYTES_MAX`.
 const RESERVE_PART: u64 = 16;
 const SMALL_RESERVE_PART: u64 = 4;
@@ -107,7 +107,7 @@ impl Quota {
         if self.bytes == 0 { -1 } else { i64::try_from(self.bytes).unwrap_or(i64::MAX) }
     }
 
-    /// Returns the quota plus the reserve for upkeep writes.
+    /// Returns the quota plus the reserve for maintenance writes.
     pub fn with_reserve(self) -> Self {
         let small = (self.bytes / SMALL_RESERVE_PART).min(SMALL_RESERVE_BYTES_MAX);
         let reserve = (self.bytes / RESERVE_PART).max(small);
@@ -116,12 +116,12 @@ impl Quota {
 
     /// Returns whether operators should be warned at this size.
     pub fn is_warned(self, live_bytes: u64) -> bool {
-        self.is_beyond(live_bytes, WARNING_PERCENT)
+        self.exceeds_percent(live_bytes, WARNING_PERCENT)
     }
 
     /// Returns whether the store is small enough for its alarm to be cleared.
     pub fn has_room(self, live_bytes: u64) -> bool {
-        !self.is_beyond(live_bytes, PRESSURE_PERCENT)
+        !self.exceeds_percent(live_bytes, PRESSURE_PERCENT)
     }
 
     /// Returns whether `more_bytes` still fit below the quota.
@@ -151,7 +151,7 @@ impl Quota {
         (u128::from(DELAY_MS_MAX) * u128::from((live_bytes - begin).min(span)) / u128::from(span)) as u64
     }
 
-    fn is_beyond(self, live_bytes: u64, percent: u128) -> bool {
+    fn exceeds_percent(self, live_bytes: u64, percent: u128) -> bool {
         self.bytes != 0 && u128::from(live_bytes) * 100 > u128::from(self.bytes) * percent
     }
 }
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stages_follow_each_other() {
+    fn warning_delay_and_refusal_start_at_their_thresholds() {
         let quota = Quota { bytes: 1_000 };
         assert!(!quota.is_warned(800) && quota.is_warned(801));
         assert!(quota.has_room(900) && !quota.has_room(901));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_under_way_fill_only_a_share_of_the_room() {
+    fn pending_writes_fill_only_a_share_of_the_free_space() {
         let quota = Quota { bytes: 10_000 };
         assert_eq!(quota.admits(2_000, 0, 7_999), Admission::Now, "a write alone may take all the room");
         assert_eq!(quota.admits(2_000, 600, 400), Admission::Now);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_costs_room_only_if_its_hash_is_long() {
+    fn a_password_counts_only_if_its_hash_is_long() {
         use quorate_proto::etcdserverpb::AuthUserChangePasswordRequest as Change;
         let change = |bytes| {
             Operation::AuthUserChangePassword(Change { hashed_password: "h".repeat(bytes), ..Change::default() })
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_costs_its_dearer_branch() {
+    fn a_transaction_costs_its_larger_branch() {
         let put = |value_bytes: usize| RequestOp {
             request: Some(Request::RequestPut(PutRequest {
                 key: "k".into(),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_beyond_the_quota_is_kept() {
+    fn the_reserve_comes_on_top_of_the_quota() {
         let reserve = |bytes| Quota { bytes }.with_reserve().bytes - bytes;
         assert_eq!([2 << 20, 48 << 20, 2 << 30].map(reserve), [512 << 10, 4 << 20, 128 << 20]);
         assert_eq!(Quota { bytes: 0 }.with_reserve(), Quota { bytes: 0 });

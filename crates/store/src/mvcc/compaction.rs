@@ -13,7 +13,7 @@
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
-use crate::mvcc::hash::{HashRun, Purpose};
+use crate::mvcc::hash::{HashJob, Purpose};
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Spent;
 use crate::storage::revlog::{Location, RevLog, Shortage};
@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
 /// keys would not bound a step's work, because one key may have millions of records.
-const DEATH_COST_BYTES: usize = 128;
+const MARK_DEAD_COST_BYTES: usize = 128;
 
 /// The pending work of one sweep.
 struct Job {
@@ -40,7 +40,7 @@ struct Job {
 
 enum Stage {
     Pruning(Pruning),
-    Hashing(Box<HashRun>),
+    Hashing(Box<HashJob>),
 }
 
 /// Progress of pruning, which removes from the key index the old versions that a compaction has made unreadable.
@@ -109,7 +109,7 @@ impl Compaction {
     }
 
     /// Makes the next steps check for segments that need rewriting.
-    pub(crate) fn look_for_files(&mut self) {
+    pub(crate) fn request_rewrite(&mut self) {
         self.rewrite = true;
     }
 
@@ -157,7 +157,7 @@ impl Compaction {
 
         match rewrite(core, log, bytes_max) {
             // The segment is suspect now, so the next steps pass over it.
-            Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => drop(core.broken(&error)),
+            Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => drop(core.report_corruption(&error)),
             more => self.rewrite = more?,
         }
         Ok(self.rewrite || !self.jobs.is_empty())
@@ -190,12 +190,12 @@ impl Compaction {
     }
 }
 
-fn begin_hashing(core: &Core, job: &Job) -> Option<Box<HashRun>> {
-    job.hash.then(|| Box::new(HashRun::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
+fn begin_hashing(core: &Core, job: &Job) -> Option<Box<HashJob>> {
+    job.hash.then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
 }
 
 /// Does one step of hashing. Returns `None` when the hash is kept, or cannot be computed.
-fn hash(core: &Core, log: &RevLog, job: &Job, mut run: Box<HashRun>, bytes_max: usize) -> Option<Box<HashRun>> {
+fn hash(core: &Core, log: &RevLog, job: &Job, mut run: Box<HashJob>, bytes_max: usize) -> Option<Box<HashJob>> {
     // A step that fails has reported a corrupt record to `core`. The compaction continues without a hash.
     let Some(hash) = run.step(core, Some(log), bytes_max).ok()? else { return Some(run) };
 
@@ -218,7 +218,7 @@ fn prune(
 
     let Pruning { after, is_at_end, dead } = &mut pruning;
     let keys_max = (bytes_max / KEY_COST_BYTES).max(1);
-    let deaths_max = (bytes_max / DEATH_COST_BYTES).max(1);
+    let dead_records_max = (bytes_max / MARK_DEAD_COST_BYTES).max(1);
 
     if dead.is_empty() && !*is_at_end {
         let mut state = core.state.write();
@@ -228,7 +228,7 @@ fn prune(
         core.counters.versions_compacted.fetch_add(dead.len() as u64, Relaxed);
     }
 
-    for location in dead.drain(..deaths_max.min(dead.len())) {
+    for location in dead.drain(..dead_records_max.min(dead.len())) {
         log.mark_dead(location);
     }
     (!*is_at_end || !dead.is_empty()).then_some(pruning)

@@ -28,14 +28,14 @@ use std::ops::ControlFlow;
 
 /// Maximum number of records that are looked up in the key index before the state's lock is released.
 const RECORDS_PER_TURN: usize = 1_024;
-/// Visiting one key in the index uses this many bytes of a step's work budget (`bytes_max` in `HashRun::step`).
+/// Visiting one key in the index uses this many bytes of a step's work budget (`bytes_max` in `HashJob::step`).
 const KEY_COST_BYTES: usize = 64;
 /// Each record uses this many bytes of a step's work budget, in addition to the bytes that are read from disk.
 const RECORD_COST_BYTES: usize = 256;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of attempts for one HashKV request. A concurrent compaction makes the hash start again.
-const RUNS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// The reason for computing a hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) enum Purpose {
 }
 
 /// One computation of the hash, which proceeds in steps.
-pub(crate) struct HashRun {
+pub(crate) struct HashJob {
     scan: Payloads,
     sum: u32,
     /// The revision up to which the history is hashed.
@@ -93,7 +93,7 @@ impl Search {
     }
 }
 
-impl HashRun {
+impl HashJob {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, purpose: Purpose) -> Self {
         let checksums = if purpose == Purpose::Compaction { Checksums::Listed } else { Checksums::Computed };
@@ -142,7 +142,7 @@ impl HashRun {
             let Some(record) = self.scan.next() else {
                 return self.finish(core);
             };
-            let record = record.map_err(|error| core.broken(&error))?;
+            let record = record.map_err(|error| core.report_corruption(&error))?;
             if record.revision.main > self.revision {
                 return self.finish(core);
             }
@@ -210,7 +210,7 @@ impl HashRun {
 /// Serves HashKV for the history up to revision `asked`, where 0 means the newest revision. If `asked` is negative, no
 /// record is hashed, as in etcd. A concurrent compaction restarts the computation.
 pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
-    for _ in 0..RUNS_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         if let Some(answer) = hash_once(core, asked)? {
             return Ok(answer);
         }
@@ -233,7 +233,7 @@ fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
             return Err(Error::FutureRevision);
         }
         let revision = if asked == 0 { state.revision } else { asked };
-        let run = HashRun::new(&state, revision, state.compact_revision, Purpose::Request);
+        let run = HashJob::new(&state, revision, state.compact_revision, Purpose::Request);
         (run, revision, state.compact_revision, state.revision)
     };
 

@@ -298,7 +298,10 @@ impl<'a> Plan<'a> {
                 let ranks = value_order::ranks(&lengths, SORTED_BYTES_MAX, |position| {
                     let Hit { view, location, .. } = hits[position];
                     let record = gathered.views[view as usize].read(location);
-                    Ok(decode_key_value(record.map_err(|error| gathered.items.core.broken(&error))?.key_value)?.value)
+                    Ok(decode_key_value(
+                        record.map_err(|error| gathered.items.core.report_corruption(&error))?.key_value,
+                    )?
+                    .value)
                 })?;
                 hits.iter_mut().zip(ranks).for_each(|(hit, rank)| hit.rank = rank);
                 tie_order::sort_by(&mut hits, descending, &|left, right| left.rank.cmp(&right.rank));

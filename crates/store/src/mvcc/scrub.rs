@@ -73,7 +73,11 @@ impl Scrub {
                 Err(error) => {
                     self.current = None;
                     let is_replaced = self.core.installs.load(Acquire) != self.installs;
-                    return if is_replaced { Ok(Scrubbed::Ended(bytes)) } else { Err(self.core.broken(&error)) };
+                    return if is_replaced {
+                        Ok(Scrubbed::Ended(bytes))
+                    } else {
+                        Err(self.core.report_corruption(&error))
+                    };
                 }
             }
         }

@@ -164,15 +164,15 @@ pub(crate) struct Core {
 pub(crate) enum Source<'a> {
     /// The apply loop already holds the lock.
     Applying(&'a State),
-    /// A reader takes the lock for each look, so the state may change between two looks.
+    /// A reader takes the lock for each access, so the state may change between two accesses.
     Shared(&'a Core),
 }
 
 impl Source<'_> {
-    pub(crate) fn with<T>(self, look: impl FnOnce(&State) -> T) -> T {
+    pub(crate) fn with<T>(self, read: impl FnOnce(&State) -> T) -> T {
         match self {
-            Self::Applying(state) => look(state),
-            Self::Shared(core) => look(&core.state.read()),
+            Self::Applying(state) => read(state),
+            Self::Shared(core) => read(&core.state.read()),
         }
     }
 
@@ -247,7 +247,7 @@ impl Core {
     }
 
     /// Marks the store as damaged, and returns the error for the client.
-    pub(crate) fn broken(&self, error: &DiskError) -> Error {
+    pub(crate) fn report_corruption(&self, error: &DiskError) -> Error {
         self.health.note_damage(error);
         Error::Corrupt
     }

@@ -34,16 +34,16 @@ impl AccessReader<'_> {
         self.core.auth_mark.load(Acquire) >> 1
     }
 
-    /// Checks that the applied state permits the caller to perform `act`. Takes no lock while auth is disabled.
-    pub fn authorize(&self, caller: Option<&Caller>, act: Act<'_>) -> Result<(), AuthError> {
+    /// Checks that the applied state permits the caller to perform `action`. Takes no lock while auth is disabled.
+    pub fn authorize(&self, caller: Option<&Caller>, action: Act<'_>) -> Result<(), AuthError> {
         if !self.auth_enabled() {
             return Ok(());
         }
-        if act.names_lease() {
+        if action.names_lease() {
             let state = self.core.state.read();
-            return state.auth.authorize(caller, act, &state.leases);
+            return state.auth.authorize(caller, action, &state.leases);
         }
-        self.auth().authorize(caller, act, &Leases::default())
+        self.auth().authorize(caller, action, &Leases::default())
     }
 
     /// Returns the limits that operators have set, oldest first.

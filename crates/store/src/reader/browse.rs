@@ -1,4 +1,4 @@
-//! Lists a range as keys and folders, or searches the names of its keys. Neither reads a value.
+//! Lists a range as keys and directories, or searches the names of its keys. Neither reads a value.
 
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::mvcc::state::{Core, State, TURN_WORK};
@@ -45,7 +45,7 @@ pub(super) fn browse(core: &Core, request: &BrowseRequest) -> BrowseResponse {
     BrowseResponse { header: None, entries: listing.entries, next: next.unwrap_or_default() }
 }
 
-/// Lists keys and folders, and returns the first key that is left. The index counts a folder's keys without visiting them.
+/// Lists keys and directories, and returns the first key that is left. The index counts a directory's keys without visiting them.
 fn list(core: &Core, mut range: KeyRange, depth: usize, listing: &mut Listing) -> Option<Bytes> {
     loop {
         let state = core.state.read();
@@ -54,12 +54,12 @@ fn list(core: &Core, mut range: KeyRange, depth: usize, listing: &mut Listing) -
             return Some(key);
         }
 
-        // A key that ends with its first slash is listed as a key, and the keys after it as a folder of the same name.
+        // A key that ends with its first slash is listed as a key, and the keys after it as a directory of the same name.
         let slash = key.iter().skip(depth).position(|&byte| byte == b'/').map(|position| depth + position + 1);
         let after = if let Some(end) = slash.filter(|&end| end < key.len()) {
-            let folder = range.within_prefix(&key[..end]);
-            listing.push(key.slice(..end), state.index.count_live(&folder));
-            folder.exclusive_end()
+            let directory = range.within_prefix(&key[..end]);
+            listing.push(key.slice(..end), state.index.count_live(&directory));
+            directory.exclusive_end()
         } else {
             listing.push(key.clone(), 0);
             KeyRange::new(key, Bytes::new()).exclusive_end()

@@ -36,7 +36,8 @@ pub(super) fn history(core: &Core, request: &HistoryRequest) -> Result<HistoryRe
     let (view, compact_revision) = (state.view.clone(), state.compact_revision.max(0));
     drop(state);
 
-    let read = |version: &Version| describe(view.read(version.location).map_err(|error| core.broken(&error))?);
+    let read =
+        |version: &Version| describe(view.read(version.location).map_err(|error| core.report_corruption(&error))?);
     let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
     Ok(HistoryResponse { header, versions, more: wanted.len() < kept.len(), compact_revision })
 }

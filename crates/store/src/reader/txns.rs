@@ -7,7 +7,7 @@
 
 use super::{RangeReply, StoreReader};
 use crate::apply::reply::{OperationAnswer, TxnAnswer};
-use crate::apply::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
+use crate::apply::txn::{BranchChooser, Failure, Step, answer_each, check, choose_ranges};
 use crate::error::Error;
 use crate::mvcc::scan::{self, LongRange, RESTARTS_MAX, Ranged};
 use crate::mvcc::state::{Core, Source, TURN_WORK, key_work};
@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// A read-only transaction in progress.
 pub struct TxnReading<'a> {
     revision: i64,
-    choosing: Choosing<'a>,
+    choosing: BranchChooser<'a>,
     /// The operations of the branches that the comparisons chose; `None` until all comparisons are evaluated.
     steps: Option<Vec<Step<'a>>>,
     /// The position in `steps` of the next step to start.
@@ -90,7 +90,7 @@ impl StoreReader {
 
 impl<'a> TxnReading<'a> {
     fn new(request: &'a TxnRequest, revision: i64) -> Self {
-        let choosing = Choosing::new(request);
+        let choosing = BranchChooser::new(request);
         Self { revision, choosing, steps: None, passed: 0, found: Vec::new(), held_bytes: 0, work: 0 }
     }
 
@@ -166,6 +166,6 @@ impl<'a> TxnReading<'a> {
 fn client_error(core: &Core, failure: Failure) -> Error {
     match failure {
         Failure::Outcome(error) => error,
-        Failure::Disk(error) => core.broken(&error),
+        Failure::Disk(error) => core.report_corruption(&error),
     }
 }

@@ -1,4 +1,4 @@
-//! Recognizes upkeep: the small writes that a cluster's applications need even when the store is full.
+//! Recognizes maintenance writes: the small writes that a cluster's applications need even when the store is full.
 //!
 //! Examples are a heartbeat that replaces a value with one of about the same size, the key of a leader election, and
 //! the marker that Kubernetes writes before a compaction. [`crate::meta::quota`] reserves space for such writes. Each member
@@ -11,16 +11,16 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp,
 use quorate_proto::quoratepb::command::Operation;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A put to an existing key counts as upkeep if it makes the key's record at most this many bytes larger.
+/// A put to an existing key counts as a maintenance write if it makes the key's record at most this many bytes larger.
 const GROWTH_BYTES_MAX: u64 = 256;
-/// A put that creates a key with a lease counts as upkeep if it stores at most this many bytes (see `put_bytes`). Such
+/// A put that creates a key with a lease counts as a maintenance write if it stores at most this many bytes (see `put_bytes`). Such
 /// a key is deleted when its lease ends.
 const LEASED_BYTES_MAX: u64 = 1024;
-/// A put that creates a key without a lease counts as upkeep if it stores at most this many bytes.
-const MARK_BYTES_MAX: u64 = 320;
+/// A put that creates a key without a lease counts as a maintenance write if it stores at most this many bytes.
+const MARKER_BYTES_MAX: u64 = 320;
 /// The key that Kubernetes must write before each compaction.
 const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
-/// The most versions of that key that are taken beyond the reserve. The API server leaves two after each compaction.
+/// The most versions of that key that are admitted beyond the reserve. The API server leaves two after each compaction.
 const COMPACTOR_VERSIONS_MAX: usize = 1_024;
 
 /// How far a write may fill the store.
@@ -28,9 +28,10 @@ const COMPACTOR_VERSIONS_MAX: usize = 1_024;
 pub enum Ceiling {
     /// The write adds data.
     Quota,
-    /// The write is upkeep.
+    /// The write is a maintenance write.
     Reserve,
-    /// The write leads to a compaction. Other upkeep and deletions can fill any reserve, and only a compaction frees it.
+    /// The write leads to a compaction. Other maintenance writes and deletions can fill any reserve, and only a compaction
+    /// frees it.
     Unlimited,
 }
 
@@ -57,7 +58,7 @@ impl SpaceReader<'_> {
         }
     }
 
-    fn is_upkeep_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
+    fn is_maintenance_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         let wanted = put_bytes(request);
         let newest = self.core.state.read().index.get(&request.key).last();
         match newest.filter(|newest| newest.version > 0 && may_read(&request.key)) {
@@ -65,20 +66,20 @@ impl SpaceReader<'_> {
                 wanted <= crate::meta::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX
             }
             None if request.lease != 0 => wanted <= LEASED_BYTES_MAX,
-            None => wanted <= MARK_BYTES_MAX,
+            None => wanted <= MARKER_BYTES_MAX,
         }
     }
 
     fn ceiling_of_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
         let precedes_compaction = request.key == COMPACTOR_KEY
             && !request.ignore_value
-            && put_bytes(request) <= MARK_BYTES_MAX
+            && put_bytes(request) <= MARKER_BYTES_MAX
             && may_read(COMPACTOR_KEY)
             && self.core.state.read().index.get(COMPACTOR_KEY).len() < COMPACTOR_VERSIONS_MAX;
         if precedes_compaction {
             return Ceiling::Unlimited;
         }
-        if self.is_upkeep_put(request, may_read) { Ceiling::Reserve } else { Ceiling::Quota }
+        if self.is_maintenance_put(request, may_read) { Ceiling::Reserve } else { Ceiling::Quota }
     }
 
     fn ceiling_of_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
@@ -90,7 +91,7 @@ impl SpaceReader<'_> {
         request.success.iter().chain(&request.failure).map(ceiling).fold(Ceiling::Unlimited, Ceiling::min)
     }
 
-    /// Returns whether any member is short of space, in which case members admit only upkeep. Takes no lock.
+    /// Returns whether any member has raised the quota alarm. Members then admit only maintenance writes. Takes no lock.
     pub fn is_short(&self) -> bool {
         self.core.counters.is_short.load(Relaxed)
     }
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_marks_and_leaders_are_upkeep_and_growth_is_not() {
+    fn heartbeats_markers_and_leader_keys_are_maintenance_writes() {
         let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 64 << 10, buffer_bytes: 4 << 10 } };
         let mut store =
             Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).expect("a new one");
@@ -137,15 +138,19 @@ mod tests {
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
 
         let reader = store.reader();
-        let is_upkeep = |key, bytes, lease| reader.space().is_upkeep_put(&put(key, bytes, lease), &|_| true);
+        let is_maintenance = |key, bytes, lease| reader.space().is_maintenance_put(&put(key, bytes, lease), &|_| true);
         assert!(
-            !reader.space().is_upkeep_put(&put("lease/node-1", 600, 0), &|_| false),
+            !reader.space().is_maintenance_put(&put("lease/node-1", 600, 0), &|_| false),
             "the writer may not learn its size"
         );
-        assert!(is_upkeep("lease/node-1", 600, 0) && is_upkeep("lease/node-1", 650, 0) && is_upkeep("large", 10, 0));
-        assert!(!is_upkeep("lease/node-1", 2_000, 0) && !is_upkeep("lease/node-2", 600, 0));
-        assert!(is_upkeep("election/7", 100, 7) && !is_upkeep("election/7", 1_000, 7));
-        assert!(is_upkeep("compact_rev_key", 10, 0) && !is_upkeep("a new key", 100, 0));
+        assert!(
+            is_maintenance("lease/node-1", 600, 0)
+                && is_maintenance("lease/node-1", 650, 0)
+                && is_maintenance("large", 10, 0)
+        );
+        assert!(!is_maintenance("lease/node-1", 2_000, 0) && !is_maintenance("lease/node-2", 600, 0));
+        assert!(is_maintenance("election/7", 100, 7) && !is_maintenance("election/7", 1_000, 7));
+        assert!(is_maintenance("compact_rev_key", 10, 0) && !is_maintenance("a new key", 100, 0));
 
         let operation = |put| RequestOp { request: Some(Request::RequestPut(put)) };
         let txn = |puts: Vec<PutRequest>| TxnRequest {
@@ -156,7 +161,7 @@ mod tests {
         assert_eq!(ceiling(vec![put("large", 5_000, 0), put("mark", 1, 0)]), Ceiling::Reserve);
         assert_eq!(ceiling(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), Ceiling::Quota);
 
-        // The compactor's key takes no other write along, and cannot fill the disk itself.
+        // The compactor's key does not lift the limit for other writes of its transaction, and cannot fill the disk itself.
         let marker = || put("compact_rev_key", 10, 0);
         assert_eq!(ceiling(vec![marker()]), Ceiling::Unlimited);
         assert_eq!(ceiling(vec![marker(), put("mark", 1, 0)]), Ceiling::Reserve);
@@ -168,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_see_one_kind_for_want_of_space() {
+    fn clients_see_the_quota_alarm_as_nospace() {
         let alarm = |member_id, alarm| AlarmMember { member_id, alarm };
         let raised = [alarm(1, 1), alarm(1, SHORTAGE), alarm(2, SHORTAGE), alarm(2, 2)];
         assert_eq!(shown(raised), [alarm(1, 1), alarm(2, 1), alarm(2, 2)]);

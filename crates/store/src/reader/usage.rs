@@ -1,4 +1,4 @@
-//! Adds up the keys, bytes and history of each folder below a prefix.
+//! Adds up the keys, bytes and history of each directory below a prefix.
 //!
 //! The walk releases the lock between turns, so under writes the figures are not those of one revision.
 
@@ -10,24 +10,24 @@ use quorate_proto::quoratepb::{PrefixUsage, UsageResponse};
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-/// The most folders in a response.
+/// The most directories in a response.
 const ENTRIES_MAX: usize = 500;
-/// A slash that comes later than this in a key makes no folder. This bounds the size of a response.
+/// A slash that comes later than this in a key makes no directory. This bounds the size of a response.
 const NAME_BYTES_MAX: usize = 1_024;
 
 /// The figures that a walk has gathered.
 #[derive(Default)]
-struct Folders {
-    /// The largest folders so far. The last entry is the one that the walk is in.
+struct Directories {
+    /// The largest directories so far. The last entry is the one that the walk is in.
     largest: Vec<PrefixUsage>,
-    /// The keys that are in no folder.
+    /// The keys that are in no directory.
     loose: PrefixUsage,
     total: PrefixUsage,
     omitted: u64,
 }
 
 pub(super) fn usage(core: &Core, prefix: &Bytes) -> UsageResponse {
-    let mut folders = Folders::default();
+    let mut directories = Directories::default();
     let mut range = KeyRange::of_prefix(prefix);
     loop {
         let (mut work, mut resume) = (0, None);
@@ -37,18 +37,18 @@ pub(super) fn usage(core: &Core, prefix: &Bytes) -> UsageResponse {
                 return ControlFlow::Break(());
             }
             work += key_work(key) + versions.len() as u64;
-            folders.add(folder_of(key, prefix.len()), &usage_of(key, versions));
+            directories.add(directory_of(key, prefix.len()), &usage_of(key, versions));
             ControlFlow::Continue(())
         });
 
-        let Some(next) = resume else { return folders.finish(prefix) };
+        let Some(next) = resume else { return directories.finish(prefix) };
         range.start = next;
     }
 }
 
-/// Returns the start of a key up to the first slash after the prefix. A slash right after the prefix is passed over, so that the folders
+/// Returns the start of a key up to the first slash after the prefix. A slash right after the prefix is passed over, so that the directories
 /// below "" and "/registry" are "/registry/" and "/registry/pods/".
-fn folder_of(key: &[u8], prefix_bytes: usize) -> Option<&[u8]> {
+fn directory_of(key: &[u8], prefix_bytes: usize) -> Option<&[u8]> {
     let rest = key.get(prefix_bytes + 1..key.len().min(NAME_BYTES_MAX))?;
     Some(&key[..prefix_bytes + 2 + rest.iter().position(|&byte| byte == b'/')?])
 }
@@ -72,19 +72,19 @@ fn add(sum: &mut PrefixUsage, part: &PrefixUsage) {
     sum.old_bytes += part.old_bytes;
 }
 
-impl Folders {
-    /// Adds one key. The keys of a folder come in a row, so only the last entry can still grow.
-    fn add(&mut self, folder: Option<&[u8]>, key: &PrefixUsage) {
+impl Directories {
+    /// Adds one key. The keys of a directory come in a row, so only the last entry can still grow.
+    fn add(&mut self, directory: Option<&[u8]>, key: &PrefixUsage) {
         add(&mut self.total, key);
-        let Some(folder) = folder else { return add(&mut self.loose, key) };
+        let Some(directory) = directory else { return add(&mut self.loose, key) };
 
         match self.largest.last_mut() {
-            Some(last) if last.prefix == folder => add(last, key),
+            Some(last) if last.prefix == directory => add(last, key),
             _ => {
                 if self.largest.len() >= 2 * ENTRIES_MAX {
                     self.keep_largest();
                 }
-                self.largest.push(PrefixUsage { prefix: Bytes::copy_from_slice(folder), ..*key });
+                self.largest.push(PrefixUsage { prefix: Bytes::copy_from_slice(directory), ..*key });
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Combines the CRC-32C checksums of pieces into that of their concatenation, without reading the bytes again.
+//! Combines the CRC-32C checksums of chunks into the checksum of their concatenation, without reading the bytes again.
 //!
 //! Appending a given number of bytes is a linear map on the 32 bits of a checksum. The maps for 1, 2, 4 ... bytes are computed
 //! once. So combining takes a hundredth of the time of `crc32c::crc32c_combine`, which computes them on each call, and of the
@@ -7,7 +7,7 @@
 use std::array::from_fn;
 use std::sync::LazyLock;
 
-/// What becomes of each bit.
+/// A linear map over GF(2), stored as the image of each bit.
 type Map = [u32; 32];
 
 /// The maps for the powers of two.
@@ -23,7 +23,7 @@ fn mapped(map: &Map, checksum: u32) -> u32 {
     map.iter().enumerate().fold(0, |sum, (bit, &column)| sum ^ (column * (checksum >> bit & 1)))
 }
 
-/// The checksum of two pieces, one behind the other, of which the second has `second_bytes`.
+/// Returns the checksum of the concatenation of two chunks. `second_bytes` is the length of the second chunk.
 pub fn joined(first: u32, second: u32, second_bytes: usize) -> u32 {
     let powers = &POWERS[..(usize::BITS - second_bytes.leading_zeros()) as usize];
     let used = powers.iter().enumerate().filter(|(power, _)| second_bytes >> power & 1 == 1);

@@ -3,7 +3,7 @@
 use crate::error::DiskError;
 use std::io;
 
-pub(crate) use quorate_disk::is_left_behind;
+pub(crate) use quorate_disk::is_nfs_leftover;
 pub use quorate_disk::{Disk, DiskFile, DiskTimer, read_exact_at};
 
 /// Interprets the result of removing a file. Returns `false` if the file is in use and must be removed later. A file that
@@ -16,7 +16,7 @@ pub(crate) fn is_removed(path: &str, removed: io::Result<()>) -> Result<bool, Di
     }
 }
 
-/// Returns whether at least `bytes` are free. A disk that does not say has enough.
-pub(crate) fn has_room(disk: &dyn Disk, bytes: u64) -> bool {
+/// Returns whether at least `bytes` are free. Also returns true if the disk does not report its free space.
+pub(crate) fn has_free_space(disk: &dyn Disk, bytes: u64) -> bool {
     disk.free_bytes().is_none_or(|free| free >= bytes)
 }

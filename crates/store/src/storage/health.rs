@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// A corrupt record, as the index knows it.
-pub(crate) struct Wanted {
+/// The index entry of a corrupt record.
+pub(crate) struct DamagedRecord {
     pub(crate) key: Bytes,
     pub(crate) version: Version,
-    /// The latest copy from another member, if the corrupt bytes could not say whether it is right.
-    pub(crate) told: Option<Bytes>,
+    /// The latest copy from another member, if the corrupt bytes could not prove it right. A second, equal copy confirms it.
+    pub(crate) unconfirmed_copy: Option<Bytes>,
 }
 
 /// The known damage of a store. The locks here are taken last, and never held across a read of a file.
@@ -24,10 +24,10 @@ pub(crate) struct Wanted {
 pub(crate) struct Health {
     /// The first finding since the store was last sound.
     reason: Mutex<Option<String>>,
-    /// Every request asks, so this needs no lock. It changes only under the lock of `reason`.
+    /// Every request reads this flag, so it is an atomic. It changes only under the lock of `reason`.
     is_quarantined: AtomicBool,
     /// The corrupt records that are in use, as of the latest examination.
-    pub(crate) wanted: Mutex<BTreeMap<Revision, Wanted>>,
+    pub(crate) wanted: Mutex<BTreeMap<Revision, DamagedRecord>>,
 }
 
 impl Health {

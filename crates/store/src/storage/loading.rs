@@ -19,7 +19,7 @@ pub(crate) struct Loading {
     log: Opening,
     index: KeyIndex,
     leases: Leases,
-    /// How many keys there are whose newest version names a lease that does not exist.
+    /// The number of keys whose newest version names a lease that does not exist.
     unclaimed: u64,
     covered: Vec<Fingerprint>,
 }
@@ -73,7 +73,7 @@ impl Loading {
         Ok(self)
     }
 
-    /// Reads the next segment. After an error the rest is of no use.
+    /// Reads the next segment. After an error, the loader must be discarded.
     pub(crate) fn read(&mut self, reference: &SegmentRef) -> Result<(), DiskError> {
         let Self { log, index, leases, unclaimed, .. } = self;
         log.read(reference, &mut |entry| {
@@ -99,7 +99,7 @@ impl Loading {
         })
     }
 
-    /// Looks through all keys for those of leases that do not exist. Hardly any store has one.
+    /// Walks the whole index to find the keys whose lease does not exist. Such keys are rare.
     fn find_unclaimed(&mut self) {
         let Self { index, leases, .. } = self;
         index.walk(&KeyRange::all(), &mut |key, versions| {

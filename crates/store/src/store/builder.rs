@@ -19,7 +19,7 @@ const HISTORY: &str = "history";
 
 /// Takes records in revision order, and makes a store of them.
 pub struct StoreBuilder {
-    home: StoreDirectory,
+    store_dir: StoreDirectory,
     log: RevLog,
     digest: u64,
 }
@@ -27,13 +27,13 @@ pub struct StoreBuilder {
 impl StoreBuilder {
     /// Begins a store below `root`. Removes the files of an unfinished build, and refuses an existing store.
     pub fn begin(disk: Arc<dyn Disk>, root: &str, config: RevLogConfig) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
+        let (store_dir, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
         if checkpoint.is_some() {
             let source = std::io::Error::new(std::io::ErrorKind::AlreadyExists, "there is a store already");
             return Err(DiskError::io(root, source));
         }
-        let log = RevLog::open(disk, &home.directory(), config, &[], &mut |_| {})?;
-        Ok(Self { home, log, digest: 0 })
+        let log = RevLog::open(disk, &store_dir.directory(), config, &[], &mut |_| {})?;
+        Ok(Self { store_dir, log, digest: 0 })
     }
 
     /// Takes the next record: an encoded `mvccpb.KeyValue`, of a deletion the key only.
@@ -103,7 +103,7 @@ impl StoreBuilder {
             digest: if checkpoint.digest == 0 { self.digest } else { checkpoint.digest },
             ..checkpoint
         };
-        self.home.write_checkpoint(&checkpoint)?;
+        self.store_dir.write_checkpoint(&checkpoint)?;
         self.log.checkpointed()?;
         Ok(checkpoint)
     }
@@ -111,13 +111,13 @@ impl StoreBuilder {
 
 /// Changes what a store that nobody has open says of itself, durably. `root` as it is given to [`crate::store::Store`].
 pub fn amend(disk: Arc<dyn Disk>, root: &str, change: impl FnOnce(&mut Checkpoint)) -> Result<Checkpoint, DiskError> {
-    let (mut home, checkpoint) = StoreDirectory::open(disk, root)?;
+    let (mut store_dir, checkpoint) = StoreDirectory::open(disk, root)?;
     let Some(mut checkpoint) = checkpoint else {
         let source = std::io::Error::new(std::io::ErrorKind::NotFound, "there is no store");
         return Err(DiskError::io(root, source));
     };
     change(&mut checkpoint);
-    home.write_checkpoint(&checkpoint)?;
+    store_dir.write_checkpoint(&checkpoint)?;
     Ok(checkpoint)
 }
 

@@ -61,7 +61,13 @@ impl Store {
         self.is_checkpoint_under_way = true;
         self.bytes_since_checkpoint = 0;
         let index = self.saving.written.take();
-        Ok(CheckpointWriting { disk: self.disk.clone(), directory: self.home.directory(), segments, checkpoint, index })
+        Ok(CheckpointWriting {
+            disk: self.disk.clone(),
+            directory: self.store_dir.directory(),
+            segments,
+            checkpoint,
+            index,
+        })
     }
 
     /// Ends a checkpoint, given the result of writing it. The next steps of [`Store::maintain`] delete the obsolete
@@ -70,13 +76,13 @@ impl Store {
         self.is_checkpoint_under_way = false;
         if written.is_err() {
             self.log.fail();
-            self.home.fail();
+            self.store_dir.fail();
         }
 
         let index = written?;
         self.log.release_files();
-        self.home.remove_leftovers()?;
-        self.index_file_bytes = index_file::file_bytes(&*self.disk, &self.home.directory());
+        self.store_dir.remove_leftovers()?;
+        self.index_file_bytes = index_file::file_bytes(&*self.disk, &self.store_dir.directory());
         Ok(index)
     }
 

@@ -77,7 +77,7 @@ impl Store {
                     // The entry can be resumed only if the failed command has written nothing, because a retry runs the
                     // whole command again. A write would have raised the revision.
                     if matches!(error, DiskError::Corrupt { .. }) && applier.state.revision == revision {
-                        self.core.broken(&error);
+                        self.core.report_corruption(&error);
                         self.unfinished = Some(Unfinished { index, done, outcome, compacted });
                     }
                     return Err(error);

@@ -61,7 +61,7 @@ impl Store {
     /// Does one step of saving a file. Returns false if none is being saved.
     pub(super) fn continue_saving(&mut self, bytes_max: usize) -> bool {
         let Some(mut writer) = self.saving.writing.take() else { return false };
-        let stepped = match self.log.has_room_for_index() {
+        let stepped = match self.log.has_space_for_index() {
             true => writer.step(&self.core.state.read().index, bytes_max),
             false => Err(io::ErrorKind::StorageFull.into()),
         };
@@ -71,7 +71,7 @@ impl Store {
                 self.saving.covered.clone_from(&writer.coverage.fingerprints);
                 self.saving.written = Some(writer);
             }
-            Err(_) => remove_unused(&*self.disk, &self.home.directory()),
+            Err(_) => remove_unused(&*self.disk, &self.store_dir.directory()),
         }
         true
     }
@@ -87,7 +87,7 @@ impl Store {
         }
 
         if self.saving.writing.take().is_some() {
-            remove_unused(&*self.disk, &self.home.directory());
+            remove_unused(&*self.disk, &self.store_dir.directory());
         }
     }
 
@@ -111,9 +111,9 @@ impl Store {
             let index = &self.core.state.read().index;
             IndexSaving { appended: index.appended(), compacted: index.compacted(), ..IndexSaving::default() }
         };
-        match IndexWriter::begin(self.disk.clone(), self.home.directory(), &self.log) {
+        match IndexWriter::begin(self.disk.clone(), self.store_dir.directory(), &self.log) {
             Ok(writer) => self.saving.writing = Some(writer),
-            Err(_) => remove_unused(&*self.disk, &self.home.directory()),
+            Err(_) => remove_unused(&*self.disk, &self.store_dir.directory()),
         }
         self.saving.writing.is_some()
     }

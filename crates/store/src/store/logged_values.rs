@@ -41,17 +41,17 @@ impl<'a> LoggedValues<'a> {
     pub(super) fn rebuild(&self, items: &[Salvaged]) -> BTreeMap<u32, Record> {
         let (mut rebuilt, mut searches) = (BTreeMap::new(), BTreeMap::new());
         for item in items.iter().rev() {
-            let Salvaged::CorruptRecord(broken) = item else { continue };
-            let (left, misses) = searches.entry(&broken.key).or_insert_with(|| (self.candidates(&broken.key), 0));
+            let Salvaged::CorruptRecord(corrupt) = item else { continue };
+            let (left, misses) = searches.entry(&corrupt.key).or_insert_with(|| (self.candidates(&corrupt.key), 0));
 
             // The damage may have spared the value or the author.
-            let remains = remains_of(broken);
+            let remains = remains_of(corrupt);
             let proven = |Candidate { value, author }: &Candidate| {
                 let authors = [author, &remains.author].into_iter().filter(|_| value.len() == remains.value.len());
                 let records = authors.filter(|author| author.len() == remains.author.len());
                 records
-                    .map(|author| record_with(broken, value, author.clone()))
-                    .find(|record| record.encode().starts_with(&broken.checksum))
+                    .map(|author| record_with(corrupt, value, author.clone()))
+                    .find(|record| record.encode().starts_with(&corrupt.checksum))
             };
 
             let mut found = proven(&remains);
@@ -62,7 +62,7 @@ impl<'a> LoggedValues<'a> {
                     None => *misses += 1,
                 }
             }
-            rebuilt.extend(found.map(|record| (broken.entry.location.offset, record)));
+            rebuilt.extend(found.map(|record| (corrupt.entry.location.offset, record)));
         }
         rebuilt
     }
@@ -109,23 +109,23 @@ fn note_txn(txn: TxnRequest, note: &mut dyn FnMut(Bytes, Bytes)) {
 }
 
 /// Returns a record with zeros for its value and its author. It has the corrupt one's length, so commands cost the same with it.
-pub(super) fn placeholder(broken: &CorruptRecord) -> Record {
-    let version = Version::from(&broken.entry);
+pub(super) fn placeholder(corrupt: &CorruptRecord) -> Record {
+    let version = Version::from(&corrupt.entry);
     let value_bytes =
-        if version.is_deletion() { 0 } else { version.stored_bytes(&broken.key) as usize - broken.key.len() };
-    record_with(broken, &vec![0; value_bytes], vec![0; version.location.author_bytes.saturating_sub(1).into()].into())
+        if version.is_deletion() { 0 } else { version.stored_bytes(&corrupt.key) as usize - corrupt.key.len() };
+    record_with(corrupt, &vec![0; value_bytes], vec![0; version.location.author_bytes.saturating_sub(1).into()].into())
 }
 
-fn record_with(broken: &CorruptRecord, value: &[u8], author: Bytes) -> Record {
-    let (version, mut key_value) = (Version::from(&broken.entry), Vec::new());
-    version.put_key_value(&mut key_value, &broken.key, value);
+fn record_with(corrupt: &CorruptRecord, value: &[u8], author: Bytes) -> Record {
+    let (version, mut key_value) = (Version::from(&corrupt.entry), Vec::new());
+    version.put_key_value(&mut key_value, &corrupt.key, value);
     Record { revision: version.revision(), deletion: version.is_deletion(), key_value: key_value.into(), author }
 }
 
 /// Returns the bytes that lie where a corrupt record had its value and its author.
-fn remains_of(broken: &CorruptRecord) -> Candidate {
-    let payload = RECORD_OVERHEAD + usize::from(broken.entry.location.author_bytes);
-    let value = value_range(&placeholder(broken).key_value);
-    let part = |range: std::ops::Range<usize>| broken.bytes.slice_ref(broken.bytes.get(range).unwrap_or_default());
+fn remains_of(corrupt: &CorruptRecord) -> Candidate {
+    let payload = RECORD_OVERHEAD + usize::from(corrupt.entry.location.author_bytes);
+    let value = value_range(&placeholder(corrupt).key_value);
+    let part = |range: std::ops::Range<usize>| corrupt.bytes.slice_ref(corrupt.bytes.get(range).unwrap_or_default());
     Candidate { value: part(payload + value.start..payload + value.end), author: part(RECORD_OVERHEAD + 1..payload) }
 }

@@ -85,7 +85,7 @@ impl Store {
     /// The old files are deleted after the next checkpoint. If the member crashes before that checkpoint, it restarts
     /// with the old, damaged files.
     pub fn renew(&mut self) {
-        self.compaction.look_for_files();
+        self.compaction.request_rewrite();
     }
 
     /// Makes the next steps of [`Self::maintain`] remove every compacted value from the files. Normally a segment is

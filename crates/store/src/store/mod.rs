@@ -84,7 +84,7 @@ pub struct Position {
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     config: StoreConfig,
-    pub(crate) home: StoreDirectory,
+    pub(crate) store_dir: StoreDirectory,
     pub(crate) log: RevLog,
     pub(crate) core: Arc<Core>,
     hub: WatchHub,

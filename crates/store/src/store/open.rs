@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64};
 
 /// The store's reaction to a segment file that is missing, or whose records cannot be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OnBroken {
+enum OnCorruption {
     Refuse,
     Quarantine,
 }
@@ -41,7 +41,7 @@ enum OnBroken {
 impl Store {
     /// Opens the store in the directory `root`, or creates a new store there.
     pub fn open(disk: Arc<dyn Disk>, root: &str, config: StoreConfig, bootstrap: Bootstrap) -> Result<Self, DiskError> {
-        Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
+        Self::open_or(disk, root, config, bootstrap, OnCorruption::Refuse)
     }
 
     /// Opens the store like [`Self::open`], but tolerates segments whose records cannot be listed if the cluster has other members that can
@@ -55,7 +55,7 @@ impl Store {
         config: StoreConfig,
         bootstrap: Bootstrap,
     ) -> Result<Self, DiskError> {
-        Self::open_or(disk, root, config, bootstrap, OnBroken::Quarantine)
+        Self::open_or(disk, root, config, bootstrap, OnCorruption::Quarantine)
     }
 
     fn open_or(
@@ -63,12 +63,12 @@ impl Store {
         root: &str,
         config: StoreConfig,
         bootstrap: Bootstrap,
-        on_broken: OnBroken,
+        on_corruption: OnCorruption,
     ) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
+        let (store_dir, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
         let is_new = checkpoint.is_none();
         if is_new {
-            home.ensure_new()?;
+            store_dir.ensure_new()?;
         }
 
         let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
@@ -81,13 +81,14 @@ impl Store {
         });
 
         let loaded =
-            Loading::all(&disk, &home.directory(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
-        let (Loaded { log, index, leases, covered }, broken) = match loaded {
+            Loading::all(&disk, &store_dir.directory(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
+        let (Loaded { log, index, leases, covered }, corruption) = match loaded {
             Ok(loaded) => (loaded, None),
             Err(error @ DiskError::Corrupt { .. })
-                if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
+                if on_corruption == OnCorruption::Quarantine && checkpoint.members.len() > 1 =>
             {
-                let log = RevLog::without_records(disk.clone(), &home.directory(), config.revlog, &checkpoint.segments);
+                let log =
+                    RevLog::without_records(disk.clone(), &store_dir.directory(), config.revlog, &checkpoint.segments);
                 let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
                 (Loaded { log, index: KeyIndex::new(), leases, covered: Vec::new() }, Some(error))
             }
@@ -117,10 +118,10 @@ impl Store {
         });
         let hub = WatchHub::new(core.clone(), revision);
         let mut store = Self {
-            index_file_bytes: index_file::file_bytes(&*disk, &home.directory()),
+            index_file_bytes: index_file::file_bytes(&*disk, &store_dir.directory()),
             disk,
             config,
-            home,
+            store_dir,
             log,
             core,
             hub,
@@ -138,7 +139,7 @@ impl Store {
         store.core.set_auth(&auth);
         store.core.publish_limits(&store.core.state.read());
         store.count_sizes();
-        if let Some(error) = broken {
+        if let Some(error) = corruption {
             store.quarantine(&error.to_string());
         }
         store.reader().repair().doubt();
@@ -153,9 +154,9 @@ impl Store {
     /// The store can open despite such damage, for example by reading the checkpoint's second copy. A quarantined store
     /// writes nothing. Returns the errors that were found in those files.
     pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
-        let damaged = self.home.take_damaged();
+        let damaged = self.store_dir.take_damaged();
         if !damaged.is_empty() && !self.reader().health().is_quarantined() {
-            self.home.write_current()?;
+            self.store_dir.write_current()?;
             self.checkpoint()?;
         }
         Ok(damaged)
@@ -163,12 +164,12 @@ impl Store {
 
     /// Begins to receive a snapshot into a separate directory. The current store stays in use.
     pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
-        self.home.receive(self.log.view(), self.core.health.is_sound())
+        self.store_dir.receive(self.log.view(), self.core.health.is_sound())
     }
 
     /// Deletes the files of a snapshot that will not be installed. No snapshot may be arriving.
     pub fn delete_received(&self) -> Result<(), DiskError> {
-        self.home.remove_other_generations()
+        self.store_dir.remove_other_generations()
     }
 
     /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
@@ -180,10 +181,10 @@ impl Store {
     pub fn install(&mut self, received: Received) -> Result<(), DiskError> {
         assert!(!self.is_checkpoint_under_way, "a store is replaced when its checkpoint has ended");
 
-        self.home.promote(&received)?;
+        self.store_dir.promote(&received)?;
         let Received { checkpoint, loading, .. } = received;
         let read_now =
-            || Loading::begin(self.disk.clone(), &self.home.directory(), &checkpoint).read_uncovered(&checkpoint);
+            || Loading::begin(self.disk.clone(), &self.store_dir.directory(), &checkpoint).read_uncovered(&checkpoint);
         let Loaded { log, index, leases, .. } = loading.map_or_else(read_now, Ok)?.finish(self.config.revlog)?;
         let state = state_of(&checkpoint, &log, index, leases);
         let revision = state.revision;

@@ -14,7 +14,7 @@ use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
 use crate::reader::{NeededValues, StoreReader};
-use crate::storage::health::Wanted;
+use crate::storage::health::DamagedRecord;
 use crate::storage::key_index::{KeyIndex, Version, substitute_footer};
 use crate::storage::revlog::{
     CHECKSUM_BYTES, FORMAT_VERSION, Found, Location, Segment, SegmentSet, decode, key_fields, listing, salvage,
@@ -61,7 +61,7 @@ pub struct Repaired {
     pub left: usize,
 }
 
-/// Finds this store's corrupt records, takes copies of them, and lends copies to other members. Any thread may use it.
+/// Finds and repairs this store's corrupt records, and serves copies of records to other members. Any thread may use it.
 #[derive(Clone, Copy)]
 pub struct Repair<'a> {
     reader: &'a StoreReader,
@@ -89,11 +89,11 @@ impl Repair<'_> {
         }
         let Some(mut wanted) = found else { return Examined::TooMany };
         for (revision, record) in &mut wanted {
-            record.told = known.remove(revision).and_then(|before| before.told);
+            record.unconfirmed_copy = known.remove(revision).and_then(|before| before.unconfirmed_copy);
         }
 
-        let broken: BTreeSet<u32> = wanted.values().map(|wanted| wanted.version.location.segment).collect();
-        for segment in suspects.iter().filter(|segment| !broken.contains(&segment.id())) {
+        let corrupt: BTreeSet<u32> = wanted.values().map(|wanted| wanted.version.location.segment).collect();
+        for segment in suspects.iter().filter(|segment| !corrupt.contains(&segment.id())) {
             segment.condition().mark_examined();
         }
         *known = wanted;
@@ -107,7 +107,7 @@ impl Repair<'_> {
 
     /// Reads the live records of some segments, and returns the corrupt ones, or `None` if they are too many. A segment whose
     /// footer is corrupt gets a substitute.
-    fn find_corrupt(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, Wanted>> {
+    fn find_corrupt(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, DamagedRecord>> {
         if suspects.iter().any(|segment| segment.condition().is_foreign()) {
             return None;
         }
@@ -131,7 +131,7 @@ impl Repair<'_> {
                 }
                 if !is_whole(&view, &key, &version) {
                     bytes += u64::from(version.location.length);
-                    wanted.insert(version.revision(), Wanted { key, version, told: None });
+                    wanted.insert(version.revision(), DamagedRecord { key, version, unconfirmed_copy: None });
                 }
             }
             if wanted.len() > WANTED_MAX || bytes > WANTED_BYTES_MAX {
@@ -164,14 +164,18 @@ impl Repair<'_> {
         if self.reader.core.health.is_sound() {
             let state = self.reader.core.state.read();
             let suspect = state.view.suspects().next()?;
-            self.reader.core.broken(&DiskError::corrupt(suspect.path(), 0, "a part of this file could not be read"));
+            self.reader.core.report_corruption(&DiskError::corrupt(
+                suspect.path(),
+                0,
+                "a part of this file could not be read",
+            ));
         }
         self.reader.health().corrupt_reason()
     }
 
     /// Returns the names of the first damaged records, as many as fit in one request.
     pub fn wanted(&self) -> Vec<RecordName> {
-        let name = |wanted: &Wanted| RecordName { main: wanted.version.main, sub: wanted.version.sub };
+        let name = |wanted: &DamagedRecord| RecordName { main: wanted.version.main, sub: wanted.version.sub };
         self.reader.core.health.wanted.lock().values().take(NAMES_MAX).map(name).collect()
     }
 
@@ -231,12 +235,13 @@ impl Repair<'_> {
         let (location, is_confirmed) = {
             let mut all = self.reader.core.health.wanted.lock();
             let wanted = all.get_mut(&revision).filter(|wanted| fits(record, &wanted.key, &wanted.version))?;
-            (wanted.version.location, wanted.told.replace(record.clone()).as_ref() == Some(record))
+            (wanted.version.location, wanted.unconfirmed_copy.replace(record.clone()).as_ref() == Some(record))
         };
 
         let segment = self.reader.core.state.read().view.segment(location.segment)?.clone();
-        let is_proven = segment.read_raw(location).is_some_and(|broken| {
-            broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES] || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
+        let is_proven = segment.read_raw(location).is_some_and(|corrupt| {
+            corrupt[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES]
+                || corrupt[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
         });
         if !is_proven && !is_confirmed {
             return None;
@@ -294,13 +299,13 @@ pub(super) fn versions_in(
     range: KeyRange,
     found: &mut Vec<(Bytes, Version)>,
 ) -> Option<KeyRange> {
-    let (mut looked, mut resume) = (0, None);
+    let (mut visited, mut resume) = (0, None);
     index.walk(&range, &mut |key, versions| {
-        if looked == KEYS_PER_TURN {
+        if visited == KEYS_PER_TURN {
             resume = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
-        looked += 1;
+        visited += 1;
         let concerned = versions.iter().filter(|version| segments.contains(&version.location.segment));
         found.extend(concerned.map(|version| (Bytes::copy_from_slice(key), version)));
         ControlFlow::Continue(())

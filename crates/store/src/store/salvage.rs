@@ -39,8 +39,8 @@ pub struct Salvage {
 impl Salvage {
     /// Opens the store below `root`. One copy of its checkpoint must be whole.
     pub fn open(disk: Arc<dyn Disk>, root: &str) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
-        let directory = home.directory();
+        let (store_dir, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
+        let directory = store_dir.directory();
         let checkpoint =
             checkpoint.ok_or_else(|| DiskError::corrupt(&directory, 0, "the file CHECKPOINT is missing"))?;
 
@@ -90,11 +90,11 @@ impl Salvage {
             for item in items {
                 let record = match item {
                     Salvaged::Record(record) => record,
-                    Salvaged::CorruptRecord(broken) => {
-                        rebuilt.remove(&broken.entry.location.offset).unwrap_or_else(|| {
-                            let record = placeholder(&broken);
+                    Salvaged::CorruptRecord(corrupt) => {
+                        rebuilt.remove(&corrupt.entry.location.offset).unwrap_or_else(|| {
+                            let record = placeholder(&corrupt);
                             if !value_range(&record.key_value).is_empty() {
-                                placeholders.push((broken.key, record.revision));
+                                placeholders.push((corrupt.key, record.revision));
                             }
                             record
                         })

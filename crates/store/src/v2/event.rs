@@ -4,20 +4,20 @@ use bytes::Bytes;
 
 const NS_PER_S: i64 = 1_000_000_000;
 
-/// What happened.
+/// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Read; never in the history.
+    /// The node was read. Such events are never in the history.
     Get,
-    /// Made, or made anew.
+    /// The node was created or replaced.
     Set,
-    /// Made where nothing was.
+    /// The node was created, and did not exist before.
     Create,
     /// Changed in place.
     Update,
     /// Removed.
     Delete,
-    /// Removed by age.
+    /// The node's TTL expired.
     Expire,
     /// Changed in place under a condition.
     CompareAndSwap,
@@ -37,7 +37,7 @@ impl Action {
         Self::CompareAndDelete,
     ];
 
-    /// The API's name.
+    /// Returns the action's name in the v2 API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -61,37 +61,37 @@ impl Action {
     }
 }
 
-/// A node as an answer shows it.
+/// A copy of a node, as a response shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
-    /// With the tree's first part.
+    /// The full path, including the top-level directory such as `/1`.
     pub path: Bytes,
-    /// Of a file that is there; empty values are told.
+    /// The value of an existing file, even if it is empty.
     pub value: Option<Bytes>,
     /// Whether it is a directory.
     pub dir: bool,
-    /// When it dies, ns since 1970.
+    /// The expiration time, in ns since 1970.
     pub expiration_ns: Option<i64>,
-    /// The seconds left to it, rounded up; 0 or less when it is late.
+    /// The remaining TTL in seconds, rounded up. It is 0 or less if the expiry is overdue.
     pub ttl_s: i64,
     /// The index of its newest change.
     pub modified_index: u64,
-    /// The index at which it was made.
+    /// The index at which the node was created.
     pub created_index: u64,
-    /// Of a directory that was read.
+    /// The children, if the node is a directory that was read.
     pub children: Vec<Self>,
 }
 
-/// One change, or one reading.
+/// The result of one change or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What kind.
+    /// The kind of the event.
     pub action: Action,
-    /// The node behind it.
+    /// The node after the event.
     pub node: Image,
-    /// The node before it.
+    /// The node before the event.
     pub prev_node: Option<Image>,
-    /// Only the time to live was renewed: nobody is woken.
+    /// Whether only the TTL was renewed. Watchers are not notified of such an event.
     pub refresh: bool,
 }
 
@@ -101,19 +101,19 @@ impl Event {
         self.node.modified_index
     }
 
-    /// Whether it made something that was not there.
+    /// Returns whether the event created a node that did not exist.
     pub fn is_creation(&self) -> bool {
         self.action == Action::Create || (self.action == Action::Set && self.prev_node.is_none())
     }
 
-    /// Bytes that a waiting copy holds at the most.
+    /// Returns an upper bound on the memory that a queued copy of the event holds.
     pub(super) fn bytes(&self) -> usize {
         let of = |image: &Image| image.path.len() + image.value.as_ref().map_or(0, Bytes::len);
         size_of::<Self>() + of(&self.node) + self.prev_node.as_ref().map_or(0, of)
     }
 }
 
-/// What is left until `expiration_ns`, seconds, rounded up.
+/// Returns the seconds until `expiration_ns`, rounded up.
 pub(super) fn seconds_left(expiration_ns: i64, now_ns: i64) -> i64 {
     let left = expiration_ns.saturating_sub(now_ns);
     left / NS_PER_S + i64::from(left % NS_PER_S > 0)

@@ -1,21 +1,21 @@
 //! The errors of v2 requests: etcd's codes, and the details that clients get with them.
 
-/// The codes that the tree gives.
+/// The error codes of operations on the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// No node of that path.
+    /// No node has this path.
     KeyNotFound = 100,
-    /// A previous value or index is another.
+    /// The previous value or index does not match.
     TestFailed = 101,
     /// A directory where a file is needed.
     NotFile = 102,
     /// A file where a directory is needed.
     NotDirectory = 104,
-    /// Something of that path exists.
+    /// A node with this path already exists.
     NodeExists = 105,
-    /// The root, or a first part of the tree, cannot be changed.
+    /// The root and `/1` cannot be changed.
     RootReadOnly = 107,
-    /// Only empty directories go without `recursive`.
+    /// Deleting a directory that is not empty needs `recursive`.
     DirectoryNotEmpty = 108,
     /// The history no longer reaches back to the index.
     EventIndexCleared = 401,
@@ -26,18 +26,18 @@ pub enum Code {
 }
 
 impl Code {
-    /// The API's number.
+    /// Returns the code's number in the v2 API.
     pub fn number(self) -> u16 {
         self as u16
     }
 }
 
-/// A request that nothing came of; the tree is as it was.
+/// The error of a v2 request. The tree is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What kind.
+    /// The error code.
     pub code: Code,
-    /// A path (with the tree's first part) or what was compared.
+    /// A full path (including the top-level directory), or the values that were compared.
     pub cause: Vec<u8>,
     /// The tree's index.
     pub index: u64,

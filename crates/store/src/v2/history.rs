@@ -9,9 +9,9 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Events kept (etcd's number).
+/// The most events in the history, as in etcd.
 pub(super) const EVENTS_MAX: usize = 1_000;
-/// Bytes of values in them, but for the newest one.
+/// The most bytes of values in the history, not counting the newest event.
 const VALUES_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl History {
         self.events.iter()
     }
 
-    /// The events from `since` on that somebody at `path` asks for; `index` is the tree's.
+    /// Returns the events from index `since` on that match a watcher of `path`. `index` is the tree's current index.
     pub(super) fn scan<'a>(
         &'a self,
         path: &'a [u8],
@@ -68,7 +68,7 @@ fn concerns(event: &Event, path: &[u8], recursive: bool) -> bool {
     if own == path || (recursive && is_below(own, path)) {
         return true;
     }
-    // A directory that goes takes everything below it along.
+    // Removing a directory removes everything below it.
     let was_directory = event.prev_node.as_ref().is_some_and(|prev| prev.dir);
     matches!(event.action, Action::Delete | Action::Expire) && was_directory && is_below(path, own)
 }

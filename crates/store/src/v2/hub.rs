@@ -16,25 +16,25 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Watchers at one member at the most.
+/// The most watchers at one member.
 pub const WATCHERS_MAX: usize = 65_536;
-/// Events that wait for a slow stream (etcd's number), beside those of the history that it began with.
+/// The most events that are queued for a slow stream, as in etcd. The events from the history at its start do not count.
 pub const STREAM_EVENTS_MAX: usize = 100;
-/// Bytes of events that wait for a slow stream, unless it is a single event.
+/// The most bytes of events that are queued for a slow stream. A single event may exceed this limit.
 pub const STREAM_BYTES_MAX: usize = 1 << 20;
 /// The bytes of events between two sweeps. A sweep ends the watchers that have left an event untaken since the sweep before.
 pub const SWEEP_BYTES: usize = 32 << 20;
 
-/// What somebody waits for.
+/// The parameters of a watch.
 #[derive(Clone, Debug)]
 pub struct WatchSpec {
-    /// With the tree's first part.
+    /// The full path, including the top-level directory such as `/1`.
     pub path: Vec<u8>,
-    /// Everything below it, too.
+    /// Whether the watch includes all nodes below the path.
     pub recursive: bool,
-    /// More than one event.
+    /// Whether the watch continues after its first event.
     pub stream: bool,
-    /// The first index wanted; 0: what comes from here on.
+    /// The first index to deliver, or 0 for future events only.
     pub since: u64,
 }
 
@@ -55,7 +55,7 @@ struct Slot {
 struct Waiting {
     events: VecDeque<Arc<Event>>,
     bytes: usize,
-    /// Of the newest event that was put in.
+    /// The index of the newest queued event.
     index: u64,
     is_ended: bool,
 }
@@ -95,14 +95,14 @@ pub struct Watcher {
     pub index: u64,
 }
 
-/// What a watcher finds.
+/// The result of polling a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Taken {
     /// An event.
     Event(Arc<Event>),
-    /// Nothing yet: wait for the call.
+    /// No event is queued. Wait for the [`Wake`] callback.
     Nothing,
-    /// Nothing ever more.
+    /// The watch has ended.
     End,
 }
 
@@ -128,7 +128,7 @@ impl Drop for Watcher {
 }
 
 impl Slot {
-    /// Puts an event in; whether the watcher stays.
+    /// Queues an event. Returns whether the watcher stays registered.
     fn put(&self, event: &Arc<Event>) -> bool {
         let mut waiting = self.waiting.lock();
         if waiting.is_ended {
@@ -202,13 +202,13 @@ impl Hub {
         self.0.registered.lock().count as u64
     }
 
-    /// The index at which users and roles changed last, as far as was seen since start: whoever was let through before it is to be
-    /// judged again.
+    /// Returns the index of the last change of users or roles that this member has seen since it started. A request that was
+    /// authorized before that index must be authorized again.
     pub(crate) fn accounts_index(&self) -> u64 {
         self.0.accounts_index.load(Ordering::Acquire)
     }
 
-    /// Begins to watch a tree that nobody changes meanwhile.
+    /// Starts a watch. The tree must not change during the call.
     pub(crate) fn watch(&self, tree: &Tree, spec: &WatchSpec, wake: Wake) -> Result<Watcher, Fault> {
         let index = tree.index();
         let path = clean(&spec.path);
@@ -240,10 +240,11 @@ impl Hub {
         Ok(Watcher { hub: self.clone(), path, id, slot, index })
     }
 
-    /// Hands an event out: to who watches its path, recursively above it, and below it what `removed` held.
+    /// Delivers an event to the watchers of its path, to recursive watchers above it, and to watchers of nodes within
+    /// `removed`.
     pub(super) fn notify(&self, event: &Arc<Event>, removed: Option<&Node>) {
         if is_below(&event.node.path, SECURITY) {
-            // Before anybody is handed a later event.
+            // Store the index before any watcher gets a later event.
             self.0.accounts_index.store(event.index(), Ordering::Release);
         }
         let mut registered = self.0.registered.lock();
@@ -278,7 +279,8 @@ impl Hub {
         }
     }
 
-    /// The tree was replaced by a snapshot: nobody can say what happened in between, so everybody has to ask again.
+    /// Ends all watchers after a snapshot has replaced the tree. The events in between are unknown, so clients must watch
+    /// again.
     pub(crate) fn end_all(&self) {
         let ended = {
             let mut registered = self.0.registered.lock();

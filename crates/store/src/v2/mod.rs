@@ -32,15 +32,15 @@ pub(crate) use tree::Tree;
 
 use std::sync::Arc;
 
-/// Below it lie the keys of clients.
+/// The top-level directory for the keys of clients.
 pub const KEYS: &[u8] = b"/1";
-/// Below it lie users and roles; made, as in etcd, with the first of them.
+/// The top-level directory for users and roles. As in etcd, it is created with the first of them.
 pub const SECURITY: &[u8] = b"/2";
 
-/// What a change came to.
+/// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeOutcome {
-    /// The tree's index behind it.
+    /// The tree's index after the change.
     pub index: u64,
     /// The event, or why there is none.
     pub outcome: Result<Arc<Event>, Fault>,

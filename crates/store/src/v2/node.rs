@@ -1,4 +1,4 @@
-//! One node: a file or a directory. Paths are made on the way down, not kept.
+//! One node: a file or a directory. Nodes do not store their paths; a traversal builds them.
 
 use super::event::{Image, seconds_left};
 use super::path::{join, names};
@@ -6,7 +6,7 @@ use crate::meta::quota::CHANGE_BYTES;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// By name; the order of the bytes is the order of listings.
+/// The children of a directory by name. Listings use the same byte order.
 pub(super) type Children = BTreeMap<Box<[u8]>, Node>;
 
 /// What a node holds.
@@ -21,7 +21,7 @@ pub(super) struct Node {
     pub(super) content: Content,
     pub(super) modified_index: u64,
     pub(super) created_index: u64,
-    /// ns since 1970; 0: never.
+    /// The expiration time in ns since 1970, or 0 if the node never expires.
     pub(super) expiration_ns: i64,
 }
 
@@ -46,7 +46,7 @@ impl Node {
         }
     }
 
-    /// What the node itself counts for the quota, under this name.
+    /// Returns the bytes that the node, without its children, counts toward the quota under this name.
     pub(super) fn bytes(&self, name: &[u8]) -> u64 {
         CHANGE_BYTES + (name.len() + self.value().map_or(0, Bytes::len)) as u64
     }
@@ -88,7 +88,7 @@ impl Node {
         true
     }
 
-    /// How an answer shows it. Names that begin with `_` are left out below it.
+    /// Returns the node as a response shows it. Descendants whose names begin with `_` are left out.
     pub(super) fn image(&self, path: &[u8], depth: Depth, now_ns: i64) -> Image {
         let mut children = Vec::new();
         if depth != Depth::Node
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Calls with everything at and below the node, parents first.
+    /// Visits the node and all its descendants, parents first.
     pub(super) fn walk(&self, path: &[u8], visit: &mut dyn FnMut(&[u8], &Self)) {
         visit(path, self);
         for (name, child) in self.children().into_iter().flatten() {

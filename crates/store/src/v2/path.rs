@@ -38,12 +38,12 @@ pub fn is_clean(path: &[u8]) -> bool {
     names.next() == Some(b"") && names.all(|name| !matches!(name, b"" | b"." | b".."))
 }
 
-/// A path as [`clean`] leaves it; most are.
+/// Like [`clean`], but does not copy a path that is already clean.
 pub(super) fn cleaned(path: &[u8]) -> Cow<'_, [u8]> {
     if is_clean(path) && !path.is_empty() { Cow::Borrowed(path) } else { Cow::Owned(clean(path)) }
 }
 
-/// Names in a path at the most: what lies in each other is read, shown and dropped by functions that call themselves.
+/// The most components in a path. Reading, encoding and dropping nested nodes is recursive, so the depth must be bounded.
 pub const DEPTH_MAX: usize = 1_000;
 
 /// Whether a clean path has more than [`DEPTH_MAX`] names.
@@ -81,7 +81,8 @@ pub(super) fn is_below(path: &[u8], ancestor: &[u8]) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.first() == Some(&b'/'))
 }
 
-/// Whether somebody at `watched`, at or above `path`, does not see it: a name below `watched` begins with `_`.
+/// Returns whether `path` is hidden from a watcher of `watched`, which is at or above it: a name below `watched` begins with
+/// `_`.
 pub(super) fn is_hidden(watched: &[u8], path: &[u8]) -> bool {
     let rest = if watched == b"/" { path } else { path.get(watched.len()..).unwrap_or(&[]) };
     names(rest).any(|name| name.first() == Some(&b'_'))

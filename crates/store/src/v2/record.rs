@@ -25,7 +25,7 @@ pub(super) fn member_path(id: u64) -> Bytes {
 }
 
 impl Tree {
-    /// As a checkpoint recorded it.
+    /// Loads the tree from a checkpoint's record.
     pub(crate) fn load(record: Option<&V2Record>) -> Self {
         let mut tree = Self::empty();
         let Some(record) = record else {
@@ -55,7 +55,7 @@ impl Tree {
         tree
     }
 
-    /// For a checkpoint.
+    /// Returns the record for a checkpoint.
     pub(crate) fn record(&self) -> V2Record {
         let mut nodes = Vec::new();
         self.walk(&mut |path, node| {
@@ -90,7 +90,7 @@ fn event_of(event: &V2Event) -> Event {
         node.value = None;
     }
     Event {
-        // A name that this release does not know is at least a change.
+        // Treat an action that this release does not know as `Set`.
         action: Action::of_name(&event.action).unwrap_or(Action::Set),
         node,
         prev_node: event.prev_node.as_ref().map(image),

@@ -5,7 +5,7 @@ use super::stats::Stats;
 use super::tree::Tree;
 use quorate_proto::quoratepb::{V2Change, V2Record};
 
-/// A tree that nobody watches. The same changes in the same order make the indexes that they made before.
+/// A tree without watchers. Replaying the same changes in the same order reproduces their indexes.
 pub struct Replay {
     tree: Tree,
     hub: Hub,
@@ -13,7 +13,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins with a record, or with nothing. Events that do not end, without a gap, at the record's index are left out.
+    /// Starts from a record, which may be empty. Events are dropped unless they lead up to the record's index without a gap.
     pub fn begin(mut record: V2Record) -> Self {
         let index_of = |at: usize| record.events[at].node.as_ref().map_or(0, |node| node.modified_index);
         let count = record.events.len();
@@ -23,12 +23,12 @@ impl Replay {
         Self { tree: Tree::load(Some(&record)), hub: Hub::default(), stats: Stats::default() }
     }
 
-    /// A client's change; one that was refused then is refused again.
+    /// Applies a client's change. A change that was originally refused is refused again.
     pub fn change(&mut self, change: &V2Change) {
         self.tree.change(change, &self.hub, &self.stats);
     }
 
-    /// What died of age by a time.
+    /// Removes the nodes that expire by `time_ns`.
     pub fn expire(&mut self, time_ns: i64) {
         self.tree.expire(time_ns, &self.hub, &self.stats);
     }
@@ -43,7 +43,7 @@ impl Replay {
         self.tree.note_version();
     }
 
-    /// What it came to.
+    /// Returns the resulting tree.
     pub fn record(&self) -> V2Record {
         self.tree.record()
     }

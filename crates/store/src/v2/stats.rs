@@ -53,7 +53,7 @@ counters! {
     compare_and_delete_success,
     /// Of `compareAndDelete`.
     compare_and_delete_fail,
-    /// Nodes that died of age.
+    /// Nodes that expired.
     expire_count,
     /// Of all reads, those of whole directories.
     recursive_gets,
@@ -77,7 +77,7 @@ impl Stats {
         (if succeeded { success } else { fail }).fetch_add(1, Relaxed);
     }
 
-    /// Somebody reads a whole directory; it is counted as a read, too.
+    /// Counts a recursive read of a directory. It also counts as an ordinary read.
     pub(crate) fn count_recursive_get(&self) {
         self.recursive_gets.fetch_add(1, Relaxed);
     }

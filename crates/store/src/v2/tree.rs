@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// What dies before it (2000-01-01) does not die: a time that overflowed on its way here.
+/// An expiration time before this one (2000-01-01) is the result of an overflow, and means that the node never expires.
 const EXPIRATION_NS_MIN: i64 = 946_684_800_000_000_000;
 /// Digits of an in-order key.
 const IN_ORDER_DIGITS: usize = 20;
@@ -24,17 +24,17 @@ const IN_ORDER_DIGITS: usize = 20;
 pub(crate) struct Tree {
     root: Node,
     index: u64,
-    /// What the nodes count for the quota.
+    /// The bytes that the nodes count toward the quota.
     bytes: u64,
-    /// Of every node that dies: when, and where.
+    /// The expiration time and path of every node that has a TTL.
     deadlines: BTreeSet<(i64, Box<[u8]>)>,
     history: History,
     /// The tree's clock at its newest command, ns since 1970; 0: it has none yet.
     pub(crate) time_ns: i64,
 }
 
-/// What a change sets.
-struct Wanted<'a> {
+/// The path and contents that a change writes.
+struct NodeWrite<'a> {
     path: &'a [u8],
     value: &'a Bytes,
     dir: bool,
@@ -44,7 +44,7 @@ struct Wanted<'a> {
     now_ns: i64,
 }
 
-/// What an event took away, for those who watch below it.
+/// The subtree that an event removed. The watchers within it must be notified.
 type Removed = Option<Node>;
 
 impl Tree {
@@ -56,8 +56,8 @@ impl Tree {
     }
 
     pub(super) fn load_node(&mut self, parent: &[u8], name: &[u8], node: Node, path: &[u8]) {
-        // The tree's first parts exist in every tree; a record without a node's parent cannot be written here, but may come
-        // from elsewhere.
+        // The top-level directories exist in every tree. This store never records a node without its parent, but an imported
+        // record may do so.
         let expiration_ns = node.expiration_ns;
         let children = if is_too_deep(path) { None } else { self.find_mut(parent).and_then(Node::children_mut) };
         if let Some(Entry::Vacant(place)) = children.map(|children| children.entry(name.into())) {
@@ -86,17 +86,17 @@ impl Tree {
         &self.history
     }
 
-    /// The newest change's.
+    /// Returns the index of the newest change.
     pub(crate) fn index(&self) -> u64 {
         self.index
     }
 
-    /// What the nodes count for the quota.
+    /// Returns the bytes that the nodes count toward the quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// When the next node dies, ns since 1970.
+    /// Returns the earliest expiration time, in ns since 1970.
     pub(crate) fn next_deadline_ns(&self) -> Option<i64> {
         self.deadlines.first().map(|&(deadline_ns, _)| deadline_ns)
     }
@@ -129,7 +129,7 @@ impl Tree {
         Ok(node)
     }
 
-    /// What only exists as a whole.
+    /// Refuses changes to the root and to `/1`, which are read-only.
     fn check_writable(&self, path: &[u8]) -> Result<(), Fault> {
         if path == b"/" || path == KEYS {
             return Err(self.fault(Code::RootReadOnly, *b"/"));
@@ -149,10 +149,10 @@ impl Tree {
         self.find(path).ok()?.value()
     }
 
-    /// Makes a change that a client asked for, and wakes whoever waits for it.
+    /// Applies a client's change, and notifies its watchers.
     pub(crate) fn change(&mut self, change: &V2Change, hub: &Hub, stats: &Stats) -> ChangeOutcome {
         let path = cleaned(&change.path);
-        let wanted = Wanted {
+        let node_write = NodeWrite {
             path: &path,
             value: &change.value,
             dir: change.dir,
@@ -162,20 +162,20 @@ impl Tree {
         };
         let compares = change.prev_index > 0 || !change.prev_value.is_empty();
         let (action, done) = match (change.method(), change.prev_exist) {
-            (Method::Post, _) => (Action::Create, self.create_in_order(&wanted)),
-            (Method::Put, Some(false)) => (Action::Create, self.create(&wanted, Action::Create)),
-            (Method::Put, Some(true)) if !compares => (Action::Update, self.update(&wanted)),
-            (Method::Put, _) if compares => (Action::CompareAndSwap, self.compare_and_swap(&wanted, change)),
-            (Method::Put, _) => (Action::Set, self.set(&wanted)),
-            (Method::Delete, _) if compares => (Action::CompareAndDelete, self.compare_and_delete(&wanted, change)),
-            (Method::Delete, _) => (Action::Delete, self.delete(&wanted, change.recursive)),
+            (Method::Post, _) => (Action::Create, self.create_in_order(&node_write)),
+            (Method::Put, Some(false)) => (Action::Create, self.create(&node_write, Action::Create)),
+            (Method::Put, Some(true)) if !compares => (Action::Update, self.update(&node_write)),
+            (Method::Put, _) if compares => (Action::CompareAndSwap, self.compare_and_swap(&node_write, change)),
+            (Method::Put, _) => (Action::Set, self.set(&node_write)),
+            (Method::Delete, _) if compares => (Action::CompareAndDelete, self.compare_and_delete(&node_write, change)),
+            (Method::Delete, _) => (Action::Delete, self.delete(&node_write, change.recursive)),
         };
         stats.count(action, done.is_ok());
         let outcome = done.map(|(event, removed)| self.record_event(event, removed.as_ref(), hub));
         ChangeOutcome { index: self.index, outcome }
     }
 
-    /// Removes what was to die by `now_ns`, the earliest first.
+    /// Removes the nodes that expire by `now_ns`, the earliest first.
     pub(crate) fn expire(&mut self, now_ns: i64, hub: &Hub, stats: &Stats) -> Vec<Arc<Event>> {
         let mut events = Vec::new();
         while let Some((deadline_ns, path)) = self.deadlines.first().cloned()
@@ -199,7 +199,8 @@ impl Tree {
         }
     }
 
-    /// A change of what etcd keeps in the same tree and this store elsewhere: the index counts it.
+    /// Counts a change of a member's record in the index. etcd keeps those records in the tree, and this store keeps them
+    /// elsewhere.
     pub(crate) fn note_member(&mut self, id: u64) {
         self.note(member_path(id));
     }
@@ -226,30 +227,30 @@ impl Tree {
         event
     }
 
-    // --- Operations: each answers the event of the next index, with the tree changed, or leaves it alone ---
+    // --- Operations: each changes the tree and returns the event for the next index, or fails and changes nothing ---
 
-    fn set(&mut self, wanted: &Wanted<'_>) -> Result<(Event, Removed), Fault> {
-        if !wanted.refresh {
-            return self.create(wanted, Action::Set);
+    fn set(&mut self, node_write: &NodeWrite<'_>) -> Result<(Event, Removed), Fault> {
+        if !node_write.refresh {
+            return self.create(node_write, Action::Set);
         }
-        let kept = self.find(wanted.path)?.value().cloned().unwrap_or_default();
-        let (event, removed) = self.create(&Wanted { value: &kept, ..*wanted }, Action::Set)?;
+        let kept = self.find(node_write.path)?.value().cloned().unwrap_or_default();
+        let (event, removed) = self.create(&NodeWrite { value: &kept, ..*node_write }, Action::Set)?;
         Ok((Event { refresh: true, ..event }, removed))
     }
 
-    fn create_in_order(&mut self, wanted: &Wanted<'_>) -> Result<(Event, Removed), Fault> {
+    fn create_in_order(&mut self, node_write: &NodeWrite<'_>) -> Result<(Event, Removed), Fault> {
         let name = format!("{:0width$}", self.index + 1, width = IN_ORDER_DIGITS);
-        let path = join(wanted.path, name.as_bytes());
-        self.create(&Wanted { path: &path, ..*wanted }, Action::Create)
+        let path = join(node_write.path, name.as_bytes());
+        self.create(&NodeWrite { path: &path, ..*node_write }, Action::Create)
     }
 
     /// Makes a node with the directories on the way; a set replaces a file.
-    fn create(&mut self, wanted: &Wanted<'_>, action: Action) -> Result<(Event, Removed), Fault> {
-        let path = wanted.path;
+    fn create(&mut self, node_write: &NodeWrite<'_>, action: Action) -> Result<(Event, Removed), Fault> {
+        let path = node_write.path;
         self.check_writable(path)?;
         let prev_node = match self.find(path) {
             Ok(node) if action == Action::Set && !node.is_directory() => {
-                Some(node.image(path, Depth::Node, wanted.now_ns))
+                Some(node.image(path, Depth::Node, node_write.now_ns))
             }
             Ok(_) if action == Action::Set => return Err(self.fault(Code::NotFile, path)),
             Ok(_) => return Err(self.fault(Code::NodeExists, path)),
@@ -260,14 +261,14 @@ impl Tree {
             return Err(self.fault(Code::TooDeep, format!("a key has at most {} names", DEPTH_MAX - 1)));
         }
         let next = self.index + 1;
-        let content = if wanted.dir {
+        let content = if node_write.dir {
             Content::Directory(Box::default())
         } else {
-            // A copy: the command's bytes are a part of its whole batch.
-            Content::File(Bytes::copy_from_slice(wanted.value))
+            // Copy the value, because the command's bytes would keep its whole batch in memory.
+            Content::File(Bytes::copy_from_slice(node_write.value))
         };
-        let node = Node { content, modified_index: next, created_index: next, expiration_ns: wanted.expiration_ns };
-        let image = node.image(path, Depth::Node, wanted.now_ns);
+        let node = Node { content, modified_index: next, created_index: next, expiration_ns: node_write.expiration_ns };
+        let image = node.image(path, Depth::Node, node_write.now_ns);
         let before_ns = prev_node.as_ref().and_then(|before| before.expiration_ns).unwrap_or(0);
         self.move_deadline(path, before_ns, node.expiration_ns);
         let (parent, name) = split(path);
@@ -290,36 +291,36 @@ impl Tree {
         Ok((Event { action, node: image, prev_node, refresh: false }, None))
     }
 
-    fn update(&mut self, wanted: &Wanted<'_>) -> Result<(Event, Removed), Fault> {
-        self.check_writable(wanted.path)?;
-        if self.find(wanted.path)?.is_directory() && !wanted.value.is_empty() {
-            return Err(self.fault(Code::NotFile, wanted.path));
+    fn update(&mut self, node_write: &NodeWrite<'_>) -> Result<(Event, Removed), Fault> {
+        self.check_writable(node_write.path)?;
+        if self.find(node_write.path)?.is_directory() && !node_write.value.is_empty() {
+            return Err(self.fault(Code::NotFile, node_write.path));
         }
-        Ok((self.write(wanted, Action::Update), None))
+        Ok((self.write(node_write, Action::Update), None))
     }
 
-    fn compare_and_swap(&mut self, wanted: &Wanted<'_>, change: &V2Change) -> Result<(Event, Removed), Fault> {
-        self.check_writable(wanted.path)?;
-        self.compare(wanted.path, change)?;
-        Ok((self.write(wanted, Action::CompareAndSwap), None))
+    fn compare_and_swap(&mut self, node_write: &NodeWrite<'_>, change: &V2Change) -> Result<(Event, Removed), Fault> {
+        self.check_writable(node_write.path)?;
+        self.compare(node_write.path, change)?;
+        Ok((self.write(node_write, Action::CompareAndSwap), None))
     }
 
-    fn compare_and_delete(&mut self, wanted: &Wanted<'_>, change: &V2Change) -> Result<(Event, Removed), Fault> {
-        self.compare(wanted.path, change)?;
-        Ok(self.remove(Action::CompareAndDelete, wanted))
+    fn compare_and_delete(&mut self, node_write: &NodeWrite<'_>, change: &V2Change) -> Result<(Event, Removed), Fault> {
+        self.compare(node_write.path, change)?;
+        Ok(self.remove(Action::CompareAndDelete, node_write))
     }
 
-    fn delete(&mut self, wanted: &Wanted<'_>, recursive: bool) -> Result<(Event, Removed), Fault> {
-        self.check_writable(wanted.path)?;
-        if let Some(children) = self.find(wanted.path)?.children() {
-            if !wanted.dir && !recursive {
-                return Err(self.fault(Code::NotFile, wanted.path));
+    fn delete(&mut self, node_write: &NodeWrite<'_>, recursive: bool) -> Result<(Event, Removed), Fault> {
+        self.check_writable(node_write.path)?;
+        if let Some(children) = self.find(node_write.path)?.children() {
+            if !node_write.dir && !recursive {
+                return Err(self.fault(Code::NotFile, node_write.path));
             }
             if !children.is_empty() && !recursive {
-                return Err(self.fault(Code::DirectoryNotEmpty, wanted.path));
+                return Err(self.fault(Code::DirectoryNotEmpty, node_write.path));
             }
         }
-        Ok(self.remove(Action::Delete, wanted))
+        Ok(self.remove(Action::Delete, node_write))
     }
 
     fn compare(&self, path: &[u8], change: &V2Change) -> Result<(), Fault> {
@@ -343,9 +344,9 @@ impl Tree {
     }
 
     /// Changes a node that is there in place. A directory's own index stays, as in etcd.
-    fn write(&mut self, wanted: &Wanted<'_>, action: Action) -> Event {
+    fn write(&mut self, node_write: &NodeWrite<'_>, action: Action) -> Event {
         let next = self.index + 1;
-        let Wanted { path, value, refresh, expiration_ns, now_ns, .. } = *wanted;
+        let NodeWrite { path, value, refresh, expiration_ns, now_ns, .. } = *node_write;
         let name = split(path).1;
         let node = self.find_mut(path).expect("found before");
         let bytes_before = node.bytes(name);
@@ -376,9 +377,9 @@ impl Tree {
         }
     }
 
-    fn remove(&mut self, action: Action, wanted: &Wanted<'_>) -> (Event, Removed) {
-        let node = self.take(wanted.path).expect("found before");
-        let event = self.removal(action, wanted.path, &node, wanted.now_ns);
+    fn remove(&mut self, action: Action, node_write: &NodeWrite<'_>) -> (Event, Removed) {
+        let node = self.take(node_write.path).expect("found before");
+        let event = self.removal(action, node_write.path, &node, node_write.now_ns);
         (event, Some(node))
     }
 

@@ -10,20 +10,20 @@
 /// watchers counts ten times. Queueing this many events holds the lock for about 0.1 s.
 ///
 /// At the limit, a watcher still gets the rest of a revision that it has begun. It gets later revisions from history.
-const PROMISED_MAX: usize = 2 << 20;
+const RESERVED_EVENTS_MAX: usize = 2 << 20;
 /// Bounds the memory held for clients that have stopped reading. The hub drops a stream's queue if the client reads
 /// nothing while more than this many bytes are added to the queues of all streams together.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
 /// Interval between two checks for clients that have stopped reading, measured in bytes added to all queues.
 const CHECK_BYTES: u64 = 16 << 20;
 
-/// Counters for two limits that all streams share. `PROMISED_MAX` bounds how long the hub's lock is held, and
+/// Counters for two limits that all streams share. `RESERVED_EVENTS_MAX` bounds how long the hub's lock is held, and
 /// `QUEUED_BYTES_MAX` bounds the memory of queued events.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     /// Estimated number of events that the hub has offered to watchers since it took its lock. It may be too high,
-    /// because [`Self::promise`] counts a revision's events in advance, including those that a watcher will not match.
-    promised: usize,
+    /// because [`Self::reserve`] counts a revision's events in advance, including those that a watcher will not match.
+    reserved: usize,
     /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,
     /// Value of `queued_bytes` when the hub last looked for clients that have stopped reading
@@ -33,18 +33,18 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn begin_hold(&mut self) {
-        self.promised = 0;
+        self.reserved = 0;
     }
 
     /// Returns whether the hub may offer `events` more events to watchers before it releases its lock. Also adds
-    /// `events` to `promised`.
+    /// `events` to `reserved`.
     ///
-    /// The result is true if `promised` was below `PROMISED_MAX` before the call, however large `events` is. So even a
+    /// The result is true if `reserved` was below `RESERVED_EVENTS_MAX` before the call, however large `events` is. So even a
     /// revision with more events than the limit can be delivered.
-    pub(super) fn promise(&mut self, events: usize) -> bool {
-        let has_room = self.promised < PROMISED_MAX;
-        self.promised += events;
-        has_room
+    pub(super) fn reserve(&mut self, events: usize) -> bool {
+        let has_capacity = self.reserved < RESERVED_EVENTS_MAX;
+        self.reserved += events;
+        has_capacity
     }
 
     pub(super) fn note_queued(&mut self, bytes: usize) {

@@ -3,7 +3,7 @@
 //! Each call of `WatchHub::work` does a bounded amount of work, in three phases:
 //!
 //! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
-//! - *Near*: watchers in the *near queue* get their next piece of history, first come, first served. This queue holds
+//! - *Near*: watchers in the *near queue* get their next chunk of history, first come, first served. This queue holds
 //!   watchers that are only slightly behind, watchers that match many records, and watchers of single keys, whose
 //!   records are found through the key index.
 //! - *Far*: all other watchers use the *shared scan* (`SharedScan`), a single scan of the log from the lowest requested
@@ -15,11 +15,11 @@
 //! events below that revision have been queued or sent.
 
 use super::event::EventRecord;
-use super::history::{self, Missing};
+use super::history::{self, HistoryError};
+use super::history_cache::HistoryCache;
 use super::interests::Address;
-use super::outbox::{End, Given, Stream};
+use super::outbox::{End, OfferResult, Stream};
 use super::range_tree::RangeTree;
-use super::recent::Recent;
 use super::registry::{BATCH, Registry, Stage, Watcher, for_each_revision};
 use super::revision_size::RevisionSize;
 use super::{Wake, WatchHub};
@@ -43,22 +43,22 @@ const DENSE_RATIO: usize = 16;
 /// because it does not hold the registry's lock during the read.
 struct Near {
     address: Address,
-    turn: u64,
+    ticket: u64,
     from: i64,
     range: KeyRange,
 }
 
 impl Near {
     fn stage(&self) -> Stage {
-        Stage::Near { from: self.from, turn: self.turn }
+        Stage::Near { from: self.from, ticket: self.ticket }
     }
 }
 
 /// One of the watchers that `read_together` serves with a single read of the revision log.
-struct Sharer<'a> {
+struct SharedReader<'a> {
     near: &'a Near,
     /// Number of events from this read that were queued for the watcher.
-    given: usize,
+    queued: usize,
 }
 
 /// The state of the shared scan, which reads the log once for all watchers that are far behind.
@@ -67,38 +67,38 @@ pub(super) struct SharedScan {
     /// The next revision that the scan reads.
     at: i64,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
-    fate: Option<Fate>,
+    error_action: Option<ErrorAction>,
 }
 
 /// The next action of the shared scan.
 enum Step {
     /// Read the revisions from `from` to `to`, inclusive.
     Read { from: i64, to: i64 },
-    /// Read nothing now, but call `Registry::board` again: watchers are still joining or leaving the shared scan.
+    /// Read nothing now, but call `Registry::plan_scan_step` again: watchers are still joining or leaving the shared scan.
     Wait,
     /// Do nothing, because no watcher needs the shared scan.
-    Rest,
+    Idle,
 }
 
 /// What the hub does with watchers whose history cannot be read.
 #[derive(Clone, Copy)]
-enum Fate {
+enum ErrorAction {
     /// The history was compacted at this revision. Watchers that need an older revision are cancelled, and the other
     /// watchers retry.
     Compacted(i64),
     /// The watchers wait until the corrupt record is repaired.
-    Stuck,
+    AwaitRepair,
     /// The watchers are cancelled, because the store is in quarantine or no other member can repair the record.
-    Broken,
+    Cancel,
     /// The watchers retry, because a snapshot replaced the store during the read.
-    Again,
+    Retry,
 }
 
 impl WatchHub {
     /// Does a bounded amount of work for the watchers that are behind. Returns whether there may be more to do. The
     /// call may read from disk.
     pub(super) fn work(&self) -> bool {
-        let mut recent = self.shared.working.lock();
+        let mut cache = self.shared.working.lock();
         let swept = self.with(|registry| {
             registry.is_history_reader_woken = false;
             registry.sweep()
@@ -107,22 +107,22 @@ impl WatchHub {
         // Collect the callbacks that wake streams, and call them only after `work_near` or `work_far` has returned. A
         // stream then finds all its new events at once, instead of being woken for a few at a time.
         let mut woken = Vec::new();
-        let near = self.work_near(&mut recent, &mut woken);
+        let near = self.work_near(&mut cache, &mut woken);
         woken.drain(..).for_each(|wake| wake());
-        let far = self.work_far(&mut recent, &mut woken);
+        let far = self.work_far(&mut cache, &mut woken);
         woken.drain(..).for_each(|wake| wake());
 
         if !self.with(|registry| registry.lists.need_history()) {
-            recent.clear();
+            cache.clear();
         } else if !near && !far {
             // The clients of parked watchers may never read again, so what is kept for them has a strict limit.
-            recent.trim(0);
+            cache.trim(0);
         }
         swept || near || far
     }
 
     /// Runs `work` like [`Self::with`], but appends the wake callbacks to `woken` instead of calling them.
-    fn with_quietly<T>(&self, woken: &mut Vec<Wake>, work: impl FnOnce(&mut Registry) -> T) -> T {
+    fn with_deferred_wakes<T>(&self, woken: &mut Vec<Wake>, work: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.shared.registry.lock();
         registry.budget.begin_hold();
         let result = work(&mut registry);
@@ -131,35 +131,36 @@ impl WatchHub {
     }
 
     /// Decides what happens to watchers after a failed read, and reports a corrupt record to the store.
-    fn fate(&self, missing: Missing) -> Fate {
-        match missing {
-            Missing::Compacted(revision) => Fate::Compacted(revision),
-            Missing::Untrusted => Fate::Broken,
-            Missing::Replaced => Fate::Again,
-            Missing::Broken(error) => {
-                self.core.broken(&error);
-                if self.core.awaits_repair() { Fate::Stuck } else { Fate::Broken }
+    fn error_action(&self, error: HistoryError) -> ErrorAction {
+        match error {
+            HistoryError::Compacted(revision) => ErrorAction::Compacted(revision),
+            HistoryError::Quarantined => ErrorAction::Cancel,
+            HistoryError::Replaced => ErrorAction::Retry,
+            HistoryError::Corrupt(error) => {
+                self.core.report_corruption(&error);
+                if self.core.awaits_repair() { ErrorAction::AwaitRepair } else { ErrorAction::Cancel }
             }
         }
     }
 
     /// Reads history for the watchers that have waited longest at `Stage::Near`, and queues their events. Returns
     /// whether any watcher was waiting.
-    fn work_near(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
-        let (waiting, published) = self.with_quietly(woken, |registry| (registry.next_near(), registry.published));
+    fn work_near(&self, cache: &mut HistoryCache, woken: &mut Vec<Wake>) -> bool {
+        let (waiting, published) =
+            self.with_deferred_wakes(woken, |registry| (registry.next_near(), registry.published));
         match waiting.first() {
             None => return false,
             Some(first) if matches!(first.range.end, RangeEnd::Single) => {
-                self.read_keys(&waiting, published, recent, woken)
+                self.read_keys(&waiting, published, cache, woken)
             }
-            Some(first) => self.read_together(&waiting, first.from, published, recent, woken),
+            Some(first) => self.read_together(&waiting, first.from, published, cache, woken),
         }
         true
     }
 
     /// Reads a bounded amount of history for each of the `waiting` watchers, and queues the events. Each of these
     /// watchers watches a single key.
-    fn read_keys(&self, waiting: &[Near], published: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
+    fn read_keys(&self, waiting: &[Near], published: i64, cache: &mut HistoryCache, woken: &mut Vec<Wake>) {
         // Watchers that want the same key from the same revision share one read.
         let mut groups: BTreeMap<(&Bytes, i64), Vec<&Near>> = BTreeMap::new();
         waiting.iter().for_each(|near| groups.entry((&near.range.start, near.from)).or_default().push(near));
@@ -170,7 +171,7 @@ impl WatchHub {
                 break;
             }
             if let Some(group) = groups.remove(&(&first.range.start, first.from)) {
-                bytes += self.read_key(first, group, published, recent, woken);
+                bytes += self.read_key(first, group, published, cache, woken);
             }
         }
     }
@@ -181,51 +182,53 @@ impl WatchHub {
         first: &Near,
         mut group: Vec<&Near>,
         published: i64,
-        recent: &mut Recent,
+        cache: &mut HistoryCache,
         woken: &mut Vec<Wake>,
     ) -> usize {
         // Events that no queue takes would have to be read again.
-        let room = self.with_quietly(woken, |registry| {
+        let capacity = self.with_deferred_wakes(woken, |registry| {
             let streams = group.iter().filter_map(|near| registry.streams.get(&near.address.stream));
-            streams.map(Stream::room_for_history).max().unwrap_or(0)
+            streams.map(Stream::history_capacity).max().unwrap_or(0)
         });
-        let piece = match recent.read_key(&self.core, &first.range.start, first.from, published, room) {
-            Ok(piece) => piece,
-            Err(missing) => {
-                self.fail_near(&group, missing, woken);
+        let chunk = match cache.read_key(&self.core, &first.range.start, first.from, published, capacity) {
+            Ok(chunk) => chunk,
+            Err(error) => {
+                self.fail_near(&group, error, woken);
                 return 0;
             }
         };
 
         // All watchers get one event before any gets the next, so that a queue counts each event once.
-        for events in lock_batches(&piece.events) {
-            self.with_quietly(woken, |registry| {
+        for events in lock_batches(&chunk.events) {
+            self.with_deferred_wakes(woken, |registry| {
                 for event in events {
                     let revision = RevisionSize::of(std::slice::from_ref(event));
                     group.retain(|near| {
-                        let given = registry.give(near.address, event, &revision, near.stage());
-                        matches!(given, Given::Taken | Given::Unwanted)
+                        let result = registry.offer(near.address, event, &revision, near.stage());
+                        matches!(result, OfferResult::Queued | OfferResult::Filtered)
                     });
                 }
             });
         }
-        self.with_quietly(woken, |registry| group.iter().for_each(|near| registry.leave_near(near, piece.next, true)));
-        piece.events.iter().map(|event| event.bytes()).sum()
+        self.with_deferred_wakes(woken, |registry| {
+            group.iter().for_each(|near| registry.leave_near(near, chunk.next, true))
+        });
+        chunk.events.iter().map(|event| event.bytes()).sum()
     }
 
     /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that the first
     /// watcher in `waiting` needs next. Any other watcher in `waiting` gets its events too, if the read covers the
     /// revision that it needs next.
-    fn read_together(&self, waiting: &[Near], from: i64, to: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
+    fn read_together(&self, waiting: &[Near], from: i64, to: i64, cache: &mut HistoryCache, woken: &mut Vec<Wake>) {
         let reached = from..from.saturating_add(history::RECORDS_MAX as i64);
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
-        let mut together: BTreeMap<Address, Sharer<'_>> =
-            together.map(|near| (near.address, Sharer { near, given: 0 })).collect();
-        let part = match recent.read(&self.core, from, to) {
+        let mut together: BTreeMap<Address, SharedReader<'_>> =
+            together.map(|near| (near.address, SharedReader { near, queued: 0 })).collect();
+        let part = match cache.read(&self.core, from, to) {
             Ok(part) => part,
-            Err(missing) => {
+            Err(error) => {
                 let together: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
-                return self.fail_near(&together, missing, woken);
+                return self.fail_near(&together, error, woken);
             }
         };
 
@@ -236,7 +239,7 @@ impl WatchHub {
         to_begin.sort_by_key(|near| std::cmp::Reverse(near.from));
         let mut ranges = RangeTree::default();
         for events in lock_batches(part.events()) {
-            self.with_quietly(woken, |registry| {
+            self.with_deferred_wakes(woken, |registry| {
                 for_each_revision(events, |event, revision| {
                     while let Some(near) = to_begin.pop_if(|near| near.from <= event.main) {
                         ranges.insert(&near.range, near.address);
@@ -244,15 +247,15 @@ impl WatchHub {
 
                     let mut gone = Vec::new();
                     ranges.visit(event.key(), &mut |address| {
-                        let Some(Sharer { near, given }) = together.get_mut(&address) else { return };
-                        match registry.give(address, event, revision, near.stage()) {
-                            Given::Taken => *given += 1,
-                            Given::Unwanted => {}
-                            Given::Full | Given::Elsewhere => gone.push(address),
+                        let Some(SharedReader { near, queued }) = together.get_mut(&address) else { return };
+                        match registry.offer(address, event, revision, near.stage()) {
+                            OfferResult::Queued => *queued += 1,
+                            OfferResult::Filtered => {}
+                            OfferResult::Full | OfferResult::WrongStage => gone.push(address),
                         }
                     });
                     for address in gone {
-                        if let Some(Sharer { near, .. }) = together.remove(&address) {
+                        if let Some(SharedReader { near, .. }) = together.remove(&address) {
                             ranges.remove(&near.range, address);
                         }
                     }
@@ -266,24 +269,26 @@ impl WatchHub {
         // The watchers that remain in `together` have all their events from this read. Each of them becomes synced, or
         // waits for its next read. The watchers that the loop removed need nothing here: they are already at another
         // stage, or were cancelled.
-        self.with_quietly(woken, |registry| {
+        self.with_deferred_wakes(woken, |registry| {
             // Skip a watcher if the read stopped before the first revision that it needs (`near.from`). The watcher
-            // then keeps its place in line for the next read. But if the read reached the newest revision (`is_end`),
+            // then keeps its position in the queue for the next read. But if the read reached the newest revision (`is_end`),
             // skip none, because all watchers have caught up.
             let is_end = part.next > registry.published;
-            for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
-                registry.leave_near(near, part.next, given * DENSE_RATIO >= part.events().len());
+            for SharedReader { near, queued } in
+                together.values().filter(|sharer| is_end || sharer.near.from < part.next)
+            {
+                registry.leave_near(near, part.next, queued * DENSE_RATIO >= part.events().len());
             }
         });
     }
 
     /// Ends, suspends or requeues the `waiting` watchers after the read of their history has failed.
-    fn fail_near(&self, waiting: &[&Near], missing: Missing, woken: &mut Vec<Wake>) {
-        let fate = self.fate(missing);
-        self.with_quietly(woken, |registry| {
+    fn fail_near(&self, waiting: &[&Near], error: HistoryError, woken: &mut Vec<Wake>) {
+        let error_action = self.error_action(error);
+        self.with_deferred_wakes(woken, |registry| {
             for near in waiting {
                 if registry.is_unchanged(near) {
-                    registry.apply_fate(near.address, near.from, fate, !self.core.health.is_sound());
+                    registry.apply_error_action(near.address, near.from, error_action, !self.core.health.is_sound());
                 }
             }
         });
@@ -291,26 +296,26 @@ impl WatchHub {
 
     /// Does one step of the scan that all far-behind watchers share: reads a bounded part of the log and queues its
     /// events. Returns whether there may be more to do.
-    fn work_far(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
+    fn work_far(&self, cache: &mut HistoryCache, woken: &mut Vec<Wake>) -> bool {
         let is_corrupt = || !self.core.health.is_sound();
-        let (from, to) = match self.with_quietly(woken, |registry| registry.board(is_corrupt())) {
+        let (from, to) = match self.with_deferred_wakes(woken, |registry| registry.plan_scan_step(is_corrupt())) {
             Step::Read { from, to } => (from, to),
             Step::Wait => return true,
-            Step::Rest => return false,
+            Step::Idle => return false,
         };
 
-        match recent.read(&self.core, from, to) {
+        match cache.read(&self.core, from, to) {
             Ok(part) => {
                 for events in lock_batches(part.events()) {
-                    self.with_quietly(woken, |registry| {
-                        for_each_revision(events, |event, revision| registry.give_passing(event, revision));
+                    self.with_deferred_wakes(woken, |registry| {
+                        for_each_revision(events, |event, revision| registry.offer_to_scanning(event, revision));
                     });
                 }
-                self.with_quietly(woken, |registry| registry.pass_on(part.next));
+                self.with_deferred_wakes(woken, |registry| registry.advance_scan(part.next));
             }
-            Err(missing) => {
-                let fate = self.fate(missing);
-                self.with_quietly(woken, |registry| registry.pass.fate = Some(fate));
+            Err(error) => {
+                let error_action = self.error_action(error);
+                self.with_deferred_wakes(woken, |registry| registry.shared_scan.error_action = Some(error_action));
             }
         }
         true
@@ -337,12 +342,12 @@ impl Registry {
     /// watcher decides the kind.
     fn next_near(&self) -> Vec<Near> {
         let mut next: Vec<Near> = Vec::new();
-        for &(turn, address) in self.lists.near.iter().take(BATCH) {
+        for &(ticket, address) in self.lists.near.iter().take(BATCH) {
             let Some(watcher) = self.watcher(address) else { continue };
             let range = &watcher.spec.range;
             let is_single = |range: &KeyRange| matches!(range.end, RangeEnd::Single);
             if next.first().is_none_or(|first| is_single(&first.range) == is_single(range)) {
-                next.push(Near { address, turn, from: watcher.first, range: range.clone() });
+                next.push(Near { address, ticket, from: watcher.first, range: range.clone() });
             }
         }
         next
@@ -355,19 +360,25 @@ impl Registry {
     }
 
     /// Queues an event for a watcher, provided that the watcher is at `stage`. If a limit keeps the event out of the
-    /// queue (`Given::Full`), suspends the watcher with `park`.
-    fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: &RevisionSize<'_>, stage: Stage) -> Given {
-        let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
-        let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
-        match given {
-            Given::Taken => stream.wake_once(&mut self.woken),
-            Given::Full => {
+    /// queue (`OfferResult::Full`), suspends the watcher with `park`.
+    fn offer(
+        &mut self,
+        address: Address,
+        event: &Arc<EventRecord>,
+        revision: &RevisionSize<'_>,
+        stage: Stage,
+    ) -> OfferResult {
+        let Some(stream) = self.streams.get_mut(&address.stream) else { return OfferResult::WrongStage };
+        let result = stream.offer(address.watch_id, event, revision, stage, &mut self.budget);
+        match result {
+            OfferResult::Queued => stream.wake_once(&mut self.woken),
+            OfferResult::Full => {
                 let first = stream.watchers.get(&address.watch_id).map_or(0, |watcher| watcher.first);
                 self.park(address, event.main.max(first));
             }
-            Given::Unwanted | Given::Elsewhere => {}
+            OfferResult::Filtered | OfferResult::WrongStage => {}
         }
-        given
+        result
     }
 
     /// Sets a watcher's next stage after a read of history that gave it all its events below revision `next`.
@@ -382,57 +393,59 @@ impl Registry {
         if next > self.published {
             self.join(near.address);
         } else {
-            self.line_up_for(near.address, next, is_dense);
+            self.schedule_catch_up_with(near.address, next, is_dense);
         }
     }
 
     /// Ends, suspends or requeues a watcher whose history from revision `from` on could not be read.
-    fn apply_fate(&mut self, address: Address, from: i64, fate: Fate, is_corrupt: bool) {
-        match fate {
-            Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
-            Fate::Broken => self.end(address, End::Broken),
+    fn apply_error_action(&mut self, address: Address, from: i64, error_action: ErrorAction, is_corrupt: bool) {
+        match error_action {
+            ErrorAction::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
+            ErrorAction::Cancel => self.end(address, End::Unreadable),
             // The watcher needs a corrupt record. If `is_corrupt` is set, the record is not repaired yet, and the
             // watcher waits. Otherwise the repair has already finished, and the watcher retries (next arm).
             //
             // A waiting watcher cannot miss its wake-up. The repair first clears the `corrupt` flag, and then takes the
             // registry's lock to wake watchers. We have held that lock since `is_corrupt` was read.
-            Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
-            Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
+            ErrorAction::AwaitRepair if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
+            ErrorAction::Compacted(_) | ErrorAction::AwaitRepair | ErrorAction::Retry => {
+                self.schedule_catch_up(address, from)
+            }
         }
     }
 
     /// Plans the next step of the shared scan, which reads the log once for all watchers that are far behind. A waiting
     /// watcher joins the scan here if the next read covers the revision that it needs.
-    fn board(&mut self, is_corrupt: bool) -> Step {
+    fn plan_scan_step(&mut self, is_corrupt: bool) -> Step {
         // After a failed read, all watchers leave the shared scan, at most `BATCH` of them per call.
-        if let Some(fate) = self.pass.fate {
+        if let Some(error_action) = self.shared_scan.error_action {
             for _ in 0..BATCH {
-                let Some(address) = self.lists.passing.pop_first() else {
-                    self.pass.fate = None;
+                let Some(address) = self.lists.scanning.pop_first() else {
+                    self.shared_scan.error_action = None;
                     break;
                 };
                 if let Some(&Watcher { first, .. }) = self.watcher(address) {
-                    self.apply_fate(address, first.max(self.pass.at), fate, is_corrupt);
+                    self.apply_error_action(address, first.max(self.shared_scan.at), error_action, is_corrupt);
                 }
             }
             return Step::Wait;
         }
 
         // A new shared scan starts at the lowest revision that a watcher needs.
-        if self.lists.passing.is_empty() {
-            let Some(&(from, address)) = self.lists.far.first() else { return Step::Rest };
+        if self.lists.scanning.is_empty() {
+            let Some(&(from, address)) = self.lists.far.first() else { return Step::Idle };
             if from > self.published {
                 // The watcher needs a revision that does not exist yet, because a snapshot with a lower revision
                 // replaced the store. It has no history to read, so mark it as synced.
                 self.join(address);
                 return Step::Wait;
             }
-            self.pass.at = from;
+            self.shared_scan.at = from;
         }
 
-        let at = self.pass.at;
+        let at = self.shared_scan.at;
         if at > self.published {
-            self.pass_on(at);
+            self.advance_scan(at);
             return Step::Wait;
         }
 
@@ -441,11 +454,11 @@ impl Registry {
         // lowest revision that the rest need.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
-        let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();
-        if let Some((from, _)) = boarding.get(BATCH) {
+        let joining: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();
+        if let Some((from, _)) = joining.get(BATCH) {
             to = from - 1;
         }
-        for (from, address) in boarding.into_iter().take(BATCH) {
+        for (from, address) in joining.into_iter().take(BATCH) {
             self.set_stage(address, Stage::Scanning);
             debug_assert!(from >= at, "a watcher joins the scan before the scan has passed its first revision");
         }
@@ -453,23 +466,23 @@ impl Registry {
     }
 
     /// Queues an event for all watchers on the shared scan that watch its key.
-    fn give_passing(&mut self, event: &Arc<EventRecord>, revision: &RevisionSize<'_>) {
+    fn offer_to_scanning(&mut self, event: &Arc<EventRecord>, revision: &RevisionSize<'_>) {
         let mut takers = Vec::new();
-        self.lists.passing.visit(event.key(), &mut |address| takers.push(address));
+        self.lists.scanning.visit(event.key(), &mut |address| takers.push(address));
         for address in takers {
-            self.give(address, event, revision, Stage::Scanning);
+            self.offer(address, event, revision, Stage::Scanning);
         }
     }
 
     /// Advances the shared scan to revision `next`. If that is beyond the last published revision, the scan's watchers
     /// have caught up. Up to `BATCH` of them then become synced, and later calls handle the rest.
-    fn pass_on(&mut self, next: i64) {
-        self.pass.at = next;
+    fn advance_scan(&mut self, next: i64) {
+        self.shared_scan.at = next;
         if next <= self.published {
             return;
         }
         for _ in 0..BATCH {
-            let Some(address) = self.lists.passing.pop_first() else { return };
+            let Some(address) = self.lists.scanning.pop_first() else { return };
             self.join(address);
         }
     }

@@ -297,7 +297,7 @@ fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
             Operation::Put(PutRequest { key, value, ..PutRequest::default() })
         };
         world.apply((0..8).map(put).collect());
-        let [whole, pieces] = [(); 2].map(|()| {
+        let [whole, chunks] = [(); 2].map(|()| {
             let limits = StreamLimits { queue_bytes_max: 1 << 20, watchers_max: 1 };
             let stream = world.store.reader().watch_hub().open_stream(limits, Arc::new(|| ()));
             stream.create(WatchSpec { prev_kv: true, ..watching(KeyRange::of_prefix(b"large/"), 0) }).unwrap();
@@ -307,7 +307,7 @@ fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
         world.apply(vec![put(3), Operation::DeleteRange(delete), put(4)]);
 
         let [Delivery::Events { events, revision, .. }] = &whole.next(usize::MAX)[..] else { panic!("no events") };
-        let mut large = pieces.next_with_large(usize::MAX).0.remove(0);
+        let mut large = chunks.next_with_large(usize::MAX).0.remove(0);
         while !large.is_measured() {
             large.measure();
         }

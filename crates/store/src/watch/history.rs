@@ -1,7 +1,7 @@
-//! Reads history for watchers that are behind, in pieces that are bounded in records and bytes.
+//! Reads history for watchers that are behind, in chunks that are bounded in records and bytes.
 //!
 //! For a watcher of a single key, the key index names the records to read. For watchers of ranges, a part of the
-//! revision log is scanned once for all watchers that need it. A piece always consists of whole revisions.
+//! revision log is scanned once for all watchers that need it. A chunk always consists of whole revisions.
 
 use super::event::{EventRecord, OVERHEAD_BYTES};
 use super::steps::step;
@@ -14,42 +14,42 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Limit on the records that one read of history (a [`Piece`]) returns. A read exceeds it only to complete its last
+/// Limit on the records that one read of history (a [`Chunk`]) returns. A read exceeds it only to complete its last
 /// revision.
 pub(super) const RECORDS_MAX: usize = 4_096;
 
 /// The result of one bounded read of past changes. It consists of whole revisions.
-pub(super) struct Piece {
+pub(super) struct Chunk {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
     /// The revision at which the next read must start. `events` holds all requested changes up to `next - 1`.
     pub(super) next: i64,
 }
 
-/// The reason why a piece of history cannot be read.
-pub(super) enum Missing {
+/// The reason why a chunk of history cannot be read.
+pub(super) enum HistoryError {
     /// The first requested revision is compacted. The value is the compact revision.
     Compacted(i64),
     /// A record cannot be read.
-    Broken(DiskError),
+    Corrupt(DiskError),
     /// The store is in quarantine: its data may be wrong, so none of it is served.
-    Untrusted,
+    Quarantined,
     /// A snapshot replaced the store during the read. The caller must read again.
     Replaced,
 }
 
 /// Reads the changes of a key from revision `from` to `to`, inclusive. Once the events would fill `bytes_max` bytes of a
 /// queue, or the read reaches `RECORDS_MAX` records, it completes the current revision and stops.
-pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
+pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
     trusted(core, from, || {
         let (view, (versions, next)) = {
             let state = core.state.read();
             if from < state.compact_revision {
-                return Err(Missing::Compacted(state.compact_revision));
+                return Err(HistoryError::Compacted(state.compact_revision));
             }
             let versions = state.index.get(key);
             let first = versions.partition_point(|version| version.main < from);
-            (state.view.clone(), versions_for_piece(versions.range(first..versions.len()), to, bytes_max))
+            (state.view.clone(), versions_for_chunk(versions.range(first..versions.len()), to, bytes_max))
         };
 
         let mut events = Vec::with_capacity(versions.len());
@@ -63,7 +63,7 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
             event.unread_sub = unread_sub;
             events.push(Arc::new(event));
         }
-        Ok(Piece { events, next })
+        Ok(Chunk { events, next })
     })
 }
 
@@ -76,7 +76,7 @@ fn only_key(key: &[u8]) -> Bytes {
 /// Selects the versions of a key for one read. Returns them, and the revision at which the next read must start. The
 /// selection goes up to revision `to`. If it reaches `RECORDS_MAX` records or `bytes_max` bytes before that, it
 /// completes the current revision and stops.
-fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
+fn versions_for_chunk(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.take_while(|version| version.main <= to) {
         step();
@@ -92,38 +92,38 @@ fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
 
 /// Reads the changes of all keys from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
 /// `RECORDS_MAX` records, it completes the current revision and stops.
-pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
+pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
     trusted(core, from, || {
         let view = core.state.read().view.clone();
-        let piece = scan(core, &view, from, to, bytes_max)?;
+        let chunk = scan(core, &view, from, to, bytes_max)?;
 
         // A compaction to a revision after `from` may have removed records during the scan.
         check(core, from)?;
-        Ok(piece)
+        Ok(chunk)
     })
 }
 
 /// Checks that the history from revision `from` on may be served: the store is not in quarantine, and `from` is not
 /// compacted.
-pub(super) fn check(core: &Core, from: i64) -> Result<(), Missing> {
+pub(super) fn check(core: &Core, from: i64) -> Result<(), HistoryError> {
     if core.health.is_quarantined() {
-        return Err(Missing::Untrusted);
+        return Err(HistoryError::Quarantined);
     }
     let compact_revision = core.state.read().compact_revision;
-    if from < compact_revision { Err(Missing::Compacted(compact_revision)) } else { Ok(()) }
+    if from < compact_revision { Err(HistoryError::Compacted(compact_revision)) } else { Ok(()) }
 }
 
-fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
+fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, from);
     let mut records = view.scan(from);
-    while let Some(Found { record, damage }) = records.next_found().map_err(Missing::Broken)? {
+    while let Some(Found { record, damage }) = records.next_found().map_err(HistoryError::Corrupt)? {
         step();
         let main = record.revision.main;
         if main > to {
             break;
         }
         if (events.len() >= RECORDS_MAX || bytes >= bytes_max) && main != last {
-            return Ok(Piece { events, next: main });
+            return Ok(Chunk { events, next: main });
         }
 
         last = main;
@@ -139,19 +139,19 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
         }
         events.push(Arc::new(event));
     }
-    Ok(Piece { events, next: to + 1 })
+    Ok(Chunk { events, next: to + 1 })
 }
 
 /// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine
 /// or was replaced during the read.
-fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
+fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Chunk, HistoryError>) -> Result<Chunk, HistoryError> {
     let installs = core.installs.load(Acquire);
-    let piece = check(core, from).and_then(|()| read());
+    let chunk = check(core, from).and_then(|()| read());
     if core.health.is_quarantined() {
-        return Err(Missing::Untrusted);
+        return Err(HistoryError::Quarantined);
     }
     if core.installs.load(Acquire) != installs {
-        return Err(Missing::Replaced);
+        return Err(HistoryError::Replaced);
     }
-    piece
+    chunk
 }

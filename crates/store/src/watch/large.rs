@@ -2,7 +2,7 @@
 //! must get all of those values in one message.
 //!
 //! A message begins with its length, so the events are first measured by the key index. After that a watcher holds no
-//! value between two pieces. An event that is larger than a piece waits in a cache that all watchers share.
+//! value between two chunks. An event that is larger than a chunk waits in a cache that all watchers share.
 
 use super::WatchHub;
 use super::event::EventRecord;
@@ -23,7 +23,7 @@ use std::sync::{Arc, Weak};
 const TAG_EVENTS: u8 = 0x5a;
 /// The work of finding an event's previous record in the index.
 const LOOKUP_WORK: u64 = 1 << 10;
-/// A larger event is sent in several pieces.
+/// A larger event is sent in several chunks.
 const WHOLE_BYTES_MAX: usize = 32 << 10;
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
@@ -114,7 +114,7 @@ impl LargeEvents {
         self.measured == self.events.len()
     }
 
-    /// Measures more events, and returns the work that it took. If one is broken, all are given back to the hub, which
+    /// Measures more events, and returns the work that it took. If one is corrupt, all are given back to the hub, which
     /// repeats them after the repair or ends the watcher.
     pub fn measure(&mut self) -> u64 {
         let mut work = 0;
@@ -195,7 +195,8 @@ impl LargeEvents {
     }
 
     fn encode(&self, event: &Arc<EventRecord>, length: usize) -> Result<Bytes, Error> {
-        let encoded = event.encode_pinned(self.with_previous).map_err(|error| self.hub.core.broken(&error))?;
+        let encoded =
+            event.encode_pinned(self.with_previous).map_err(|error| self.hub.core.report_corruption(&error))?;
         if encoded.len() != length {
             return Err(Error::Corrupt);
         }

@@ -8,15 +8,15 @@ use super::range_tree::RangeTree;
 use crate::kv::range::KeyRange;
 use std::collections::BTreeSet;
 
-/// The state of a watcher. Where a variant holds a revision, it is the next revision that the watcher needs. `turn` is
-/// the watcher's place in a waiting line: the watcher with the lowest `turn` is served first.
+/// The state of a watcher. Where a variant holds a revision, it is the next revision that the watcher needs. `ticket`
+/// orders waiting watchers by arrival: the watcher with the lowest `ticket` is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
-    /// The watcher has just fallen behind, because a limit kept a new event out of its stream's queue (`Given::Full`).
+    /// The watcher has just fallen behind, because a limit kept a new event out of its stream's queue (`OfferResult::Full`).
     /// The watcher stays in `Lists::synced` until `Registry::sweep` schedules a read of the history that it missed.
-    Fallen(i64),
+    FellBehind(i64),
     /// The watcher waits in a FIFO queue (`Lists::near`) for its history to be read. A watcher gets this stage instead
     /// of `Far` in any of these cases:
     ///
@@ -24,14 +24,14 @@ pub(super) enum Stage {
     /// - It watches a single key.
     /// - It matched many of the records in its last read.
     /// - It has just left `Parked`.
-    Near { from: i64, turn: u64 },
+    Near { from: i64, ticket: u64 },
     /// The watcher is far behind. Such watchers share one scan of the log. This watcher waits for a scan to start, or
     /// for the running scan to reach the revision that it needs.
     Far(i64),
     /// The watcher gets its events from the running scan of the log, which all far-behind watchers share.
     Scanning,
     /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
-    Parked { from: i64, turn: u64 },
+    Parked { from: i64, ticket: u64 },
     /// The next record that the watcher needs cannot be read from disk. The watcher waits until the record is repaired.
     Stuck(i64),
     /// The watcher gets no more events. If the hub ended it, an `Item::End` in its stream's queue tells the client why.
@@ -55,7 +55,7 @@ pub(super) struct Lists {
     pub(super) far: BTreeSet<(i64, Address)>,
     pub(super) stuck: BTreeSet<Address>,
     /// Watchers that get their events from the shared scan of the log.
-    pub(super) passing: RangeTree,
+    pub(super) scanning: RangeTree,
     /// Number of watchers at `Stage::Parked`. Their streams list them.
     pub(super) parked: usize,
 }
@@ -63,16 +63,16 @@ pub(super) struct Lists {
 impl Lists {
     /// Returns whether any watcher waits for history, or will when its stream's queue has room.
     pub(super) fn need_history(&self) -> bool {
-        self.parked > 0 || !self.near.is_empty() || !self.far.is_empty() || !self.passing.is_empty()
+        self.parked > 0 || !self.near.is_empty() || !self.far.is_empty() || !self.scanning.is_empty()
     }
 
     /// Adds a watcher to the list for `stage`.
     pub(super) fn enter(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
-            Stage::Synced | Stage::Fallen(_) => self.synced.insert(range, address),
-            Stage::Near { turn, .. } => drop(self.near.insert((turn, address))),
+            Stage::Synced | Stage::FellBehind(_) => self.synced.insert(range, address),
+            Stage::Near { ticket, .. } => drop(self.near.insert((ticket, address))),
             Stage::Far(from) => drop(self.far.insert((from, address))),
-            Stage::Scanning => self.passing.insert(range, address),
+            Stage::Scanning => self.scanning.insert(range, address),
             Stage::Stuck(_) => drop(self.stuck.insert(address)),
             Stage::Parked { .. } => self.parked += 1,
             Stage::Ended => {}
@@ -82,10 +82,10 @@ impl Lists {
     /// Removes a watcher from the list for `stage`. The shared scan may have taken it from its list already.
     pub(super) fn leave(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
-            Stage::Synced | Stage::Fallen(_) => self.synced.remove(range, address),
-            Stage::Near { turn, .. } => drop(self.near.remove(&(turn, address))),
+            Stage::Synced | Stage::FellBehind(_) => self.synced.remove(range, address),
+            Stage::Near { ticket, .. } => drop(self.near.remove(&(ticket, address))),
             Stage::Far(from) => drop(self.far.remove(&(from, address))),
-            Stage::Scanning => self.passing.remove(range, address),
+            Stage::Scanning => self.scanning.remove(range, address),
             Stage::Stuck(_) => drop(self.stuck.remove(&address)),
             Stage::Parked { .. } => self.parked -= 1,
             Stage::Ended => {}

@@ -18,12 +18,12 @@ mod catch_up;
 mod catch_up_tests;
 mod event;
 mod history;
+mod history_cache;
 mod interests;
 mod large;
 mod lists;
 mod outbox;
 mod range_tree;
-mod recent;
 mod registry;
 mod revision_size;
 mod steps;
@@ -36,9 +36,9 @@ pub(crate) use event::EventRecord;
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::Core;
 use bytes::Bytes;
+use history_cache::HistoryCache;
 pub use large::{Holding, LargeEvents, Portion};
 use parking_lot::Mutex;
-use recent::Recent;
 use registry::Registry;
 use std::sync::{Arc, Weak};
 pub use stream::WatchStream;
@@ -57,7 +57,7 @@ struct Shared {
     registry: Mutex<Registry>,
     /// Cache of recently read history. `WatchHub::work` holds this lock throughout, so only one thread at a time reads
     /// history for watchers.
-    working: Mutex<Recent>,
+    working: Mutex<HistoryCache>,
     /// This cache exists only while large events are being sent.
     event_cache: Mutex<Weak<Mutex<large::EventCache>>>,
 }

@@ -45,7 +45,7 @@ pub(super) enum End {
     /// The next revision that the watcher needs is compacted. The value is the compact revision.
     Compacted(i64),
     /// The next record that the watcher needs cannot be read.
-    Broken,
+    Unreadable,
 }
 
 pub(super) struct Queued {
@@ -96,16 +96,16 @@ impl Held {
 
 /// The result of offering an event to a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Given {
+pub(super) enum OfferResult {
     /// The event was queued.
-    Taken,
+    Queued,
     /// The watcher filters the event out, or starts at a later revision.
-    Unwanted,
+    Filtered,
     /// The watcher no longer exists, or is not at the `Stage` that the caller expected. For example, newly published
     /// events are only for synced watchers, so a watcher that has fallen behind gives this result.
-    Elsewhere,
+    WrongStage,
     /// A limit was reached, so the event was not queued. Either the stream's queue is full, or the hub has handled too
-    /// many events without releasing its lock (`Budget::promise`). The watcher must later read history, starting at
+    /// many events without releasing its lock (`Budget::reserve`). The watcher must later read history, starting at
     /// this event's revision.
     Full,
 }
@@ -115,7 +115,7 @@ pub(super) enum Given {
 struct CurrentRevision {
     main: i64,
     /// Upper bound of the bytes that the revision adds to the queue, summed over this stream's watchers.
-    promised_bytes: usize,
+    reserved_bytes: usize,
 }
 
 /// One client stream.
@@ -258,28 +258,28 @@ impl Stream {
     }
 
     /// Returns how many more bytes of events from history the queue takes.
-    pub(super) fn room_for_history(&self) -> usize {
+    pub(super) fn history_capacity(&self) -> usize {
         HISTORY_BYTES_MAX.saturating_sub(self.held.history)
     }
 
     /// Returns whether the queue has enough room for a read of history. With less than half of it free, most watchers
     /// would be parked again before they get an event.
-    pub(super) fn has_room_for_history(&self) -> bool {
-        self.room_for_history() >= HISTORY_BYTES_MAX / 2
+    pub(super) fn has_history_capacity(&self) -> bool {
+        self.history_capacity() >= HISTORY_BYTES_MAX / 2
     }
 
     /// Queues an event for a watcher, provided that the watcher is at `stage`. Limits are checked only at the watcher's
     /// first event of a revision, so a revision is never split.
-    pub(super) fn give(
+    pub(super) fn offer(
         &mut self,
         watch_id: i64,
         event: &Arc<EventRecord>,
         revision: &RevisionSize<'_>,
         stage: Stage,
         budget: &mut Budget,
-    ) -> Given {
+    ) -> OfferResult {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
-        let Some(watcher) = found else { return Given::Elsewhere };
+        let Some(watcher) = found else { return OfferResult::WrongStage };
 
         // Count events against `budget`, which limits how long the hub holds its lock. Count a whole revision at once,
         // at the watcher's first event in it.
@@ -287,8 +287,8 @@ impl Stream {
         // Do this before applying the watcher's filters, because an event that is filtered out also takes time.
         if watcher.visiting != event.main {
             let (events, _) = revision.within(&watcher.spec.range);
-            if !budget.promise(events) {
-                return Given::Full;
+            if !budget.reserve(events) {
+                return OfferResult::Full;
             }
             watcher.visiting = event.main;
         }
@@ -296,30 +296,30 @@ impl Stream {
         let from_history = stage != Stage::Synced;
         let left_out = if event.deletion { watcher.spec.no_delete } else { watcher.spec.no_put };
         if left_out || event.main < watcher.first {
-            return Given::Unwanted;
+            return OfferResult::Filtered;
         }
 
         // This is the watcher's first event of the revision, so check the queue's limits now. If they allow this event,
         // the rest of the revision is queued without further checks.
-        if watcher.taking != event.main {
+        if watcher.admitted_revision != event.main {
             if self.revision.main != event.main || self.queue.is_empty() {
-                self.revision = CurrentRevision { main: event.main, promised_bytes: 0 };
+                self.revision = CurrentRevision { main: event.main, reserved_bytes: 0 };
             }
             let (_, bytes) = revision.within(&watcher.spec.range);
-            let promised = self.revision.promised_bytes + bytes;
+            let reserved = self.revision.reserved_bytes + bytes;
             let is_full = match from_history {
                 true => self.held.history >= HISTORY_BYTES_MAX,
                 false => self.held.live >= self.limits.queue_bytes_max,
             };
-            let is_refused = match self.revision.promised_bytes {
+            let is_refused = match self.revision.reserved_bytes {
                 0 => is_full,
-                _ => promised > revision.bytes && (is_full || promised > REVISION_BYTES_MAX),
+                _ => reserved > revision.bytes && (is_full || reserved > REVISION_BYTES_MAX),
             };
             if is_refused {
-                return Given::Full;
+                return OfferResult::Full;
             }
-            self.revision.promised_bytes = promised;
-            watcher.taking = event.main;
+            self.revision.reserved_bytes = reserved;
+            watcher.admitted_revision = event.main;
         }
 
         watcher.queued += 1;
@@ -336,7 +336,7 @@ impl Stream {
         let queued = Queued { watch_id, generation: watcher.generation, item };
         self.held.add(&queued, self.queue.back());
         self.queue.push_back(queued);
-        Given::Taken
+        OfferResult::Queued
     }
 
     /// Appends an item to the queue without checking any limit.
@@ -415,16 +415,16 @@ impl Stream {
     /// Returns the ids of the `count` watchers that have waited longest for room in the queue. Returns no ids if the
     /// queue still has no room for events from history.
     pub(super) fn unparked(&self, count: usize) -> Vec<i64> {
-        if !self.has_room_for_history() {
+        if !self.has_history_capacity() {
             return Vec::new();
         }
         self.parked.iter().take(count).map(|(_, watch_id)| *watch_id).collect()
     }
 
     /// Records that a synced watcher has fallen behind. `revision` is the first revision that it did not get.
-    pub(super) fn fall(&mut self, watch_id: i64, revision: i64) {
+    pub(super) fn mark_behind(&mut self, watch_id: i64, revision: i64) {
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
-            watcher.stage = Stage::Fallen(revision.max(watcher.first));
+            watcher.stage = Stage::FellBehind(revision.max(watcher.first));
             self.behind += 1;
         }
     }

@@ -14,7 +14,7 @@ use super::event::EventRecord;
 use super::interests::Address;
 use super::lists::Lists;
 pub(super) use super::lists::Stage;
-use super::outbox::{End, Given, Item, Stream};
+use super::outbox::{End, Item, OfferResult, Stream};
 use super::revision_size::RevisionSize;
 use super::{StreamLimits, Wake, WatchRefused, WatchSpec};
 use crate::kv::range::RangeEnd;
@@ -29,7 +29,7 @@ pub(super) const BATCH: usize = 1_024;
 const NEAR_REVISIONS: i64 = 4_096;
 /// Maximum number of suspended watchers (`Stage::Parked`) that resume each time their stream takes items from its
 /// queue.
-const UNPARKED: usize = 256;
+const UNPARKED_MAX: usize = 256;
 
 /// Limit on wasted work in one call of `publish`. A watcher that has fallen behind, or whose stream is closed, stays in
 /// `Lists::synced` until `Registry::sweep` removes it. Until then, `publish` visits it for each matching event, to no
@@ -48,9 +48,9 @@ pub(super) struct Watcher {
     pub(super) first: i64,
     /// The revision of the last event that was queued for this watcher. Further events of that revision are queued even
     /// if the stream's queue is full, so that a revision is never split.
-    pub(super) taking: i64,
-    /// The revision of the last event that `Stream::give` examined for this watcher, or 0 after a change of stage.
-    /// `give` uses it to recognize the first event of each revision.
+    pub(super) admitted_revision: i64,
+    /// The revision of the last event that `Stream::offer` examined for this watcher, or 0 after a change of stage.
+    /// `offer` uses it to recognize the first event of each revision.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
@@ -75,7 +75,7 @@ pub(super) struct Registry {
     pub(super) published: i64,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) lists: Lists,
-    /// Watchers that have just fallen behind (`Stage::Fallen`). `sweep` later schedules a read of history for each. It
+    /// Watchers that have just fallen behind (`Stage::FellBehind`). `sweep` later schedules a read of history for each. It
     /// checks the watcher's stage again, because the stage may have changed since the entry was added.
     fallen: Vec<Address>,
     /// Closed streams whose watchers are still in `lists`. `sweep` removes them in batches.
@@ -87,8 +87,8 @@ pub(super) struct Registry {
     watchers: usize,
     next_stream: u64,
     next_generation: u64,
-    next_turn: u64,
-    pub(super) pass: SharedScan,
+    next_ticket: u64,
+    pub(super) shared_scan: SharedScan,
     /// The callback that wakes the background thread that reads history for watchers that are behind. It is `None` if
     /// there is no such thread. Each stream then reads its own history.
     pub(super) history_reader: Option<Wake>,
@@ -185,13 +185,22 @@ impl Registry {
         // The watcher gets its real stage below, from `set_stage`. Until then `Ended` is a placeholder, because a
         // watcher at that stage is in none of the hub's lists.
         let stage = Stage::Ended;
-        let watcher =
-            Watcher { spec, generation, stage, first, taking: 0, visiting: 0, queued: 0, reached: 0, active: false };
+        let watcher = Watcher {
+            spec,
+            generation,
+            stage,
+            first,
+            admitted_revision: 0,
+            visiting: 0,
+            queued: 0,
+            reached: 0,
+            active: false,
+        };
         stream.add(watcher, published);
         self.watchers += 1;
 
         if first <= published {
-            self.line_up(address, first);
+            self.schedule_catch_up(address, first);
         } else {
             self.set_stage(address, Stage::Synced);
         }
@@ -208,14 +217,14 @@ impl Registry {
     }
 
     /// Moves a watcher to another stage, and updates the lists and the stream's counters. Every change of stage goes
-    /// through this function, except for `Stream::fall`.
+    /// through this function, except for `Stream::mark_behind`.
     pub(super) fn set_stage(&mut self, address: Address, stage: Stage) {
         let Address { stream, watch_id } = address;
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
         // At its new stage, the watcher may be offered the same revision again. Reset `visiting`, so that
-        // `Stream::give` treats that revision as new and counts its events against `self.budget` again.
+        // `Stream::offer` treats that revision as new and counts its events against `self.budget` again.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -223,11 +232,11 @@ impl Registry {
         if let Stage::Near { from, .. } | Stage::Far(from) = stage {
             watcher.first = from;
         }
-        if let Stage::Parked { turn, .. } = before {
-            stream.parked.remove(&(turn, watch_id));
+        if let Stage::Parked { ticket, .. } = before {
+            stream.parked.remove(&(ticket, watch_id));
         }
-        if let Stage::Parked { turn, .. } = stage {
-            stream.parked.insert((turn, watch_id));
+        if let Stage::Parked { ticket, .. } = stage {
+            stream.parked.insert((ticket, watch_id));
         }
 
         stream.behind = stream.behind + usize::from(stage.is_behind()) - usize::from(before.is_behind());
@@ -248,8 +257,8 @@ impl Registry {
     }
 
     /// Schedules a watcher to read history from revision `from` on.
-    pub(super) fn line_up(&mut self, address: Address, from: i64) {
-        self.line_up_for(address, from, false);
+    pub(super) fn schedule_catch_up(&mut self, address: Address, from: i64) {
+        self.schedule_catch_up_with(address, from, false);
     }
 
     /// Schedules a watcher to read history from revision `from` on, with two exceptions:
@@ -259,19 +268,19 @@ impl Registry {
     ///
     /// `is_dense` means that the watcher matched many of the records in its last read. Such a watcher never waits for
     /// the shared scan of the log (`Stage::Far`).
-    pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
+    pub(super) fn schedule_catch_up_with(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
         }
         let Some(stream) = self.streams.get(&address.stream) else { return };
         let Some(watcher) = stream.watchers.get(&address.watch_id) else { return };
-        if !stream.has_room_for_history() {
+        if !stream.has_history_capacity() {
             return self.park(address, from);
         }
 
         let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
         let is_near = is_single || is_dense || self.published - from < NEAR_REVISIONS;
-        let stage = if is_near { Stage::Near { from, turn: self.turn() } } else { Stage::Far(from) };
+        let stage = if is_near { Stage::Near { from, ticket: self.take_ticket() } } else { Stage::Far(from) };
         self.set_stage(address, stage);
         self.wake_history_reader(address.stream);
     }
@@ -279,21 +288,21 @@ impl Registry {
     /// Suspends a watcher until its stream's queue has room again. `unpark` then resumes the watcher at revision
     /// `from`.
     pub(super) fn park(&mut self, address: Address, from: i64) {
-        let stage = Stage::Parked { from, turn: self.turn() };
+        let stage = Stage::Parked { from, ticket: self.take_ticket() };
         self.set_stage(address, stage);
 
         // Wake the stream, because a parked watcher resumes only when its stream calls `Registry::take`. Do not rely on
         // queued events to wake it, because the queue may be empty. The hub also parks watchers when it has handled too
-        // many events without releasing its lock (`Budget::promise`).
+        // many events without releasing its lock (`Budget::reserve`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
     }
 
     /// Returns the next ticket number, which orders waiting watchers by arrival.
-    fn turn(&mut self) -> u64 {
-        self.next_turn += 1;
-        self.next_turn
+    fn take_ticket(&mut self) -> u64 {
+        self.next_ticket += 1;
+        self.next_ticket
     }
 
     /// Marks a watcher as synced, so that it gets events as they are published. The watcher must have caught up.
@@ -324,7 +333,7 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&address.watch_id) else { return };
         watcher.generation = generation;
-        watcher.taking = 0;
+        watcher.admitted_revision = 0;
         watcher.reached = 0;
 
         let queued = std::mem::take(&mut watcher.queued);
@@ -342,7 +351,7 @@ impl Registry {
                     wasted += self.publish_one(event, revision);
                     if wasted > WASTED_VISITS_MAX {
                         wasted = 0;
-                        self.unlist_absent();
+                        self.prune_synced();
                     }
                 });
 
@@ -353,7 +362,7 @@ impl Registry {
                     self.wake_history_reader(0);
                 }
             }
-            None if revision > self.published => self.leave_behind(revision),
+            None if revision > self.published => self.skip_to(revision),
             None => {}
         }
         self.published = self.published.max(revision);
@@ -368,14 +377,14 @@ impl Registry {
         lists.synced.visit(&event.shared_key(), &mut |address| {
             // The stream may be closed: its watchers stay in `lists.synced` until `Registry::sweep` removes them.
             let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
-            match stream.give(address.watch_id, event, revision, Stage::Synced, budget) {
-                Given::Taken => stream.wake_once(woken),
-                Given::Unwanted => {}
-                Given::Elsewhere => wasted += 1,
-                Given::Full => {
+            match stream.offer(address.watch_id, event, revision, Stage::Synced, budget) {
+                OfferResult::Queued => stream.wake_once(woken),
+                OfferResult::Filtered => {}
+                OfferResult::WrongStage => wasted += 1,
+                OfferResult::Full => {
                     // Only mark the watcher as behind. Removing it from the `synced` list costs more than queueing an
                     // event, so `Registry::sweep` does that later.
-                    stream.fall(address.watch_id, event.main);
+                    stream.mark_behind(address.watch_id, event.main);
                     stream.wake_once(woken);
                     fallen.push(address);
                 }
@@ -392,9 +401,9 @@ impl Registry {
     /// Removes two kinds of watchers from `Lists::synced`, so that `publish` stops visiting them: watchers of closed
     /// streams, and watchers that have just fallen behind. The second kind is suspended until its stream's queue has
     /// room (`park`).
-    fn unlist_absent(&mut self) {
+    fn prune_synced(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
-            if let Some(Stage::Fallen(from)) = self.stage_of(address) {
+            if let Some(Stage::FellBehind(from)) = self.stage_of(address) {
                 self.park(address, from);
             }
         }
@@ -403,14 +412,14 @@ impl Registry {
 
     /// Advances to `revision` without publishing events. The watchers that were synced read the skipped revisions from
     /// history.
-    fn leave_behind(&mut self, revision: i64) {
+    fn skip_to(&mut self, revision: i64) {
         let missed = self.published + 1;
         self.published = revision;
         for address in self.lists.synced.all() {
             let Some(watcher) = self.watcher(address) else { continue };
             if watcher.stage == Stage::Synced && watcher.first <= revision {
                 let from = missed.max(watcher.first);
-                self.line_up(address, from);
+                self.schedule_catch_up(address, from);
             }
         }
     }
@@ -418,7 +427,7 @@ impl Registry {
     /// Handles a snapshot at `revision` that replaced the store. Watchers read the changes that they missed from
     /// history.
     pub(super) fn reset(&mut self, revision: i64) {
-        self.leave_behind(revision);
+        self.skip_to(revision);
         self.resume_after_repair();
         for stream in self.streams.values_mut() {
             stream.wake_once(&mut self.woken);
@@ -429,7 +438,7 @@ impl Registry {
     pub(super) fn resume_after_repair(&mut self) {
         for address in std::mem::take(&mut self.lists.stuck) {
             if let Some(Stage::Stuck(from)) = self.stage_of(address) {
-                self.line_up(address, from);
+                self.schedule_catch_up(address, from);
             }
         }
     }
@@ -443,8 +452,8 @@ impl Registry {
             && let Some(address) = self.fallen.pop()
         {
             left -= 1;
-            if let Some(Stage::Fallen(from)) = self.stage_of(address) {
-                self.line_up(address, from);
+            if let Some(Stage::FellBehind(from)) = self.stage_of(address) {
+                self.schedule_catch_up(address, from);
             }
         }
 
@@ -529,14 +538,14 @@ impl Registry {
     /// Resumes some of the watchers that wait for room in a stream's queue, if the queue has room for events from
     /// history again.
     pub(super) fn unpark(&mut self, stream_id: u64) {
-        let unparked = self.streams.get(&stream_id).map_or_else(Vec::new, |stream| stream.unparked(UNPARKED));
+        let unparked = self.streams.get(&stream_id).map_or_else(Vec::new, |stream| stream.unparked(UNPARKED_MAX));
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
-            if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
+            if let Some(Stage::Parked { from, ticket }) = self.stage_of(address) {
                 // Put the watcher into the FIFO queue for reads of history (`Stage::Near`), even if it is far behind.
                 // At `Stage::Far` it would join a shared scan of the log, which does not pause for a slow client. Each
                 // time its stream's queue filled up, the watcher would drop out and have to wait for the next scan.
-                self.set_stage(address, Stage::Near { from, turn });
+                self.set_stage(address, Stage::Near { from, ticket });
                 self.wake_history_reader(stream_id);
             }
         }

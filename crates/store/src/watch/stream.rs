@@ -45,7 +45,7 @@ struct Taken {
 
 /// The result of `Registry::take`: the items that were removed from a stream's queue, grouped by watch id.
 #[derive(Default)]
-struct Taking {
+struct Dequeued {
     watchers: BTreeMap<i64, Taken>,
     /// The revision for the reply to a progress request. It is set only if all watchers have all events up to it.
     progress: Option<i64>,
@@ -123,12 +123,12 @@ impl WatchStream {
     /// Works like [`Self::next`], but returns large batches of events separately and not yet encoded. The caller must
     /// send them before the deliveries, and before it uses the stream again.
     pub fn next_with_large(&self, bytes_max: usize) -> (Vec<LargeEvents>, Vec<Delivery>) {
-        self.take(bytes_max, |taking| self.split_off_large(taking))
+        self.take(bytes_max, |dequeued| self.split_off_large(dequeued))
     }
 
-    fn split_off_large(&self, taking: &mut Taking) -> Vec<LargeEvents> {
+    fn split_off_large(&self, dequeued: &mut Dequeued) -> Vec<LargeEvents> {
         let (mut large, mut encoded_bytes) = (Vec::new(), 0);
-        for (&watch_id, Taken { with_previous, events, revision, progress, .. }) in &mut taking.watchers {
+        for (&watch_id, Taken { with_previous, events, revision, progress, .. }) in &mut dequeued.watchers {
             let previous = *with_previous;
             let bytes =
                 |event: &Arc<EventRecord>| event.bytes() + usize::from(previous) * event.previous_bytes as usize;
@@ -145,8 +145,8 @@ impl WatchStream {
             }
         }
 
-        // Large events may turn out to be broken, so no progress is told before they are sent.
-        if !large.is_empty() && taking.progress.take().is_some() {
+        // Large events may turn out to be corrupt, so no progress is reported before they are sent.
+        if !large.is_empty() && dequeued.progress.take().is_some() {
             self.hub.with(|registry| registry.defer_progress(self.id));
         }
         large
@@ -155,15 +155,15 @@ impl WatchStream {
     fn take(
         &self,
         bytes_max: usize,
-        split_off: impl Fn(&mut Taking) -> Vec<LargeEvents>,
+        split_off: impl Fn(&mut Dequeued) -> Vec<LargeEvents>,
     ) -> (Vec<LargeEvents>, Vec<Delivery>) {
         loop {
-            let mut taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
-            let large = split_off(&mut taking);
+            let mut dequeued = self.hub.with(|registry| registry.take(self.id, bytes_max));
+            let large = split_off(&mut dequeued);
 
             // If something was taken and nothing comes of it, a watcher was stopped. Its end may be in the queue now.
-            let (must_work, has_taken) = (taking.must_work, !taking.watchers.is_empty());
-            let deliveries = self.deliver(taking);
+            let (must_work, has_taken) = (dequeued.must_work, !dequeued.watchers.is_empty());
+            let deliveries = self.deliver(dequeued);
             if !large.is_empty() || !deliveries.is_empty() || !(has_taken || must_work && self.hub.work()) {
                 return (large, deliveries);
             }
@@ -171,10 +171,10 @@ impl WatchStream {
     }
 
     /// Encodes the taken items into deliveries.
-    fn deliver(&self, taking: Taking) -> Vec<Delivery> {
-        let mut deliveries = Vec::with_capacity(taking.watchers.len());
+    fn deliver(&self, dequeued: Dequeued) -> Vec<Delivery> {
+        let mut deliveries = Vec::with_capacity(dequeued.watchers.len());
         let mut has_everything = true;
-        for (watch_id, taken) in taking.watchers {
+        for (watch_id, taken) in dequeued.watchers {
             if let Some(first) = taken.events.first() {
                 let encoded =
                     taken.events.iter().map(|event| event.encoded(taken.with_previous, &self.hub.core)).collect();
@@ -192,11 +192,11 @@ impl WatchStream {
             deliveries.extend(taken.progress.map(|revision| Delivery::WatcherProgress { watch_id, revision }));
             deliveries.extend(taken.end.map(|end| match end {
                 End::Compacted(compact_revision) => Delivery::Compacted { watch_id, compact_revision },
-                End::Broken => Delivery::Broken { watch_id },
+                End::Unreadable => Delivery::Broken { watch_id },
             }));
         }
 
-        match taking.progress {
+        match dequeued.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
             // One watcher's events could not be read, so a progress reply would wrongly claim that all watchers are up
             // to date.
@@ -212,13 +212,13 @@ impl WatchHub {
     /// watcher waits for the repair. Otherwise it ends.
     pub(super) fn stop_at(&self, address: Address, revision: i64, error: &DiskError) {
         let core = &self.core;
-        core.broken(error);
+        core.report_corruption(error);
         let awaits_repair = core.awaits_repair();
 
         self.with(|registry| {
             registry.discard_queued(address);
             if !awaits_repair {
-                return registry.end(address, End::Broken);
+                return registry.end(address, End::Unreadable);
             }
             // If the store is still damaged, the record is not repaired yet, and the watcher waits. Otherwise the repair
             // has already finished, and the watcher retries at once.
@@ -227,7 +227,7 @@ impl WatchHub {
             // registry's lock to wake watchers. We hold that lock until the watcher is marked as `Stuck`.
             match core.health.is_sound() {
                 false => registry.set_stage(address, Stage::Stuck(revision)),
-                true => registry.line_up(address, revision),
+                true => registry.schedule_catch_up(address, revision),
             }
         });
     }
@@ -243,16 +243,16 @@ impl Registry {
     }
 
     /// Takes about `bytes_max` bytes of items from a stream's queue and groups them by watcher, keeping their order.
-    fn take(&mut self, stream_id: u64, bytes_max: usize) -> Taking {
-        let mut taking = Taking::default();
+    fn take(&mut self, stream_id: u64, bytes_max: usize) -> Dequeued {
+        let mut dequeued = Dequeued::default();
         let published = self.published;
-        let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
+        let Some(stream) = self.streams.get_mut(&stream_id) else { return dequeued };
         stream.moved_at = self.budget.now();
 
         let mut ended = Vec::new();
         for queued in stream.take(bytes_max) {
             let Some(watcher) = stream.watchers.get(&queued.watch_id) else { continue };
-            let taken = taking.watchers.entry(queued.watch_id).or_default();
+            let taken = dequeued.watchers.entry(queued.watch_id).or_default();
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
@@ -279,9 +279,9 @@ impl Registry {
         // If the stream has more to do, wake it again. It has more to do if items remain in its queue, or if it must
         // read history itself. A pending progress request is answered only when the queue is empty and no watcher is
         // behind.
-        let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
-        taking.must_work = self.history_reader.is_none() && stream.waits_for_history();
-        if stream.has_more() || taking.must_work {
+        let Some(stream) = self.streams.get_mut(&stream_id) else { return dequeued };
+        dequeued.must_work = self.history_reader.is_none() && stream.waits_for_history();
+        if stream.has_more() || dequeued.must_work {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
@@ -289,9 +289,9 @@ impl Registry {
             // The second rule exists because a client that reconnects restarts all its watchers from the revision in
             // the reply. A watcher with a later start revision would then get events that it did not ask for.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
-                taking.progress = Some(published);
+                dequeued.progress = Some(published);
             }
         }
-        taking
+        dequeued
     }
 }

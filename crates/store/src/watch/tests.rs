@@ -261,7 +261,7 @@ fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
     }
 }
 
-/// The history of a key with many versions is read in pieces, and each piece visits only its own versions.
+/// The history of a key with many versions is read in chunks, and each chunk visits only its own versions.
 #[test]
 fn the_history_of_one_key_costs_what_is_read_of_it() {
     const VERSIONS: usize = 20_000;

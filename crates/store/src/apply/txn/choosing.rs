@@ -34,7 +34,7 @@ pub(crate) enum Step<'a> {
 
 /// A resumable evaluation of a transaction's comparisons. One request may hold very many comparisons, and each may
 /// cover every key of the store. So the evaluation can pause, which lets a reader release the store's lock in between.
-pub(crate) struct Choosing<'a> {
+pub(crate) struct BranchChooser<'a> {
     /// The transaction whose comparisons are being evaluated.
     comparing: Option<&'a TxnRequest>,
     /// Number of comparisons in `comparing` that have been evaluated so far. All of them were true.
@@ -54,7 +54,7 @@ struct Paused {
     any_key_exists: bool,
 }
 
-impl<'a> Choosing<'a> {
+impl<'a> BranchChooser<'a> {
     pub(crate) fn new(request: &'a TxnRequest) -> Self {
         Self { comparing: Some(request), held: 0, paused: None, entered: Vec::with_capacity(1), steps: Vec::new() }
     }
@@ -130,7 +130,7 @@ impl<'a> Choosing<'a> {
                 any |= version.is_some();
                 match version {
                     Some(version) if reads_values => unread.push(version.location),
-                    Some(version) => is_refuted = ends_comparison(compare, version),
+                    Some(version) => is_refuted = fails_comparison(compare, version),
                     None => {}
                 }
                 if is_refuted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -162,7 +162,7 @@ impl<'a> Choosing<'a> {
 
 /// Returns whether this version of a key makes the comparison false. A comparison over a range stops at the first such
 /// key. The comparison's target must not be `Value`, because this function reads no value.
-pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
+pub(crate) fn fails_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
 }
 

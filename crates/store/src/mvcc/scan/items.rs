@@ -170,7 +170,7 @@ impl RangeItems {
             let found = match self.parts.get(part)? {
                 Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
                     Ok(record) => Ok(record.key_value),
-                    Err(error) => Err(self.core.broken(&error)),
+                    Err(error) => Err(self.core.report_corruption(&error)),
                 }),
                 Part::Ready(ready) if place == ready.len() => None,
                 Part::Ready(ready) => {

@@ -7,7 +7,7 @@
 //! the index as it was at one revision. The index must not be pruned or relocated until the export has ended.
 
 use super::history::History;
-use super::keys::{KeyList, make_room};
+use super::keys::{KeyList, reserve_gradually};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::table::VersionTable;
 use super::tree::KeyIndex;
@@ -155,7 +155,7 @@ impl Import {
             Some(history) if history.position == position => history.append(&table),
             _ => {
                 table.reserve(announced as usize);
-                make_room(&mut leaf.histories, 1);
+                reserve_gradually(&mut leaf.histories, 1);
                 leaf.histories.push(History::new(position.into(), table));
             }
         }

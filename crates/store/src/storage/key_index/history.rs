@@ -13,7 +13,7 @@ use std::ops::Range;
 /// The maximum number of rows in a *short* history. When a compaction drops versions from a short history, it copies
 /// the remaining ones to a new table at once. A longer history may keep the dropped versions as unused rows for a
 /// while.
-const FEW: usize = 64;
+const SHORT_ROWS_MAX: usize = 64;
 
 /// The versions of a key before its newest one, oldest first. A history in a leaf is never empty.
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl History {
     /// - The table is long, and most of its rows remain. The dropped versions then stay in it as unused rows.
     pub(super) fn without(&mut self, forgotten: usize) -> Option<Self> {
         let (first, end) = (self.row(forgotten), self.table.len());
-        if forgotten == 0 || (end > FEW && first < end / 2) {
+        if forgotten == 0 || (end > SHORT_ROWS_MAX && first < end / 2) {
             return Some(Self { forgotten: first as u32, ..mem::take(self) });
         }
         (first < end).then(|| Self::new(self.position.into(), self.table.copy(first..end)))

@@ -12,7 +12,7 @@ use std::ops::{ControlFlow, Range};
 
 /// Reserves room for `additional` elements, growing the list in small steps. Tree nodes live long and are mostly full.
 /// If their lists doubled in capacity as usual, up to half of that memory would stay unused.
-pub(super) fn make_room<T>(list: &mut Vec<T>, additional: usize) {
+pub(super) fn reserve_gradually<T>(list: &mut Vec<T>, additional: usize) {
     if list.capacity() - list.len() < additional {
         list.reserve_exact(additional.max(list.len() / 8).max(2));
     }
@@ -113,12 +113,12 @@ impl KeyList {
 
         let suffix = &key[self.prefix_bytes..];
         let (start, old_length) = (self.start(position), self.bytes.len());
-        make_room(&mut self.bytes, suffix.len());
+        reserve_gradually(&mut self.bytes, suffix.len());
         self.bytes.resize(old_length + suffix.len(), 0);
         self.bytes.copy_within(start..old_length, start + suffix.len());
         self.bytes[start..start + suffix.len()].copy_from_slice(suffix);
 
-        make_room(&mut self.ends, 1);
+        reserve_gradually(&mut self.ends, 1);
         let length = u32::try_from(suffix.len()).expect("a key is shorter than 4 GiB");
         self.ends.insert(position, start as u32);
         for end in &mut self.ends[position..] {

@@ -4,7 +4,7 @@
 //! the order of the keys.
 
 use super::history::{History, Versions};
-use super::keys::{KeyList, make_room};
+use super::keys::{KeyList, reserve_gradually};
 use super::table::VersionTable;
 use super::version::Version;
 use crate::kv::revision::Revision;
@@ -69,7 +69,7 @@ impl Leaf {
     /// Returns the history of a key. If the key has none, this adds an empty one, which the caller must fill.
     fn history_mut(&mut self, position: usize) -> &mut History {
         let found = self.find_history(position).unwrap_or_else(|missing| {
-            make_room(&mut self.histories, 1);
+            reserve_gradually(&mut self.histories, 1);
             self.histories.insert(missing, History::new(position, VersionTable::default()));
             missing
         });

@@ -5,7 +5,7 @@
 //! and binary search. If a new number does not fit its column, the column is widened in all rows. This happens at most
 //! eight times per column.
 
-use super::keys::make_room;
+use super::keys::reserve_gradually;
 use super::version::Version;
 use crate::kv::encode::put_varint;
 use crate::storage::revlog::{Location, Reader};
@@ -71,7 +71,7 @@ impl VersionTable {
     pub(super) fn insert(&mut self, row: usize, version: Version) {
         let padded = self.encode_row(version);
         let (place, old_length) = (self.place(row..row + 1), self.bytes.len());
-        make_room(&mut self.bytes, place.len());
+        reserve_gradually(&mut self.bytes, place.len());
 
         self.bytes.resize(old_length + place.len(), 0);
         self.bytes.copy_within(place.start..old_length, place.end);

@@ -8,7 +8,7 @@
 //! - `live[i]` is the number of live keys in child `i`.
 
 use super::history::Versions;
-use super::keys::{KeyList, make_room, shared_bytes};
+use super::keys::{KeyList, reserve_gradually, shared_bytes};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::spent::Spent;
 use super::version::Version;
@@ -118,16 +118,16 @@ impl KeyIndex {
     /// Calls `visit` with each key in the range and its versions, in key order, until `visit` breaks. To resume later,
     /// start a range at the last key followed by a zero byte.
     pub fn walk(&self, range: &KeyRange, visit: &mut Visit<'_>) {
-        self.walk_wanted(range, Wanted::All, visit);
+        self.walk_wanted(range, KeyFilter::All, visit);
     }
 
     /// Works like [`Self::walk`], but skips keys whose newest version is a deletion. Long runs of deleted keys cost
     /// almost nothing, because subtrees without live keys are skipped as a whole.
     pub fn walk_live(&self, range: &KeyRange, visit: &mut Visit<'_>) {
-        self.walk_wanted(range, Wanted::Live, visit);
+        self.walk_wanted(range, KeyFilter::Live, visit);
     }
 
-    fn walk_wanted(&self, range: &KeyRange, wanted: Wanted, visit: &mut Visit<'_>) {
+    fn walk_wanted(&self, range: &KeyRange, wanted: KeyFilter, visit: &mut Visit<'_>) {
         match &range.end {
             _ if range.is_empty() => {}
             RangeEnd::Single => {
@@ -269,13 +269,13 @@ enum Edge {
 
 /// The keys that a walk visits.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum KeyFilter {
     All,
     /// Only the keys whose newest version is not a deletion.
     Live,
 }
 
-impl Wanted {
+impl KeyFilter {
     fn includes(self, versions: Versions<'_>) -> bool {
         versions.last().is_some_and(|newest| self == Self::All || !newest.is_deletion())
     }
@@ -381,7 +381,7 @@ impl Node {
     fn live_key(&self, mut rank: u64) -> Option<Vec<u8>> {
         match self {
             Self::Leaf(leaf) => {
-                let mut live = (0..leaf.len()).filter(|&position| Wanted::Live.includes(leaf.versions(position)));
+                let mut live = (0..leaf.len()).filter(|&position| KeyFilter::Live.includes(leaf.versions(position)));
                 live.nth(rank as usize).map(|position| leaf.keys.get(position))
             }
             Self::Inner(inner) => {
@@ -419,7 +419,7 @@ impl Node {
         }
     }
 
-    fn walk(&self, start: &[u8], end: Option<&[u8]>, wanted: Wanted, visit: &mut Visit<'_>) -> ControlFlow<()> {
+    fn walk(&self, start: &[u8], end: Option<&[u8]>, wanted: KeyFilter, visit: &mut Visit<'_>) -> ControlFlow<()> {
         match self {
             Self::Leaf(leaf) => {
                 let from = leaf.keys.below(start);
@@ -433,7 +433,7 @@ impl Node {
                 let from = inner.separators.up_to(start);
                 let to = end.map_or(inner.separators.len(), |end| inner.separators.below(end));
                 for (child, live) in iter::zip(&inner.children, &inner.live).take(to + 1).skip(from) {
-                    if wanted == Wanted::All || *live > 0 {
+                    if wanted == KeyFilter::All || *live > 0 {
                         child.walk(start, end, wanted, visit)?;
                     }
                 }
@@ -587,10 +587,10 @@ impl Inner {
     fn adopt(&mut self, position: usize, split: Split, edge: Edge) -> Option<Split> {
         let right_live = split.right.live();
         self.live[position] -= right_live;
-        make_room(&mut self.live, 1);
+        reserve_gradually(&mut self.live, 1);
         self.live.insert(position + 1, right_live);
         self.separators.insert(position, &split.separator);
-        make_room(&mut self.children, 1);
+        reserve_gradually(&mut self.children, 1);
         self.children.insert(position + 1, split.right);
 
         let count = self.children.len();

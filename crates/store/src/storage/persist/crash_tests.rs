@@ -26,7 +26,7 @@ type Contents = Vec<(Vec<u8>, Vec<(Version, Bytes)>)>;
 /// A store in small: what the layers above do with the log, the index and the checkpoints.
 struct MiniStore {
     disk: Arc<dyn Disk>,
-    home: StoreDirectory,
+    store_dir: StoreDirectory,
     log: RevLog,
     index: KeyIndex,
     revision: i64,
@@ -64,11 +64,11 @@ impl MiniStore {
     fn open(disk: &MemoryDisk, seed: u64) -> Result<Self, DiskError> {
         let hostile = HostileContents::new(seed).with_files_of(disk);
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (home, checkpoint) = StoreDirectory::open(disk.clone(), "data")?;
+        let (store_dir, checkpoint) = StoreDirectory::open(disk.clone(), "data")?;
         let checkpoint = checkpoint.unwrap_or(Checkpoint { revision: 1, ..Checkpoint::default() });
-        let (log, index) = open_log(&disk, &home.directory(), &checkpoint)?;
+        let (log, index) = open_log(&disk, &store_dir.directory(), &checkpoint)?;
         let Checkpoint { revision, compact_revision, applied_index: applied, .. } = checkpoint;
-        Ok(Self { disk, home, log, index, revision, compact_revision, applied, begun: None, hostile })
+        Ok(Self { disk, store_dir, log, index, revision, compact_revision, applied, begun: None, hostile })
     }
 
     fn contents(&self) -> Contents {
@@ -143,10 +143,10 @@ impl MiniStore {
         let Some((syncing, checkpoint)) = self.begun.take() else { return Ok(None) };
         let checkpoint = Checkpoint { segments: syncing.finish()?, ..checkpoint };
         witness.latest = checkpoint.applied_index;
-        self.home.write_checkpoint(&checkpoint)?;
+        self.store_dir.write_checkpoint(&checkpoint)?;
         witness.durable = checkpoint.applied_index;
         self.log.checkpointed()?;
-        self.home.remove_leftovers()?;
+        self.store_dir.remove_leftovers()?;
         Ok(Some(checkpoint))
     }
 
@@ -182,7 +182,7 @@ impl MiniStore {
     fn promote(&mut self, witness: &mut Witness) -> Result<(), DiskError> {
         let checkpoint = self.checkpoint(witness)?;
         let mut source = SnapshotSource::new(&checkpoint, &self.log.view())?;
-        let mut sink = self.home.receive(self.log.view(), true)?;
+        let mut sink = self.store_dir.receive(self.log.view(), true)?;
         if self.applied.is_multiple_of(2) {
             let mut known = Known::default();
             sink.list_own(&offer(&checkpoint), &mut |piece| known.take(&piece).is_ok());
@@ -193,8 +193,8 @@ impl MiniStore {
         }
         let received = sink.finish()?;
         let checkpoint = received.checkpoint.clone();
-        self.home.promote(&received)?;
-        (self.log, self.index) = open_log(&self.disk, &self.home.directory(), &checkpoint)?;
+        self.store_dir.promote(&received)?;
+        (self.log, self.index) = open_log(&self.disk, &self.store_dir.directory(), &checkpoint)?;
         Ok(())
     }
 

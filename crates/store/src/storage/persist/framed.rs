@@ -15,7 +15,7 @@ use std::io;
 
 const HEADER_BYTES: usize = 20;
 
-/// What tells one kind of file from another.
+/// The magic number and version that identify a kind of file.
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
     pub(super) magic: [u8; 4],
@@ -27,7 +27,7 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }
 
-/// The file's bytes.
+/// Returns the bytes of a file with this body.
 fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
     bytes.extend_from_slice(&kind.magic);
@@ -38,7 +38,7 @@ fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The body of a file's bytes.
+/// Verifies the bytes of a file, and returns its body.
 fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskError> {
     if bytes.len() < HEADER_BYTES {
         let what = format!("the end of the file, expected at least {HEADER_BYTES} bytes");
@@ -67,14 +67,14 @@ fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskErr
     Ok(body)
 }
 
-/// Where a file is written before it takes its name.
-pub(super) fn aside(name: &str) -> String {
+/// Returns the name under which a file is written before it is renamed to `name`.
+pub(super) fn temporary_name(name: &str) -> String {
     format!("{name}.new")
 }
 
-/// Replaces a file: written aside, synced, renamed, its directory synced.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, kind: Kind, body: &[u8]) -> Result<(), DiskError> {
-    let (path, new) = (format!("{directory}/{name}"), format!("{directory}/{}", aside(name)));
+    let (path, new) = (format!("{directory}/{name}"), format!("{directory}/{}", temporary_name(name)));
     let write = || {
         let file = disk.create(&new)?;
         file.write_at(&encode(kind, body), 0)?;
@@ -85,7 +85,7 @@ pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, kind: Kind, 
     disk.sync_dir(directory).map_err(|error| DiskError::io(directory, error))
 }
 
-/// The body of a file; `None` when there is no such file.
+/// Returns the body of a file, or `None` if the file does not exist.
 pub(super) fn read(disk: &dyn Disk, path: &str, kind: Kind) -> Result<Option<Vec<u8>>, DiskError> {
     let contents = || {
         let file = disk.open(path)?;

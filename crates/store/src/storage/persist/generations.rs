@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const CURRENT: &str = "CURRENT";
 const CURRENT_KIND: Kind = Kind { magic: *b"QCUR", version: 1 };
 const CHECKPOINT: &str = "CHECKPOINT";
-/// The same once more, for a disk that loses the first.
+/// A second copy of the checkpoint, in case the disk loses the first.
 const CHECKPOINT_COPY: &str = "CHECKPOINT.copy";
 /// Version 2 has the same body. It keeps releases that do not know feature levels from opening a store that has one.
 const CHECKPOINT_KIND: Kind = Kind { magic: *b"QCKP", version: 2 };
@@ -30,12 +30,12 @@ pub struct StoreDirectory {
     disk: Arc<dyn Disk>,
     root: String,
     generation: u64,
-    /// The next snapshot's generation. A number is used once, so that a sink that was given up disturbs no later one.
+    /// The generation of the next snapshot. No number is reused, so an abandoned sink cannot disturb a later one.
     next_generation: AtomicU64,
     /// Files of older generations may be left, because they were open when the rest was removed.
     has_leftovers: AtomicBool,
     has_failed: bool,
-    /// Files that were damaged or missing when this was opened, and did not have to be whole.
+    /// The redundant files that were damaged or missing when the directory was opened.
     damaged: Vec<DiskError>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn replace_checkpoint(disk: &dyn Disk, directory: &str, checkpoint: &
     framed::replace(disk, directory, CHECKPOINT_COPY, kind, &body)
 }
 
-/// The checkpoint in one of the two files.
+/// Reads the checkpoint from one of its two files.
 fn read_checkpoint(disk: &dyn Disk, directory: &str, name: &str) -> Result<Option<Checkpoint>, DiskError> {
     let path = format!("{directory}/{name}");
     let Some(body) = framed::read(disk, &path, CHECKPOINT_KIND)? else { return Ok(None) };
@@ -72,7 +72,7 @@ fn read_checkpoint(disk: &dyn Disk, directory: &str, name: &str) -> Result<Optio
     }
 }
 
-/// The checkpoint of a generation, from its copy if need be: then `damaged` says why.
+/// Reads the checkpoint of a generation. If it must fall back to the copy, it adds the reason to `damaged`.
 fn find_checkpoint(
     disk: &dyn Disk,
     directory: &str,
@@ -91,7 +91,7 @@ fn find_checkpoint(
     }
 }
 
-/// What is wrong with a generation that had a checkpoint.
+/// Returns the error for a generation that has lost its checkpoint.
 pub(super) fn missing_checkpoint(directory: &str) -> DiskError {
     DiskError::corrupt(format!("{directory}/{CHECKPOINT}"), 0, "the file is missing")
 }
@@ -102,7 +102,7 @@ impl StoreDirectory {
     /// No checkpoint means that none was ever written: the store is new.
     pub fn open(disk: Arc<dyn Disk>, root: &str) -> Result<(Self, Option<Checkpoint>), DiskError> {
         disk.create_directory(root).map_err(|error| DiskError::io(root, error))?;
-        // Names that an end of the process alone left undurable must not go back once what they replaced is removed.
+        // A process crash can leave renames unsynced. They must be durable before the files that they replaced are removed.
         disk.sync_dir(root).map_err(|error| DiskError::io(root, error))?;
         let current_path = format!("{root}/{CURRENT}");
         let mut damaged = Vec::new();
@@ -132,7 +132,7 @@ impl StoreDirectory {
         if checkpoint.is_none() && generation != FIRST_GENERATION {
             return Err(missing_checkpoint(&directory));
         }
-        let mut home = Self {
+        let mut store_dir = Self {
             disk,
             root: root.to_string(),
             generation,
@@ -141,14 +141,14 @@ impl StoreDirectory {
             has_failed: false,
             damaged,
         };
-        home.remove_other_generations()?;
-        // A snapshot needs an empty directory, and what could not be removed is still there.
-        home.next_generation = AtomicU64::new(home.generations()?.into_iter().fold(generation, u64::max) + 1);
-        home.remove_file(&format!("{root}/{}", framed::aside(CURRENT)))?;
+        store_dir.remove_other_generations()?;
+        // A snapshot needs an empty directory, so skip the generations that could not be removed.
+        store_dir.next_generation = AtomicU64::new(store_dir.generations()?.into_iter().fold(generation, u64::max) + 1);
+        store_dir.remove_file(&format!("{root}/{}", framed::temporary_name(CURRENT)))?;
         for name in [CHECKPOINT, CHECKPOINT_COPY] {
-            home.remove_file(&format!("{directory}/{}", framed::aside(name)))?;
+            store_dir.remove_file(&format!("{directory}/{}", framed::temporary_name(name)))?;
         }
-        Ok((home, checkpoint))
+        Ok((store_dir, checkpoint))
     }
 
     /// The directory of the current generation, where the revision log lives.
@@ -156,7 +156,7 @@ impl StoreDirectory {
         format!("{}/{}", self.root, directory_name(self.generation))
     }
 
-    /// The error of a store that has segments though it never had a checkpoint: members write one before anything else.
+    /// Fails if the store has segments but no checkpoint, because a member writes a checkpoint before anything else.
     pub(crate) fn ensure_new(&self) -> Result<(), DiskError> {
         let directory = self.directory();
         let files = self.disk.list(&directory).map_err(|error| DiskError::io(&directory, error))?;
@@ -166,31 +166,37 @@ impl StoreDirectory {
         }
     }
 
-    /// What was damaged or missing when this was opened, and did not have to be whole; told once.
+    /// Returns the redundant files that were damaged or missing when the directory was opened. Later calls return nothing.
     pub fn take_damaged(&mut self) -> Vec<DiskError> {
         std::mem::take(&mut self.damaged)
     }
 
-    /// Writes anew which generation is in use.
+    /// Rewrites `CURRENT`, the file that names the generation in use.
     pub fn write_current(&mut self) -> Result<(), DiskError> {
-        self.guarded(|home| {
-            framed::replace(&*home.disk, &home.root, CURRENT, CURRENT_KIND, &home.generation.to_le_bytes())
+        self.guarded(|store_dir| {
+            framed::replace(
+                &*store_dir.disk,
+                &store_dir.root,
+                CURRENT,
+                CURRENT_KIND,
+                &store_dir.generation.to_le_bytes(),
+            )
         })
     }
 
-    /// The error of a corrupt copy of the checkpoint. It may be missing, or that of the checkpoint before.
+    /// Fails if the copy of the checkpoint is corrupt. A missing copy, or a copy of the previous checkpoint, is no error.
     pub(super) fn verify_copy(&self) -> Result<(), DiskError> {
         read_checkpoint(&*self.disk, &self.directory(), CHECKPOINT_COPY).map(drop)
     }
 
     /// Replaces the checkpoint, durably; after an error nothing more is written.
     pub fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), DiskError> {
-        self.guarded(|home| replace_checkpoint(&*home.disk, &home.directory(), checkpoint))
+        self.guarded(|store_dir| replace_checkpoint(&*store_dir.disk, &store_dir.directory(), checkpoint))
     }
 
-    /// Begins to receive a snapshot as a new generation; one at a time, an older unfinished one is removed. `own`: the segments
-    /// in use, of which parts need not be sent. `is_sound`: nothing was found broken in them; otherwise what of them becomes part
-    /// of the new generation is read and verified first.
+    /// Begins to receive a snapshot as a new generation, and removes any unfinished earlier one. `own` holds the segments in
+    /// use, whose data the sender may leave out. If `is_sound` is false, the store has known damage, and its segments are
+    /// verified before they are reused.
     pub fn receive(&self, own: Arc<SegmentSet>, is_sound: bool) -> Result<SnapshotSink, DiskError> {
         self.remove_other_generations()?;
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
@@ -199,8 +205,8 @@ impl StoreDirectory {
         Ok(SnapshotSink::new(self.disk.clone(), directory, own, is_sound))
     }
 
-    /// Makes a received generation the current one; the old one's files are removed, but for those that are open and cannot be removed
-    /// yet. Durable when it returns.
+    /// Durably makes a received generation the current one. Removes the old generation's files, except open files that cannot
+    /// be removed yet.
     ///
     /// A generation that a later `receive` removed is refused, and nothing changes.
     pub fn promote(&mut self, received: &Received) -> Result<(), DiskError> {
@@ -209,32 +215,33 @@ impl StoreDirectory {
         let Some(generation) = name.and_then(generation_of).filter(|&generation| generation > self.generation) else {
             return Err(refused("a directory that is no newer generation of this store"));
         };
-        // Where open files keep their directory, a sink that was given up can go on writing into what is left of its own.
+        // On a file system where open files keep their directory alive, an abandoned sink can still write into the remains of
+        // its generation.
         if generation + 1 != self.next_generation.load(Ordering::Relaxed) {
             return Err(refused("a generation that was given up for a later one"));
         }
         if read_checkpoint(&*self.disk, &received.directory, CHECKPOINT)?.as_ref() != Some(&received.checkpoint) {
             return Err(refused("a received generation without its checkpoint"));
         }
-        self.guarded(|home| {
+        self.guarded(|store_dir| {
             let body = generation.to_le_bytes();
-            framed::replace(&*home.disk, &home.root, CURRENT, CURRENT_KIND, &body)?;
-            home.generation = generation;
-            home.remove_other_generations()
+            framed::replace(&*store_dir.disk, &store_dir.root, CURRENT, CURRENT_KIND, &body)?;
+            store_dir.generation = generation;
+            store_dir.remove_other_generations()
         })
     }
 
-    /// A checkpoint that was written apart from this failed: nothing more is written.
+    /// Records that a checkpoint written outside this type has failed. All later writes are refused.
     pub(crate) fn fail(&mut self) {
         self.has_failed = true;
     }
 
-    fn guarded<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
+    fn guarded<T>(&mut self, operation: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
         if self.has_failed {
             let source = io::Error::other("nothing more is written after the disk failed");
             return Err(DiskError::io(&self.root, source));
         }
-        let outcome = act(self);
+        let outcome = operation(self);
         self.has_failed = outcome.is_err();
         outcome
     }
@@ -245,7 +252,7 @@ impl StoreDirectory {
         Ok(directories.iter().filter_map(|name| generation_of(name)).collect())
     }
 
-    /// Removes what older generations left, as far as it is not open any more. Costs nothing when nothing was left.
+    /// Removes the leftover files of older generations that are no longer open. Does no I/O if there are no leftovers.
     pub(crate) fn remove_leftovers(&self) -> Result<(), DiskError> {
         if !self.has_leftovers.load(Ordering::Relaxed) {
             return Ok(());
@@ -267,9 +274,10 @@ impl StoreDirectory {
         Ok(())
     }
 
-    /// Removes a generation; `false`: files of it are open and stay until later.
+    /// Removes a generation. Returns `false` if some of its files are open and must be removed later.
     ///
-    /// Its checkpoint goes first, and durably: what is left of a generation must not pass for a whole one.
+    /// The checkpoint is removed first, and durably, so that a partly removed generation cannot be mistaken for a complete
+    /// one.
     fn remove_generation(&self, generation: u64) -> Result<bool, DiskError> {
         let directory = format!("{}/{}", self.root, directory_name(generation));
         let files = self.disk.list(&directory).map_err(|error| DiskError::io(&directory, error))?;
@@ -288,7 +296,7 @@ impl StoreDirectory {
         is_removed(&directory, self.disk.remove_directory(&directory))
     }
 
-    /// Removes a file, if there is one; `false`: it is open and stays.
+    /// Removes a file if it exists. Returns `false` if the file is open and must be removed later.
     fn remove_file(&self, path: &str) -> Result<bool, DiskError> {
         is_removed(path, self.disk.remove(path))
     }
@@ -302,7 +310,8 @@ fn read_current(disk: &dyn Disk, path: &str) -> Result<Option<u64>, DiskError> {
     }
 }
 
-/// The one generation with a whole checkpoint. There are two between the arrival of a snapshot and the removal of what was before.
+/// Returns the only generation with an intact checkpoint. Two such generations exist from the arrival of a snapshot until the
+/// old generation is removed.
 fn only_generation(disk: &dyn Disk, root: &str) -> Result<Option<u64>, DiskError> {
     let directories = disk.list_directories(root).map_err(|error| DiskError::io(root, error))?;
     let mut whole = directories.iter().filter_map(|name| generation_of(name)).filter(|&generation| {

@@ -6,7 +6,7 @@
 
 mod framed;
 mod generations;
-mod holdings;
+mod inventory;
 mod snapshot;
 mod verify;
 
@@ -16,7 +16,7 @@ mod crash_tests;
 mod tests;
 
 pub use generations::StoreDirectory;
-pub use holdings::{Known, offer};
+pub use inventory::{Known, offer};
 pub use snapshot::{Arrived, BuiltSnapshot, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource};
 pub use verify::{StoreReport, verify};
 

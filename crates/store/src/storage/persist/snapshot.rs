@@ -7,8 +7,8 @@
 //! ```text
 //! "QSNP" | version u32 | length of the whole stream u64 | crc32c u32 (of these)
 //! frames: kind u8 | payload length u32 | crc32c u32 (of kind, length and payload) | payload
-//!   1 checkpoint, a piece of its encoding     2 segment: id u32 | length u64 | sealed u8
-//!   3 data, a piece of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
+//!   1 checkpoint, a chunk of its encoding     2 segment: id u32 | length u64 | sealed u8
+//!   3 data, a chunk of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
 //! ```
 //!
 //! Version 2 leaves out the data that the receiver already has ([`super::Known`]). Its length is not known in advance, and is
@@ -45,15 +45,15 @@ const DIFFERENCE_VERSION: u32 = 2;
 const COMPRESSED_FILES_VERSION: u32 = 3;
 const PREAMBLE_BYTES: usize = 20;
 const FRAME_HEAD_BYTES: usize = 9;
-/// The most bytes in one piece of the stream.
+/// The most bytes in one chunk of the stream.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = PIECE_BYTES_MAX - FRAME_HEAD_BYTES;
-/// The most frames in one piece. A short frame may stand for a whole run, which the receiver has to read and write.
-const FRAMES_PER_PIECE_MAX: usize = 32;
+/// The most frames in one chunk. A short frame may stand for a whole run, which the receiver has to read and write.
+const FRAMES_PER_CHUNK_MAX: usize = 32;
 const SEGMENT_PAYLOAD_BYTES: usize = 13;
 const COMPRESSED_PAYLOAD_BYTES: usize = 8;
 const END_PAYLOAD_BYTES: usize = 4;
-/// What errors name instead of a file.
+/// The name that errors show in place of a path.
 const STREAM: &str = "snapshot stream";
 
 const KIND_CHECKPOINT: u8 = 1;
@@ -72,7 +72,7 @@ fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     seal_frame(kind, frame)
 }
 
-/// Writes the head of a frame that has room for it.
+/// Fills in the head of a frame whose first `FRAME_HEAD_BYTES` bytes are reserved for it.
 fn seal_frame(kind: u8, mut frame: Vec<u8>) -> Vec<u8> {
     let length = (frame.len() - FRAME_HEAD_BYTES) as u32;
     frame[0] = kind;
@@ -107,7 +107,7 @@ fn encode_segment(reference: &SegmentRef) -> Vec<u8> {
     payload
 }
 
-/// Bytes of a stream that carries `length` bytes in pieces.
+/// Returns the total length of the frames that carry `length` bytes of payload.
 fn framed_bytes(length: u64) -> u64 {
     length + length.div_ceil(PAYLOAD_BYTES_MAX as u64) * FRAME_HEAD_BYTES as u64
 }

@@ -44,7 +44,7 @@ fn append_value(log: &mut RevLog, main: i64, value_bytes: usize) {
 /// A store with a checkpoint over some segments, the last of which may still grow.
 struct Fixture {
     disk: MemoryDisk,
-    home: StoreDirectory,
+    store_dir: StoreDirectory,
     log: RevLog,
     checkpoint: Checkpoint,
 }
@@ -55,9 +55,9 @@ impl Fixture {
     }
 
     fn on(disk: MemoryDisk, leases: i64) -> Self {
-        let (mut home, found) = open(&disk).unwrap();
+        let (mut store_dir, found) = open(&disk).unwrap();
         assert_eq!(found, None);
-        let mut log = RevLog::open(shared(&disk), &home.directory(), CONFIG, &[], &mut |_| {}).unwrap();
+        let mut log = RevLog::open(shared(&disk), &store_dir.directory(), CONFIG, &[], &mut |_| {}).unwrap();
         for main in 2..30 {
             append(&mut log, main);
         }
@@ -70,8 +70,8 @@ impl Fixture {
             ..Checkpoint::default()
         };
         assert!(checkpoint.segments.len() > 2 && !checkpoint.segments.last().unwrap().sealed);
-        home.write_checkpoint(&checkpoint).unwrap();
-        Self { disk, home, log, checkpoint }
+        store_dir.write_checkpoint(&checkpoint).unwrap();
+        Self { disk, store_dir, log, checkpoint }
     }
 
     fn stream(&self) -> Vec<u8> {
@@ -96,8 +96,8 @@ impl Fixture {
 }
 
 /// A member without anything that takes a stream.
-fn receive(home: &StoreDirectory, stream: &[u8]) -> Result<super::Received, DiskError> {
-    let mut sink = home.receive(SegmentSet::none(), true)?;
+fn receive(store_dir: &StoreDirectory, stream: &[u8]) -> Result<super::Received, DiskError> {
+    let mut sink = store_dir.receive(SegmentSet::none(), true)?;
     sink.write(stream)?;
     sink.finish()
 }
@@ -111,9 +111,9 @@ fn records_of(disk: &MemoryDisk, directory: &str, checkpoint: &Checkpoint) -> Ve
 #[test]
 fn formats_are_pinned_byte_for_byte() {
     let disk = MemoryDisk::new();
-    let mut home = open(&disk).unwrap().0;
+    let mut store_dir = open(&disk).unwrap().0;
     let config = RevLogConfig { segment_bytes: 16, ..CONFIG };
-    let mut log = RevLog::open(shared(&disk), &home.directory(), config, &[], &mut |_| {}).unwrap();
+    let mut log = RevLog::open(shared(&disk), &store_dir.directory(), config, &[], &mut |_| {}).unwrap();
     let put =
         KeyValue { key: "k".into(), create_revision: 2, mod_revision: 2, version: 1, value: "v".into(), lease: 3 };
     let location = log.append(Revision { main: 2, sub: 0 }, false, &put.encode_to_vec(), &[]).unwrap();
@@ -121,13 +121,13 @@ fn formats_are_pinned_byte_for_byte() {
     log.append(Revision { main: 3, sub: 1 }, true, &deleted.encode_to_vec(), &[]).unwrap();
     log.mark_dead(location);
     let mut checkpoint = Checkpoint { applied_index: 5, segments: log.sync().unwrap(), ..Checkpoint::default() };
-    home.write_checkpoint(&checkpoint).unwrap();
+    store_dir.write_checkpoint(&checkpoint).unwrap();
     let with_list = disk.contents(CHECKPOINT).unwrap();
 
     // The list of the active segment's records is optional.
     checkpoint.segments[1].entries.clear();
     checkpoint.segments[1].checksums.clear();
-    home.write_checkpoint(&checkpoint).unwrap();
+    store_dir.write_checkpoint(&checkpoint).unwrap();
     let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap();
     let mut stream = Vec::new();
     while let Some(piece) = source.next().unwrap() {
@@ -161,9 +161,9 @@ fn a_new_store_begins_with_no_checkpoint_and_remembers_the_latest() {
     let fixture = Fixture::new(3);
     assert_eq!(open(&fixture.disk).unwrap().1.as_ref(), Some(&fixture.checkpoint));
     let later = Checkpoint { applied_index: 18, ..fixture.checkpoint.clone() };
-    let mut home = open(&fixture.disk).unwrap().0;
-    home.write_checkpoint(&later).unwrap();
-    assert_eq!(home.directory(), "data/00000001");
+    let mut store_dir = open(&fixture.disk).unwrap().0;
+    store_dir.write_checkpoint(&later).unwrap();
+    assert_eq!(store_dir.directory(), "data/00000001");
     fixture.disk.crash(1);
     assert_eq!(open(&fixture.disk).unwrap().1, Some(later));
 }
@@ -172,10 +172,10 @@ fn a_new_store_begins_with_no_checkpoint_and_remembers_the_latest() {
 fn fault(disk: &MemoryDisk, checkpoint: &Checkpoint) -> DiskError {
     match open(disk) {
         Err(error) => error,
-        Ok((mut home, found)) => {
+        Ok((mut store_dir, found)) => {
             assert_eq!(found.as_ref(), Some(checkpoint));
-            let told = home.take_damaged().pop().expect("it is told");
-            home.write_current().unwrap();
+            let told = store_dir.take_damaged().pop().expect("it is told");
+            store_dir.write_current().unwrap();
             assert!(open(disk).unwrap().0.take_damaged().is_empty());
             told
         }
@@ -217,11 +217,11 @@ fn one_whole_checkpoint_of_two_is_enough() {
     for is_gone in [false, true] {
         let disk = fixture.disk.fork();
         break_file(&disk, CHECKPOINT, is_gone);
-        let (mut home, found) = open(&disk).unwrap();
+        let (mut store_dir, found) = open(&disk).unwrap();
         assert_eq!(found.as_ref(), Some(&fixture.checkpoint));
-        let told = home.take_damaged();
+        let told = store_dir.take_damaged();
         assert!(matches!(&told[..], [DiskError::Corrupt { path, .. }] if path == CHECKPOINT), "{told:?}");
-        home.write_checkpoint(&fixture.checkpoint).unwrap();
+        store_dir.write_checkpoint(&fixture.checkpoint).unwrap();
         assert!(open(&disk).unwrap().0.take_damaged().is_empty());
         break_file(&disk, CHECKPOINT_COPY, is_gone);
         assert_eq!(open(&disk).unwrap().1.as_ref(), Some(&fixture.checkpoint));
@@ -266,11 +266,11 @@ fn what_is_missing_is_not_taken_for_a_new_store() {
     let lost = open(&disk).unwrap().0.ensure_new();
     assert!(matches!(lost, Err(DiskError::Corrupt { .. })), "the first checkpoint is lost");
     let (disk, stream) = (MemoryDisk::new(), fixture.stream());
-    let mut home = open(&disk).unwrap().0;
-    let received = receive(&home, &stream).unwrap();
-    home.promote(&received).unwrap();
+    let mut store_dir = open(&disk).unwrap().0;
+    let received = receive(&store_dir, &stream).unwrap();
+    store_dir.promote(&received).unwrap();
     for name in ["CHECKPOINT", "CHECKPOINT.copy"] {
-        disk.remove(&format!("{}/{name}", home.directory())).unwrap();
+        disk.remove(&format!("{}/{name}", store_dir.directory())).unwrap();
     }
     assert!(matches!(open(&disk), Err(DiskError::Corrupt { .. })), "the received checkpoint is lost");
 }
@@ -278,7 +278,7 @@ fn what_is_missing_is_not_taken_for_a_new_store() {
 #[test]
 fn leftovers_are_removed() {
     let fixture = Fixture::new(0);
-    let sink = fixture.home.receive(SegmentSet::none(), true).unwrap();
+    let sink = fixture.store_dir.receive(SegmentSet::none(), true).unwrap();
     for path in ["data/CURRENT.new", "data/00000001/CHECKPOINT.new"] {
         fixture.disk.create(path).unwrap();
     }
@@ -298,8 +298,8 @@ fn a_snapshot_travels_in_any_cut() {
         println!("seed {seed}");
         let random = &mut SeededRandom::new(seed);
         let disk = MemoryDisk::new();
-        let mut home = open(&disk).unwrap().0;
-        let mut sink = home.receive(SegmentSet::none(), true).unwrap();
+        let mut store_dir = open(&disk).unwrap().0;
+        let mut sink = store_dir.receive(SegmentSet::none(), true).unwrap();
         let mut rest = &stream[..];
         let longest = 1 << random.below(20);
         while !rest.is_empty() {
@@ -309,12 +309,12 @@ fn a_snapshot_travels_in_any_cut() {
         }
         let received = sink.finish().unwrap();
         assert_eq!(received.checkpoint, fixture.received());
-        home.promote(&received).unwrap();
+        store_dir.promote(&received).unwrap();
         disk.crash(seed);
-        let (home, checkpoint) = open(&disk).unwrap();
+        let (store_dir, checkpoint) = open(&disk).unwrap();
         let checkpoint = checkpoint.unwrap();
         assert_eq!(checkpoint, fixture.received());
-        assert_eq!(records_of(&disk, &home.directory(), &checkpoint), fixture.records());
+        assert_eq!(records_of(&disk, &store_dir.directory(), &checkpoint), fixture.records());
         assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000002"]);
     }
 }
@@ -325,8 +325,8 @@ fn a_snapshot_is_whole_when_all_its_segments_are_settled() {
     // What is settled of the segments that came, and whether they were read meanwhile; `None`: the snapshot is not whole.
     let check = |arrange: fn(&mut Vec<Arrived>), is_read: Option<bool>| {
         let disk = MemoryDisk::new();
-        let home = open(&disk).unwrap().0;
-        let mut sink = home.receive(SegmentSet::none(), true).unwrap();
+        let store_dir = open(&disk).unwrap().0;
+        let mut sink = store_dir.receive(SegmentSet::none(), true).unwrap();
         let mut source = SnapshotSource::new(&fixture.checkpoint, &fixture.log.view()).unwrap();
         let mut arrived = Vec::new();
         while let Some(piece) = source.next().unwrap() {
@@ -353,15 +353,15 @@ fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) 
     let config = RevLogConfig { segment_bytes, ..CONFIG };
     let log_of = |lengths: &mut dyn Iterator<Item = usize>| {
         let disk = MemoryDisk::new();
-        let home = open(&disk).unwrap().0;
-        let mut log = RevLog::open(shared(&disk), &home.directory(), config, &[], &mut |_| {}).unwrap();
+        let store_dir = open(&disk).unwrap().0;
+        let mut log = RevLog::open(shared(&disk), &store_dir.directory(), config, &[], &mut |_| {}).unwrap();
         (2..).zip(lengths).for_each(|(main, length)| append_value(&mut log, main, length));
         let checkpoint = Checkpoint { segments: log.sync().unwrap(), ..Checkpoint::default() };
-        (home, log, checkpoint, disk)
+        (store_dir, log, checkpoint, disk)
     };
-    let (home, little, _, disk) = log_of(&mut std::iter::repeat_n(30, 8));
+    let (store_dir, little, _, disk) = log_of(&mut std::iter::repeat_n(30, 8));
     let (_, log, checkpoint, _) = log_of(&mut value_bytes.into_iter());
-    let mut sink = home.receive(little.view(), true).unwrap();
+    let mut sink = store_dir.receive(little.view(), true).unwrap();
     let mut known = Known::default();
     sink.list_own(&[], &mut |piece| known.take(&piece).is_ok());
     let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap().without(known.finish());
@@ -393,7 +393,7 @@ fn records_arrive_however_long_they_are() {
 
 /// Sends the store of one fixture to another that tells what it has: bytes on the way, bytes that were there, and what became of it.
 fn send_difference(from: &Fixture, to: &Fixture, is_sound: bool) -> (usize, u64, Received) {
-    let mut sink = to.home.receive(to.log.view(), is_sound).unwrap();
+    let mut sink = to.store_dir.receive(to.log.view(), is_sound).unwrap();
     let mut known = Known::default();
     sink.list_own(&offer(&from.checkpoint), &mut |piece| known.take(&piece).is_ok());
     let mut source = SnapshotSource::new(&from.checkpoint, &from.log.view()).unwrap().without(known.finish());
@@ -424,7 +424,7 @@ fn a_segment_that_both_have_is_neither_sent_nor_copied() {
     assert!((sent as u64) < stream - common / 2, "{sent} of {stream} bytes were sent");
     let wanted: Vec<Record> = ahead.log.view().scan(0).map(Result::unwrap).collect();
     let (directory, checkpoint) = (received.directory.clone(), received.checkpoint.clone());
-    behind.home.promote(&received).unwrap();
+    behind.store_dir.promote(&received).unwrap();
     assert!(
         records_of(&behind.disk, &directory, &checkpoint) == wanted,
         "the sender's records, once the old names are gone"
@@ -440,7 +440,7 @@ fn a_segment_that_both_have_is_neither_sent_nor_copied() {
     assert!(reused > common, "{reused} bytes of {common}");
     let wanted: Vec<Record> = behind.log.view().scan(0).map(Result::unwrap).collect();
     let (directory, checkpoint) = (received.directory.clone(), received.checkpoint.clone());
-    ahead.home.promote(&received).unwrap();
+    ahead.store_dir.promote(&received).unwrap();
     assert!(records_of(&ahead.disk, &directory, &checkpoint) == wanted, "and back");
 }
 
@@ -493,7 +493,7 @@ fn a_store_that_knows_of_no_damage_opens_with_what_it_shared() {
 
 /// The receiver has a state of its own; whatever goes wrong, it keeps it.
 fn check_refused(receiver: &Fixture, stream: &[u8], what: &str) {
-    let outcome = receive(&receiver.home, stream);
+    let outcome = receive(&receiver.store_dir, stream);
     assert!(matches!(outcome.map(drop), Err(DiskError::Corrupt { .. })), "{what}");
     assert!(current_files(&receiver.disk) == current_files(&Fixture::new(3).disk), "{what}");
 }
@@ -518,7 +518,7 @@ fn a_cut_or_garbled_stream_changes_nothing() {
     }
     check_refused(&receiver, &[&stream[..], b"x"].concat(), "a byte more");
     check_refused(&receiver, &[&stream[..], &stream[..]].concat(), "twice");
-    receive(&receiver.home, &stream).unwrap();
+    receive(&receiver.store_dir, &stream).unwrap();
 }
 
 /// A stream in which one byte of the segments' data is another one, and every frame has the checksum that belongs to it: from a
@@ -561,7 +561,7 @@ fn a_snapshot_of_broken_segments_is_refused() {
     let count =
         damaged.inspect(|(position, damaged)| check_refused(&receiver, damaged, &format!("byte {position}"))).count();
     assert!(count > 100, "{count} bytes");
-    receive(&receiver.home, &stream).unwrap();
+    receive(&receiver.store_dir, &stream).unwrap();
 }
 
 /// Whose disk rots notices it before the others do.
@@ -595,7 +595,7 @@ fn a_snapshot_outlives_compaction_and_growth_of_its_source() {
     for main in 30..200 {
         append(&mut fixture.log, main);
     }
-    let directory = fixture.home.directory();
+    let directory = fixture.store_dir.directory();
     let references = fixture.log.sync().unwrap();
     fixture.log = RevLog::open(shared(&fixture.disk), &directory, CONFIG, &references, &mut |entry| {
         dead.push(entry.location);
@@ -607,32 +607,32 @@ fn a_snapshot_outlives_compaction_and_growth_of_its_source() {
     fixture.log.checkpointed().unwrap();
     assert!(!fixture.disk.paths().contains(&format!("{directory}/{:016x}.seg", fixture.checkpoint.segments[0].id)));
     let disk = MemoryDisk::new();
-    let mut home = open(&disk).unwrap().0;
-    let mut sink = home.receive(SegmentSet::none(), true).unwrap();
+    let mut store_dir = open(&disk).unwrap().0;
+    let mut sink = store_dir.receive(SegmentSet::none(), true).unwrap();
     while let Some(piece) = source.next().unwrap() {
         sink.write(&piece).unwrap();
     }
-    home.promote(&sink.finish().unwrap()).unwrap();
-    assert_eq!(records_of(&disk, &home.directory(), &fixture.checkpoint), expected);
+    store_dir.promote(&sink.finish().unwrap()).unwrap();
+    assert_eq!(records_of(&disk, &store_dir.directory(), &fixture.checkpoint), expected);
 }
 
 #[test]
 fn a_sink_that_was_given_up_disturbs_no_later_one() {
     let (fixture, receiver) = (Fixture::new(2), Fixture::new(3));
     let stream = fixture.stream();
-    let mut home = receiver.home;
-    let mut first = home.receive(SegmentSet::none(), true).unwrap();
+    let mut store_dir = receiver.store_dir;
+    let mut first = store_dir.receive(SegmentSet::none(), true).unwrap();
     first.write(&stream[..stream.len() / 2]).unwrap();
-    let second = receive(&home, &stream).unwrap();
+    let second = receive(&store_dir, &stream).unwrap();
     assert!(first.write(&stream[stream.len() / 2..]).is_err(), "its directory is gone");
     let stale = super::Received {
         checkpoint: second.checkpoint.clone(),
         directory: "data/00000002".to_string(),
         loading: None,
     };
-    assert!(home.promote(&stale).is_err());
+    assert!(store_dir.promote(&stale).is_err());
     assert_eq!(open(&receiver.disk.fork()).unwrap().1, Some(receiver.checkpoint));
-    home.promote(&second).unwrap();
+    store_dir.promote(&second).unwrap();
     assert_eq!(open(&receiver.disk).unwrap().1, Some(fixture.received()));
 }
 
@@ -641,9 +641,9 @@ fn nothing_is_written_after_the_disk_failed() {
     for operation in 0..4 {
         let mut fixture = Fixture::new(0);
         fixture.disk.fail_after(operation);
-        assert!(fixture.home.write_checkpoint(&fixture.checkpoint).is_err());
+        assert!(fixture.store_dir.write_checkpoint(&fixture.checkpoint).is_err());
         let operations = fixture.disk.operations();
-        assert!(fixture.home.write_checkpoint(&fixture.checkpoint).is_err());
+        assert!(fixture.store_dir.write_checkpoint(&fixture.checkpoint).is_err());
         assert_eq!(fixture.disk.operations(), operations);
         assert_eq!(open(&fixture.disk).unwrap().1, Some(fixture.checkpoint));
     }
@@ -651,11 +651,11 @@ fn nothing_is_written_after_the_disk_failed() {
 
 /// Opens what a crash or an end of the process left, and answers which of the two checkpoints is in use.
 fn opened_with(disk: &MemoryDisk, old: &Fixture, new: &Fixture, what: &str) -> Checkpoint {
-    let (home, found) = open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let (store_dir, found) = open(disk).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found = found.unwrap();
     let expected = if found == old.checkpoint { old.records() } else { new.records() };
     assert!(found == old.checkpoint || found == new.received(), "{what}: another checkpoint");
-    assert!(records_of(disk, &home.directory(), &found) == expected, "{what}: other records");
+    assert!(records_of(disk, &store_dir.directory(), &found) == expected, "{what}: other records");
     found
 }
 
@@ -667,18 +667,18 @@ fn on_nfs_a_snapshot_is_installed_while_the_old_segments_are_read() {
     let disk = receiver.disk.clone();
     let reader = receiver.log.view();
     let expected = receiver.records();
-    let received = receive(&receiver.home, &sender.stream()).unwrap();
-    receiver.home.promote(&received).unwrap();
+    let received = receive(&receiver.store_dir, &sender.stream()).unwrap();
+    receiver.store_dir.promote(&received).unwrap();
     drop(received);
     let is_left = |path: &String| path.starts_with("data/00000001/");
     let left: Vec<String> = disk.paths().into_iter().filter(is_left).collect();
     assert!(left.len() >= 3 && left.iter().all(|path| path.contains(".nfs")), "what is not open is gone: {left:?}");
     assert!(reader.scan(0).map(Result::unwrap).eq(expected), "readers go on");
     // The next snapshot may come at once.
-    let received = receive(&receiver.home, &sender.stream()).unwrap();
-    receiver.home.remove_leftovers().unwrap();
+    let received = receive(&receiver.store_dir, &sender.stream()).unwrap();
+    receiver.store_dir.remove_leftovers().unwrap();
     assert_eq!(disk.list_directories(ROOT).unwrap().len(), 3, "what arrives and what is read stays");
-    receiver.home.promote(&received).unwrap();
+    receiver.store_dir.promote(&received).unwrap();
     drop(received);
     assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000001", "00000003"]);
     // A start finds the leftovers, whether the readers are in another process or were ended by a crash.
@@ -691,11 +691,11 @@ fn on_nfs_a_snapshot_is_installed_while_the_old_segments_are_read() {
     // Once the readers are gone, the next checkpoint removes the rest. Then there is nothing to look for.
     let operations = disk.operations();
     drop((reader, receiver.log));
-    receiver.home.remove_leftovers().unwrap();
+    receiver.store_dir.remove_leftovers().unwrap();
     assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000003"]);
     assert!(disk.operations() > operations);
     let operations = disk.operations();
-    receiver.home.remove_leftovers().unwrap();
+    receiver.store_dir.remove_leftovers().unwrap();
     assert_eq!(disk.operations(), operations);
 }
 
@@ -707,9 +707,9 @@ fn on_nfs_a_crash_at_any_step_of_an_installation_leaves_a_whole_store() {
     for operation in 0.. {
         assert!(operation < 100, "the snapshot is never installed");
         let mut receiver = Fixture::on(MemoryDisk::nfs(), 3);
-        let received = receive(&receiver.home, &sender.stream()).unwrap();
+        let received = receive(&receiver.store_dir, &sender.stream()).unwrap();
         receiver.disk.halt_after(operation);
-        if receiver.home.promote(&received).is_ok() {
+        if receiver.store_dir.promote(&received).is_ok() {
             break;
         }
         for seed in 0..8 {
@@ -737,11 +737,13 @@ fn what_a_start_has_found_after_a_kill_outlives_a_power_cut() {
         for operation in 0.. {
             assert!(operation < 100, "the work never ends");
             let mut own = Fixture::new(3);
-            let received = installs.then(|| receive(&own.home, &sender.stream()).unwrap());
+            let received = installs.then(|| receive(&own.store_dir, &sender.stream()).unwrap());
             own.disk.halt_after(operation);
             let is_done = match received {
-                Some(received) => own.home.promote(&received).is_ok(),
-                None => own.home.write_checkpoint(&Checkpoint { applied_index: 18, ..own.checkpoint.clone() }).is_ok(),
+                Some(received) => own.store_dir.promote(&received).is_ok(),
+                None => {
+                    own.store_dir.write_checkpoint(&Checkpoint { applied_index: 18, ..own.checkpoint.clone() }).is_ok()
+                }
             };
             if is_done {
                 break;
@@ -763,22 +765,22 @@ fn what_a_start_has_found_after_a_kill_outlives_a_power_cut() {
 fn on_nfs_a_snapshot_that_was_given_up_is_never_installed() {
     let (sender, mut receiver) = (Fixture::new(2), Fixture::on(MemoryDisk::nfs(), 3));
     let stream = sender.stream();
-    let mut first = receiver.home.receive(SegmentSet::none(), true).unwrap();
+    let mut first = receiver.store_dir.receive(SegmentSet::none(), true).unwrap();
     first.write(&stream[..stream.len() / 2]).unwrap();
-    let second = receive(&receiver.home, &stream).unwrap();
+    let second = receive(&receiver.store_dir, &stream).unwrap();
     if let Ok(first) = first.write(&stream[stream.len() / 2..]).and_then(|()| first.finish()) {
-        assert!(receiver.home.promote(&first).is_err());
+        assert!(receiver.store_dir.promote(&first).is_err());
     }
-    receiver.home.promote(&second).unwrap();
+    receiver.store_dir.promote(&second).unwrap();
     assert_eq!(opened_with(&receiver.disk, &receiver, &sender, "the second"), sender.received());
 }
 
 #[test]
 fn a_disk_that_fails_while_the_old_generation_is_removed_is_told() {
     let (sender, mut receiver) = (Fixture::new(2), Fixture::new(3));
-    let received = receive(&receiver.home, &sender.stream()).unwrap();
+    let received = receive(&receiver.store_dir, &sender.stream()).unwrap();
     // Behind the five steps that replace `CURRENT`.
     receiver.disk.fail_after(5);
-    assert!(receiver.home.promote(&received).is_err());
+    assert!(receiver.store_dir.promote(&received).is_err());
     assert_eq!(open(&receiver.disk).unwrap().1, Some(sender.received()));
 }

@@ -7,46 +7,46 @@ use super::generations::{StoreDirectory, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use crate::storage::revlog::{
-    RevLog, RevLogConfig, has_broken_ends, has_only_broken_footer, segment_path, verify_segment,
+    RevLog, RevLogConfig, has_corrupt_ends, has_only_corrupt_footer, segment_path, verify_segment,
 };
 use quorate_proto::quoratepb::Checkpoint;
 use std::sync::Arc;
 
-/// What was looked at, and what is wrong with it.
+/// The result of verifying a store's files.
 #[derive(Debug, Default)]
 pub struct StoreReport {
     /// The checkpoint, if it could be read.
     pub checkpoint: Option<Checkpoint>,
-    /// Segments that were read.
+    /// The number of segments that were read.
     pub segments: u64,
-    /// Bytes of them.
+    /// The total length of those segments.
     pub bytes: u64,
-    /// Records that are alive in them.
+    /// The number of live records in those segments.
     pub records: u64,
-    /// What is wrong.
+    /// The damage that was found, apart from `redundant`.
     pub errors: Vec<DiskError>,
-    /// Corrupt parts that exist twice or follow from the rest: the member does not need them, and rewrites them.
+    /// Corrupt parts that have a copy or can be derived from other data. The member does not need them, and rewrites them.
     pub redundant: Vec<DiskError>,
 }
 
 /// Reads everything below `root`.
 pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
     let mut report = StoreReport::default();
-    let home = match StoreDirectory::open(disk.clone(), root) {
-        Ok((mut home, checkpoint)) => {
+    let store_dir = match StoreDirectory::open(disk.clone(), root) {
+        Ok((mut store_dir, checkpoint)) => {
             report.checkpoint = checkpoint;
-            report.redundant = home.take_damaged();
-            report.redundant.extend(home.verify_copy().err());
-            home
+            report.redundant = store_dir.take_damaged();
+            report.redundant.extend(store_dir.verify_copy().err());
+            store_dir
         }
         Err(error) => {
             report.errors.push(error);
             return report;
         }
     };
-    let directory = home.directory();
+    let directory = store_dir.directory();
     let Some(checkpoint) = &report.checkpoint else {
-        // A member writes the first one before it is anybody.
+        // A member writes its first checkpoint before anything else, so a missing checkpoint is an error.
         report.errors.push(missing_checkpoint(&directory));
         return report;
     };
@@ -54,15 +54,15 @@ pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
         report.segments += 1;
         report.bytes += reference.length;
         if let Err(error) = verify_segment(&**disk, &directory, reference) {
-            let can_start = has_only_broken_footer(&**disk, &directory, reference);
+            let can_start = has_only_corrupt_footer(&**disk, &directory, reference);
             if can_start { &mut report.redundant } else { &mut report.errors }.push(error);
-        } else if has_broken_ends(&**disk, &directory, reference) {
+        } else if has_corrupt_ends(&**disk, &directory, reference) {
             let what = "the header is broken, or one of the two directories of a compressed segment";
             report.redundant.push(DiskError::corrupt(segment_path(&directory, reference.id), 0, what));
         }
     }
     if report.errors.is_empty() {
-        // The order of revisions over all segments, and the dead records, which must be there.
+        // Opening the log checks the order of revisions across segments, and that every listed dead record exists.
         let sizes = RevLogConfig { segment_bytes: u32::MAX, buffer_bytes: 0 };
         let mut records = 0;
         let opened = RevLog::open(disk.clone(), &directory, sizes, &checkpoint.segments, &mut |_| records += 1);

@@ -38,7 +38,7 @@ pub(super) struct CompressedFile {
     file_bytes: u64,
     /// The directory, once it has been read.
     directory: OnceLock<Directory>,
-    /// Whether the latest attempt to read the directory found both copies broken. Reads then fail at once.
+    /// Whether the latest attempt to read the directory found both copies corrupt. Reads then fail at once.
     is_lost: AtomicBool,
 }
 
@@ -84,7 +84,7 @@ impl CompressedFile {
         self.directory.get().ok_or_else(|| lost("both directories of the compressed file are broken"))
     }
 
-    /// Forgets that both copies of the directory were broken, because a disk may report bad blocks for only a moment.
+    /// Forgets that both copies of the directory were corrupt, because a disk may report bad blocks for only a moment.
     pub(super) fn retry_directories(&self) {
         self.is_lost.store(false, Relaxed);
     }
@@ -111,7 +111,7 @@ impl CompressedFile {
         self.file.write_at(&bytes, self.directory()?.checksums_place().start)
     }
 
-    /// Reads the CRC-32C of each record's payload. Returns `None` if the list is broken.
+    /// Reads the CRC-32C of each record's payload. Returns `None` if the list is corrupt.
     pub(super) fn read_checksums(&self) -> Option<Vec<u32>> {
         let place = self.directory().ok()?.checksums_place();
         let bytes = read_unless_lost(&*self.file, place.start, (place.end - place.start) as usize).ok()??;
@@ -187,7 +187,7 @@ fn read_directory(file: &dyn DiskFile) -> io::Result<Option<Directory>> {
     read(start, bytes)
 }
 
-/// Fills `target` with the contents of a frame, or with zeros if the frame is broken.
+/// Fills `target` with the contents of a frame, or with zeros if the frame is corrupt.
 fn decompress(frame: &[u8], dictionary: &[u8], target: &mut [u8]) {
     let length = DECOMPRESSOR.with_borrow_mut(|context| context.decompress_using_dict(target, frame, dictionary));
     if length != Ok(target.len()) {

@@ -25,14 +25,14 @@ impl RevLog {
             queues.ready.extend(queues.spared.drain(..));
             queues.spared_revisions = spared.clone();
         }
-        if queues.ready.is_empty() || queues.is_under_way || self.has_failed() || !self.has_room_to_compress() {
+        if queues.ready.is_empty() || queues.is_under_way || self.has_failed() || !self.has_space_to_compress() {
             return None;
         }
 
-        let is_roomy = self.scarce_room().is_none();
+        let has_ample_space = self.scarce_free_bytes().is_none();
         while let Some(id) = self.uncompressed.ready.pop_front() {
             let Some(segment) = self.compressible(id).cloned() else { continue };
-            if is_roomy && spared.contains(&segment.last_revision()) {
+            if has_ample_space && spared.contains(&segment.last_revision()) {
                 self.uncompressed.spared.push(id);
                 continue;
             }
@@ -55,7 +55,7 @@ impl RevLog {
         let is_waiting = self.has_unsynced_segments()
             || !syncing.is_empty()
             || ready.iter().any(|&id| self.compressible(id).is_some());
-        *is_under_way || (is_waiting && self.has_room_to_compress())
+        *is_under_way || (is_waiting && self.has_space_to_compress())
     }
 
     /// Replaces a segment's file with its compressed copy. An error is only to be logged: the log remains usable.

@@ -15,7 +15,7 @@ use super::load::read_footer;
 use super::record::{Location, value_range};
 use super::segment::Segment;
 use crate::error::DiskError;
-use crate::storage::disk::{Disk, DiskFile, has_room};
+use crate::storage::disk::{Disk, DiskFile, has_free_space};
 use std::io;
 use std::sync::Arc;
 use zstd_safe::{CCtx, CDict, CompressionLevel, compress_bound};
@@ -33,7 +33,7 @@ const DICTIONARY_PART: u64 = 512;
 /// A sample joins the dictionary unless the dictionary already shrinks it by this factor.
 const KNOWN_FACTOR: usize = 8;
 /// The bytes that are written or compared at a time.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The task to compress one segment.
 pub struct Compression {
@@ -85,12 +85,12 @@ impl Compression {
             checksums.push(crc32c::crc32c(payload));
             writer.store(head);
             writer.store_payload(payload);
-            if writer.buffer.len() >= PIECE_BYTES {
-                self.write_piece(&mut writer).map_err(io)?;
+            if writer.buffer.len() >= CHUNK_BYTES {
+                self.write_chunk(&mut writer).map_err(io)?;
             }
         }
         writer.store(&segment.read(footer.records_end.into(), (segment_bytes - footer.records_end) as usize)?);
-        self.write_piece(&mut writer).map_err(io)?;
+        self.write_chunk(&mut writer).map_err(io)?;
 
         if checksums.len() != footer.count as usize || writer.directory.frames.len() > frames_max {
             return Err(segment.corrupt(footer.records_end.into(), "a footer that does not belong to the records"));
@@ -110,8 +110,8 @@ impl Compression {
     }
 
     /// Writes what the writer has buffered, if that leaves the margin free.
-    fn write_piece(&self, writer: &mut Writer) -> io::Result<()> {
-        if !has_room(&*self.disk, self.margin_bytes + writer.buffer.len() as u64) {
+    fn write_chunk(&self, writer: &mut Writer) -> io::Result<()> {
+        if !has_free_space(&*self.disk, self.margin_bytes + writer.buffer.len() as u64) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         writer.flush()
@@ -137,8 +137,8 @@ impl Compression {
             let value_share = share_bytes * value.len() as u64 / u64::from(location.length);
             saved_bytes += value_share * sample.len().saturating_sub(stored) as u64 / sample.len() as u64;
             if stored * KNOWN_FACTOR > sample.len() {
-                let room = dictionary_bytes.saturating_sub(dictionary.len());
-                dictionary.extend_from_slice(&sample[..sample.len().min(room)]);
+                let capacity = dictionary_bytes.saturating_sub(dictionary.len());
+                dictionary.extend_from_slice(&sample[..sample.len().min(capacity)]);
             }
         }
 
@@ -148,10 +148,10 @@ impl Compression {
 
     /// Returns whether the copy has both directories, and reads as the bytes whose CRC-32C is `checksum`.
     fn reads_back(&self, copy: &CompressedFile, checksum: u32) -> io::Result<bool> {
-        let (mut piece, mut found) = (vec![0; PIECE_BYTES], 0);
-        for offset in (0..copy.segment_bytes()).step_by(PIECE_BYTES) {
-            let length = copy.read_at(&mut piece, offset)?;
-            found = crc32c::crc32c_append(found, &piece[..length]);
+        let (mut chunk, mut found) = (vec![0; CHUNK_BYTES], 0);
+        for offset in (0..copy.segment_bytes()).step_by(CHUNK_BYTES) {
+            let length = copy.read_at(&mut chunk, offset)?;
+            found = crc32c::crc32c_append(found, &chunk[..length]);
         }
         Ok(found == checksum && copy.wrong_ends(self.segment.id())?.is_empty())
     }

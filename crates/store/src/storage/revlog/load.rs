@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 /// A callback that receives the records of all segments in revision order.
-type Tell<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;
+type VisitEntry<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;
 
 /// A log that is being loaded, one segment at a time.
 pub(crate) struct Opening {
@@ -65,7 +65,7 @@ pub(crate) fn listing(segment: &Segment) -> Result<Option<Footer>, DiskError> {
 
 /// Opens one segment of a log that failed to load, so that its intact records can be read. Returns `None` if the
 /// segment cannot be opened.
-pub(super) fn open_broken(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
+pub(super) fn open_damaged(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
     let segment = Segment::open(disk, directory, reference.id, reference.length).ok()?;
     let footer = if reference.sealed { read_footer(&segment).ok()? } else { None };
     let records_end =
@@ -89,7 +89,7 @@ impl Opening {
 
     /// Loads the next segment that a checkpoint names, and passes its live records to `visit`. After an error the log
     /// is unusable.
-    pub(crate) fn read(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<(), DiskError> {
+    pub(crate) fn read(&mut self, reference: &SegmentRef, visit: &mut VisitEntry<'_>) -> Result<(), DiskError> {
         let is_in_place = self.growing.is_none()
             && !self.dead.contains_key(&reference.id)
             && reference.length >= HEADER_BYTES.into()
@@ -109,7 +109,7 @@ impl Opening {
     }
 
     /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
-    fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
+    fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut VisitEntry<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
         let is_complete = segment.written() == reference.length;
         let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
@@ -125,7 +125,7 @@ impl Opening {
 
     /// Loads the segment that may still grow. A corrupt record makes it suspect, and is an error only if the checkpoint does not
     /// list the records.
-    fn read_growing(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
+    fn read_growing(&mut self, reference: &SegmentRef, visit: &mut VisitEntry<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
         if segment.compressed().is_some() {
             return Err(segment.corrupt(0, "a compressed segment, expected one that is not sealed"));
@@ -158,27 +158,27 @@ impl Opening {
         segment: &Segment,
         reference: &SegmentRef,
         footer: &Footer,
-        visit: &mut Tell<'_>,
+        visit: &mut VisitEntry<'_>,
     ) -> Result<Span, DiskError> {
-        let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
-        let mut dead = Deaths::of(segment, reference)?;
+        let corrupt_footer = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
+        let mut dead = ExpectedDeadRecords::of(segment, reference)?;
         let (mut cursor, mut span, mut count) = (FooterCursor::new(HEADER_BYTES), Span::default(), 0);
         while !cursor.is_at_end(&footer.entries) {
-            let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
+            let entry = cursor.next(&footer.entries).ok_or_else(corrupt_footer)?;
             span.push(entry.revision.main, entry.offset);
             let location = entry.location(segment.id());
             visit_record(segment, &mut self.last, entry.revision, location, &entry.fields, &mut dead, visit)?;
             count += 1;
         }
         if cursor.offset() != footer.records_end || count != footer.count {
-            return Err(broken());
+            return Err(corrupt_footer());
         }
 
-        self.take_deaths(segment, dead)?;
+        self.record_dead(segment, dead)?;
         Ok(span)
     }
 
-    fn take_deaths(&mut self, segment: &Segment, mut dead: Deaths) -> Result<(), DiskError> {
+    fn record_dead(&mut self, segment: &Segment, mut dead: ExpectedDeadRecords) -> Result<(), DiskError> {
         if let Some(offset) = dead.expected.next() {
             return Err(segment.corrupt(offset.into(), "no record, expected one that the checkpoint calls dead"));
         }
@@ -195,8 +195,8 @@ fn visit_record(
     revision: Revision,
     location: Location,
     fields: &KeyFields<'_>,
-    dead: &mut Deaths,
-    visit: &mut Tell<'_>,
+    dead: &mut ExpectedDeadRecords,
+    visit: &mut VisitEntry<'_>,
 ) -> Result<(), DiskError> {
     if revision <= *last {
         let what =
@@ -220,13 +220,13 @@ fn visit_record(
 }
 
 /// The records of one segment that the checkpoint lists as dead.
-struct Deaths {
+struct ExpectedDeadRecords {
     /// The offsets of the dead records that loading has yet to reach, in increasing order.
     expected: Peekable<IntoIter<u32>>,
     met: DeadRecords,
 }
 
-impl Deaths {
+impl ExpectedDeadRecords {
     fn of(segment: &Segment, reference: &SegmentRef) -> Result<Self, DiskError> {
         let Some(offsets) = DeadRecords::decode_offsets(&reference.dead_offsets) else {
             return Err(segment.corrupt(0, "the checkpoint's list of this segment's dead records cannot be read"));

@@ -5,7 +5,7 @@
 //! changed below the listed length. Second, nothing more is written after a disk error.
 
 use super::dead::DeadRecords;
-use super::load::{Opening, open_broken};
+use super::load::{Opening, open_damaged};
 use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
 use super::rewriting::Rewriting;
 use super::runs::begins_run;
@@ -14,7 +14,7 @@ use super::syncing::Syncing;
 use super::view::SegmentSet;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
-use crate::storage::disk::{Disk, is_left_behind, is_removed};
+use crate::storage::disk::{Disk, is_nfs_leftover, is_removed};
 use quorate_proto::quoratepb::SegmentRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -183,7 +183,7 @@ impl RevLog {
         let mut leftovers = Leftovers::default();
         for name in disk.list(&directory).map_err(|error| DiskError::io(&directory, error))? {
             let path = format!("{directory}/{name}");
-            let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
+            let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_nfs_leftover(&name);
             if is_unused && !is_removed(&path, disk.remove(&path))? {
                 // The file could not be removed because it is still open. Make sure that no new segment gets its name.
                 last_id = last_id.max(segment_id(&name).unwrap_or(0));
@@ -214,7 +214,7 @@ impl RevLog {
         config: RevLogConfig,
         segments: &[SegmentRef],
     ) -> Self {
-        let found = segments.iter().filter_map(|reference| open_broken(&*disk, directory, reference)).collect();
+        let found = segments.iter().filter_map(|reference| open_damaged(&*disk, directory, reference)).collect();
         // Set `has_failed` so that every write fails. The directory holds the files of the log that could not be opened,
         // and the empty log that is returned here must not change them.
         Self { view: SegmentSet::new(directory, found, []), has_failed: true, ..Self::empty(disk, directory, config) }
@@ -400,14 +400,17 @@ impl RevLog {
         Ok(())
     }
 
-    /// Runs `act` unless an earlier operation has failed. After a failed write or sync, the contents of the files are
+    /// Runs `operation` unless an earlier operation has failed. After a failed write or sync, the contents of the files are
     /// unknown, so the first error is final.
-    pub(super) fn guarded<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
+    pub(super) fn guarded<T>(
+        &mut self,
+        operation: impl FnOnce(&mut Self) -> Result<T, DiskError>,
+    ) -> Result<T, DiskError> {
         if self.has_failed {
             let source = io::Error::other("nothing more is written after the disk failed");
             return Err(DiskError::io(&self.directory, source));
         }
-        let outcome = act(self);
+        let outcome = operation(self);
         self.has_failed = outcome.is_err();
         outcome
     }

@@ -19,6 +19,7 @@ mod coverage;
 mod dead;
 mod directory;
 mod footer;
+mod free_space;
 mod header;
 mod load;
 mod log;
@@ -27,7 +28,6 @@ mod record;
 mod records;
 mod rewrite;
 mod rewriting;
-mod room;
 mod runs;
 mod salvage;
 mod scan;
@@ -41,10 +41,10 @@ mod view;
 mod tests;
 
 pub use compressor::{Compressed, Compression};
+pub use free_space::Shortage;
 pub use log::{RevLog, RevLogConfig};
 pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
-pub use room::Shortage;
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 
@@ -60,7 +60,7 @@ pub(crate) use records::Found;
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{CorruptRecord, Salvaged, salvage};
 pub(crate) use scan::{
-    RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer, is_complete,
+    RecordCheck, check_segment, complete_segment, copy_records, has_corrupt_ends, has_only_corrupt_footer, is_complete,
     repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, StoredFile, segment_path};

@@ -41,10 +41,10 @@ struct Part {
     segment: Arc<Segment>,
     blocks: Blocks,
     is_sealed: bool,
-    /// Whether records count that have died since the iteration began. A substitute for the footer may lack those.
-    is_of_moment: bool,
+    /// Whether the iteration includes records that have died since it began. A substitute footer may lack those records.
+    is_point_in_time: bool,
     dead: Peekable<IntoIter<u32>>,
-    /// Takes the place of `blocks` once that has met damage.
+    /// Replaces `blocks` once that has reached a corrupt record.
     listed: Option<Listed>,
 }
 
@@ -69,7 +69,7 @@ impl Part {
             segment: segment.clone(),
             blocks,
             is_sealed: false,
-            is_of_moment: false,
+            is_point_in_time: false,
             dead: dead.into_iter().peekable(),
             listed: None,
         }
@@ -84,7 +84,7 @@ impl Part {
                 Some(Ok(read)) if is_dead(&mut self.dead, read.offset) || read.parts.revision.main < from => {}
                 Some(Ok(read)) => return Ok(Some(Found { record: read.parts.to_record(read.bytes), damage: None })),
                 Some(Err(error @ DiskError::Corrupt { .. })) => {
-                    let is_lacking = self.is_of_moment && self.segment.condition().substitute_footer().is_some();
+                    let is_lacking = self.is_point_in_time && self.segment.condition().substitute_footer().is_some();
                     let footer = listing(&self.segment)?.filter(|_| !is_lacking).ok_or(error)?;
                     self.listed = Some(Listed { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets });
                 }
@@ -149,7 +149,7 @@ impl Records {
             let end = if reference.sealed { segment.records_end().into() } else { reference.length };
             parts.push_back(Part {
                 is_sealed: reference.sealed,
-                is_of_moment: true,
+                is_point_in_time: true,
                 ..Part::new(segment, HEADER_BYTES, end, dead)
             });
         }
@@ -187,7 +187,7 @@ impl Records {
                 continue;
             }
 
-            // The segment is not sealed or its footer is broken, so the records themselves must be read.
+            // The segment is not sealed or its footer is corrupt, so the records themselves must be read.
             for record in (Self { parts: [part].into(), from: self.from }) {
                 let Record { revision, deletion, key_value, .. } = record?;
                 each(RecordLength { revision, deletion, key_value_bytes: key_value.len() });

@@ -160,11 +160,11 @@ impl RevLog {
     pub(super) fn next_sources(&self) -> Option<Range<usize>> {
         let segments = &self.sealed;
         let mut wasteful = (0..segments.len()).filter(|&position| self.is_wasteful(&segments[position]));
-        let mut room = u64::from(self.config.segment_bytes.saturating_sub(HEADER_BYTES));
-        let first = match self.scarce_room() {
+        let mut capacity = u64::from(self.config.segment_bytes.saturating_sub(HEADER_BYTES));
+        let first = match self.scarce_free_bytes() {
             None => wasteful.next()?,
             Some(free) => {
-                room = room.min(free.saturating_sub(self.margin_bytes()));
+                capacity = capacity.min(free.saturating_sub(self.margin_bytes()));
                 let possible = wasteful.filter(|&position| self.can_rewrite(&segments[position], free));
                 possible.min_by_key(|&position| self.live_bytes_of(&segments[position]))?
             }
@@ -175,7 +175,7 @@ impl RevLog {
         let joins = |segment: &Segment, total: u64| {
             let live = self.live_bytes_of(segment);
             let joins = self.is_wasteful(segment) || (live <= total && !segment.condition().is_suspect());
-            joins && total + live <= room
+            joins && total + live <= capacity
         };
 
         loop {

@@ -1,5 +1,5 @@
 //! Splits the records of a segment into *runs*, the units that two members compare during a snapshot transfer (see
-//! `home`).
+//! `persist::inventory`).
 //!
 //! This is content-defined chunking: whether a record starts a run depends only on its revision and length. So members
 //! with equal histories get equal runs even if their segments are cut differently. Runs differ only at the ends of
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// A run ends with the record that brings it to this many bytes.
 pub(crate) const RUN_BYTES_MAX: u32 = 1 << 20;
 /// Maximum number of corrupt records that are skipped in a segment. Beyond it, the rest of the segment counts as corrupt.
-const BROKEN_MAX: u32 = 64;
+const CORRUPT_RECORDS_MAX: u32 = 64;
 
 /// The first half of the BLAKE3 hash of a run's bytes. The hash must be collision resistant, because clients choose the
 /// contents of runs. It must also be fast, because both members hash a whole store: SHA-256 is slower than the network
@@ -53,7 +53,7 @@ pub(crate) struct Runs {
     /// An error that ended the previous run. The next call of `next` returns it.
     error: Option<DiskError>,
     /// Number of corrupt records found so far.
-    broken: u32,
+    corrupt_records: u32,
     /// The segment's footer with a position in it, loaded to find the record after a corrupt one.
     offsets: Option<(Footer, FooterCursor)>,
 }
@@ -69,12 +69,12 @@ impl Runs {
             begun: Vec::new(),
             position: HEADER_BYTES.into(),
             error: None,
-            broken: 0,
+            corrupt_records: 0,
             offsets: None,
         }
     }
 
-    /// Returns the next run, or `None` at the end. After an error, [`Self::pass_over`] can skip the corrupt record.
+    /// Returns the next run, or `None` at the end. After an error, [`Self::skip_corrupt_record`] can skip the corrupt record.
     pub(crate) fn next(&mut self) -> Result<Option<Run>, DiskError> {
         if let Some(error) = self.error.take() {
             return Err(error);
@@ -112,9 +112,12 @@ impl Runs {
 
     /// Skips the corrupt record that `next` has reported. Returns false if no further record can be located, or if too many
     /// records are corrupt.
-    pub(crate) fn pass_over(&mut self) -> bool {
-        self.broken += 1;
-        let Some(next) = self.offset_after_broken().filter(|&next| next < self.end && self.broken <= BROKEN_MAX) else {
+    pub(crate) fn skip_corrupt_record(&mut self) -> bool {
+        self.corrupt_records += 1;
+        let Some(next) = self
+            .offset_after_corrupt_record()
+            .filter(|&next| next < self.end && self.corrupt_records <= CORRUPT_RECORDS_MAX)
+        else {
             return false;
         };
         self.position = next;
@@ -124,7 +127,7 @@ impl Runs {
 
     /// Returns the offset of the record after the corrupt one, according to the footer. Without a footer, it uses the corrupt
     /// record's own length field. If that field is wrong, the next read fails its checksum.
-    fn offset_after_broken(&mut self) -> Option<u64> {
+    fn offset_after_corrupt_record(&mut self) -> Option<u64> {
         if self.offsets.is_none() && self.segment.written() >= self.end + TRAILER_BYTES as u64 {
             let footer = read_footer(&self.segment).ok().flatten();
             self.offsets = footer.map(|footer| (footer, FooterCursor::new(HEADER_BYTES)));

@@ -31,7 +31,7 @@ const READ_BYTES: usize = 1 << 20;
 const BLOCK_BYTES: usize = 4 << 10;
 
 /// The most further damaged records that are followed to confirm where a damaged record ends.
-const BROKEN_MAX: usize = 16;
+const CORRUPT_RECORDS_MAX: usize = 16;
 
 /// The size of the largest expected record. By default, members accept requests of up to 1.5 MiB. Data that starts
 /// farther than this after a damaged record is not part of that record.
@@ -229,7 +229,7 @@ impl<'a> Pass<'a> {
                     self.keep(&parts, record);
                 }
                 position += record.len();
-            } else if let Some((parts, fields)) = self.remainder_at(position, BROKEN_MAX) {
+            } else if let Some((parts, fields)) = self.remainder_at(position, CORRUPT_RECORDS_MAX) {
                 let (revision, deletion, length) = (parts.revision, parts.deletion, parts.payload.end);
                 expected.push(revision, deletion, &fields, length as u32, parts.author_bytes());
                 if !self.is_dead(position) {
@@ -238,7 +238,7 @@ impl<'a> Pass<'a> {
                 position += length;
             } else {
                 // After a gap the footer's length cannot be predicted, so it cannot reveal where the records end.
-                let end = if is_end_known { self.behind_broken(position) } else { self.bytes.len() };
+                let end = if is_end_known { self.offset_after_corrupt_record(position) } else { self.bytes.len() };
                 self.found.push(Salvaged::Gap { offset: position as u64, bytes: (end - position) as u64 });
                 position = end;
             }
@@ -246,7 +246,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Returns the offset of the next trustworthy record after a damaged record whose key is unreadable.
-    fn behind_broken(&self, offset: usize) -> usize {
+    fn offset_after_corrupt_record(&self, offset: usize) -> usize {
         if let Some(end) = self.end_by_payload(offset).or_else(|| self.end_by_frame(offset)) {
             return end;
         }

@@ -46,17 +46,17 @@ impl RecordCheck {
 }
 
 /// Appends verified records of the segment to `bytes`, starting at offset `start`. Copies as many whole
-/// records as fit into `room` bytes and lie before `end`. Returns the offset after the last copied record, which is
+/// records as fit into `capacity` bytes and lie before `end`. Returns the offset after the last copied record, which is
 /// `start` if the first record does not fit.
 pub(crate) fn copy_records(
     segment: &Segment,
     start: u64,
     end: u64,
-    room: usize,
+    capacity: usize,
     bytes: &mut Vec<u8>,
 ) -> Result<u64, DiskError> {
     let mut place = bytes.len();
-    segment.read_appending(start, room.min((end - start) as usize), bytes)?;
+    segment.read_appending(start, capacity.min((end - start) as usize), bytes)?;
 
     // Verify the whole records, then cut off the partial record that may follow them.
     let mut position = start;
@@ -100,7 +100,7 @@ pub(crate) fn is_complete(disk: &dyn Disk, directory: &str, reference: &SegmentR
     })
 }
 
-/// Writes the parts of a segment's file again that are broken and follow from the rest: the header, the footer,
+/// Writes the parts of a segment's file again that are corrupt and follow from the rest: the header, the footer,
 /// and the two directories of a compressed file.
 pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskError> {
     segment.restore_length()?;
@@ -111,16 +111,16 @@ pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskErr
     segment.repair_ends()
 }
 
-/// Returns whether a sealed segment's footer is broken, but can be rebuilt from its records. This writes the footer.
-pub(crate) fn has_only_broken_footer(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
+/// Returns whether a sealed segment's footer is corrupt, but can be rebuilt from its records. This writes the footer.
+pub(crate) fn has_only_corrupt_footer(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
     Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| {
         reference.sealed && matches!(read_footer(&segment), Ok(None)) && rebuild_footer(&segment, reference).is_ok()
     })
 }
 
 /// Returns whether a file has lost its header, or a compressed one one of its two directories.
-pub(crate) fn has_broken_ends(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
-    Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| segment.has_broken_ends())
+pub(crate) fn has_corrupt_ends(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| segment.has_corrupt_ends())
 }
 
 /// Reads a whole segment file, and verifies every record and that the footer matches the records.

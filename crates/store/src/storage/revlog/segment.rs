@@ -412,12 +412,12 @@ impl Segment {
             return Err(self.corrupt(offset, OTHER_RECORDS));
         }
         if self.condition.is_patched() {
-            self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))?;
+            self.condition.fill(target, offset, &|target, offset| self.fill_unpatched(target, offset))?;
         } else {
-            self.fill_as_it_is(target, offset)?;
+            self.fill_unpatched(target, offset)?;
         }
 
-        // No reader verifies the header, and a member that received a broken one would refuse the whole snapshot.
+        // No reader verifies the header, and a member that received a corrupt one would refuse the whole snapshot.
         if offset < HEADER_BYTES.into() {
             iter::zip(target, &encode_header(self.id)[offset as usize..]).for_each(|(byte, right)| *byte = *right);
         }
@@ -425,14 +425,14 @@ impl Segment {
     }
 
     /// Fills `target` with the raw bytes of the file, without substituting repaired records.
-    fn fill_as_it_is(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
+    fn fill_unpatched(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
         let mut done = 0;
         while done < target.len() {
             let position = offset + done as u64;
             match self.file().read_at(&mut target[done..], position) {
                 Ok(0) => return Err(self.corrupt(position, "the end of the file, expected more bytes")),
                 Ok(count) => done += count,
-                // A bad block is treated like any other broken record. It does not imply that writes to other blocks
+                // A bad block is treated like any other corrupt record. It does not imply that writes to other blocks
                 // fail.
                 Err(error) if is_bad_block(&error) => {
                     return Err(self.corrupt(position, format!("a block that the disk cannot read ({error})")));
@@ -450,7 +450,7 @@ impl Segment {
     /// Returns a record's raw bytes from the file without verifying them, or `None` if the disk cannot read them.
     pub(crate) fn read_raw(&self, location: Location) -> Option<Vec<u8>> {
         let mut bytes = vec![0; location.length as usize];
-        self.fill_as_it_is(&mut bytes, location.offset.into()).ok().map(|()| bytes)
+        self.fill_unpatched(&mut bytes, location.offset.into()).ok().map(|()| bytes)
     }
 
     /// Reads and verifies the record at a location that the log has returned.
@@ -513,7 +513,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Overwrites a broken footer with a rebuilt one, and syncs the file.
+    /// Overwrites a corrupt footer with a rebuilt one, and syncs the file.
     pub(crate) fn repair_footer(&self, footer: &[u8], offset: u32) -> Result<(), DiskError> {
         self.file().write_at(footer, offset.into()).map_err(|error| self.io(error))?;
         self.sync()?;

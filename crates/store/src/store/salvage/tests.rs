@@ -48,9 +48,9 @@ fn find(disk: &MemoryDisk, path: &str, main: i64) -> Option<u64> {
 /// is there.
 fn saved(is_listed: bool, damaged: &[(i64, u64)]) -> (Losses, Vec<(String, i64)>) {
     let (disk, checkpoint) = written();
-    let (home, _) = StoreDirectory::open(disk.clone(), "store").expect("a store");
+    let (store_dir, _) = StoreDirectory::open(disk.clone(), "store").expect("a store");
     for &(main, byte) in damaged {
-        let mut paths = checkpoint.segments.iter().map(|segment| segment_path(&home.directory(), segment.id));
+        let mut paths = checkpoint.segments.iter().map(|segment| segment_path(&store_dir.directory(), segment.id));
         let found = paths.find_map(|path| find(&disk, &path, main).map(|at| (path, at)));
         let (path, at) = found.expect("the record");
         disk.open(&path).expect("a segment").write_at(&[0xee], at + byte).expect("written");

@@ -11,7 +11,7 @@ use crate::storage::checksum::joined;
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::loading::Loading;
 use crate::storage::persist::generations::replace_checkpoint;
-use crate::storage::persist::holdings::{Destination, Holdings};
+use crate::storage::persist::inventory::{Destination, LocalInventory};
 use crate::storage::revlog::{
     COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, SegmentSet, complete_segment, encode_header_of, segment_path,
     verify_segment,
@@ -25,50 +25,50 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Writes an arriving snapshot, verifying it piece by piece.
+/// Writes an arriving snapshot, verifying it chunk by chunk.
 pub struct SnapshotSink {
     disk: Arc<dyn Disk>,
     directory: String,
-    /// Bytes that do not make a whole frame yet: at most `PIECE_BYTES_MAX`.
+    /// The bytes of an incomplete frame, at most `PIECE_BYTES_MAX`.
     pending: Vec<u8>,
-    /// Bytes of whole frames so far, and their checksum.
-    taken: u64,
+    /// The length and the checksum of the complete frames so far.
+    consumed: u64,
     checksum: u32,
     total: u64,
     state: State,
-    /// The store in use, from which what the sender leaves out is taken.
+    /// The segments of the current store, which supply the data that the sender leaves out.
     own: Arc<SegmentSet>,
-    /// Whether nothing was found broken in it.
+    /// Whether the current store has no known damage.
     is_sound: bool,
-    holdings: Option<Holdings>,
-    /// The largest id of a segment that is shared with the store in use: those that arrive get ids behind it. 0: none is, and they keep
-    /// the sender's.
+    inventory: Option<LocalInventory>,
+    /// The largest id of a hard-linked segment. Received segments get ids after it. If it is 0, no segment is linked, and
+    /// received segments keep the sender's ids.
     shared_id_max: u32,
     reused: u64,
     compressed_files: usize,
-    /// Segments that nobody has taken to settle them.
+    /// Complete segments that the caller has not yet taken for syncing and verification.
     arrived: Vec<Arrived>,
-    settling: Arc<Settling>,
+    verification: Arc<Verification>,
 }
 
-/// What the segments of a snapshot have in common while they are settled.
+/// The state that the segments of a snapshot share while they are synced and verified.
 #[derive(Default)]
-struct Settling {
-    /// How many are not settled.
+struct Verification {
+    /// The number of complete segments that are not yet synced and verified.
     left: AtomicUsize,
-    ahead: Mutex<Ahead>,
+    preload: Mutex<Preload>,
 }
 
-/// What was read of the segments so far, so that the snapshot's end does not have to wait for it.
+/// Builds the key index while segments arrive, so that installing the snapshot does not have to wait for it.
 #[derive(Default)]
-struct Ahead {
-    /// `None`: something went wrong, and whoever installs the snapshot reads it all and says what.
+struct Preload {
+    /// `None` after an error or a segment out of order. The installation then reads all segments again, and reports any error.
     loading: Option<Loading>,
-    /// The place of the next segment in the checkpoint.
+    /// The position of the next segment in the checkpoint.
     position: usize,
 }
 
-impl Ahead {
+impl Preload {
     fn read(&mut self, position: usize, reference: &SegmentRef) {
         let is_next = position == self.position;
         self.position += 1;
@@ -89,7 +89,7 @@ enum State {
 
 /// A segment that is arriving.
 struct Writing {
-    /// Its place in the checkpoint.
+    /// The segment's position in the checkpoint.
     position: usize,
     reference: SegmentRef,
     file: Arc<dyn DiskFile>,
@@ -101,7 +101,7 @@ struct Writing {
 }
 
 impl SnapshotSink {
-    /// Into a directory that exists and is empty.
+    /// Creates a sink that writes into an existing, empty directory.
     pub(in crate::storage::persist) fn new(
         disk: Arc<dyn Disk>,
         directory: String,
@@ -112,32 +112,33 @@ impl SnapshotSink {
             disk,
             directory,
             pending: Vec::new(),
-            taken: 0,
+            consumed: 0,
             checksum: 0,
             total: 0,
             state: State::Preamble,
             own,
             is_sound,
-            holdings: None,
+            inventory: None,
             shared_id_max: 0,
             reused: 0,
             compressed_files: 0,
             arrived: Vec::new(),
-            settling: Arc::default(),
+            verification: Arc::default(),
         }
     }
 
-    /// Reads what this member has already, and gives `tell` pieces for the sender ([`crate::storage::persist::Known::take`]); when that answers `false` the
-    /// rest is not told. `offer`: the sender's ([`crate::storage::persist::offer`]); empty when it makes none. To be called before anything is
-    /// written, if the sender wants to know.
-    pub fn list_own(&mut self, offer: &[u8], tell: &mut dyn FnMut(Vec<u8>) -> bool) {
+    /// Reads this member's data, and passes its inventory to `send` in chunks, for the sender's
+    /// [`crate::storage::persist::Known`]. Stops early if `send` returns false. `offer` is the sender's
+    /// [`crate::storage::persist::offer`], or empty if it made none. If the sender requests an inventory, call this before the
+    /// first write.
+    pub fn list_own(&mut self, offer: &[u8], send: &mut dyn FnMut(Vec<u8>) -> bool) {
         let destination = Destination { disk: &*self.disk, directory: &self.directory, is_sound: self.is_sound };
-        let holdings = Holdings::read(&self.own, offer, &destination, tell);
-        self.shared_id_max = holdings.shared_id_max();
-        self.holdings = Some(holdings);
+        let inventory = LocalInventory::read(&self.own, offer, &destination, send);
+        self.shared_id_max = inventory.shared_id_max();
+        self.inventory = Some(inventory);
     }
 
-    /// Bytes that were taken from the store in use instead of being sent.
+    /// Returns the bytes that came from the current store instead of from the sender.
     pub fn reused_bytes(&self) -> u64 {
         self.reused
     }
@@ -147,34 +148,35 @@ impl SnapshotSink {
         self.compressed_files
     }
 
-    /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `StoreDirectory::receive`.
-    pub fn write(&mut self, piece: &[u8]) -> Result<(), DiskError> {
-        let outcome = self.take_piece(piece);
+    /// Writes the next bytes of the stream, which may be split anywhere. After an error, start again with
+    /// `StoreDirectory::receive`.
+    pub fn write(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
+        let outcome = self.consume_chunk(chunk);
         if outcome.is_err() {
             self.state = State::Failed;
         }
         outcome
     }
 
-    fn take_piece(&mut self, piece: &[u8]) -> Result<(), DiskError> {
-        let mut rest = piece;
+    fn consume_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
+        let mut rest = chunk;
         while !rest.is_empty() {
             if self.pending.is_empty() {
-                // Most pieces are made of whole frames.
-                let wanted = self.wanted(rest)?;
-                if let Some((unit, later)) = rest.split_at_checked(wanted) {
-                    self.take(unit)?;
+                // Most chunks are made of whole frames.
+                let unit_bytes = self.unit_bytes(rest)?;
+                if let Some((unit, later)) = rest.split_at_checked(unit_bytes) {
+                    self.consume_unit(unit)?;
                     rest = later;
                     continue;
                 }
             }
-            let count = self.wanted(&self.pending)?.saturating_sub(self.pending.len()).min(rest.len());
+            let count = self.unit_bytes(&self.pending)?.saturating_sub(self.pending.len()).min(rest.len());
             self.pending.extend_from_slice(&rest[..count]);
             rest = &rest[count..];
-            // The head of a frame tells how long it is: only when that is there, too, the frame is whole.
-            if self.pending.len() == self.wanted(&self.pending)? {
+            // A frame's length is known only once its head has arrived, so compute the length again.
+            if self.pending.len() == self.unit_bytes(&self.pending)? {
                 let mut unit = mem::take(&mut self.pending);
-                self.take(&unit)?;
+                self.consume_unit(&unit)?;
                 unit.clear();
                 self.pending = unit;
             }
@@ -182,43 +184,44 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// The segments that arrived whole since the last call, to be settled while more arrives.
+    /// Returns the segments that were completed since the last call. The caller syncs and verifies them while more arrive.
     pub fn take_arrived(&mut self) -> Vec<Arrived> {
         mem::take(&mut self.arrived)
     }
 
-    /// The stream ended: everything is verified and synced, or the reason why not. Settles the segments that nobody took; those
-    /// that were taken have to be settled by now.
+    /// Ends the stream. On success, the whole snapshot is verified and synced. This method handles the segments that the
+    /// caller has not taken; the caller must already have synced and verified the others.
     pub fn finish(mut self) -> Result<Received, DiskError> {
         match self.state {
             State::Complete { mut checkpoint } if self.pending.is_empty() => {
                 for segment in mem::take(&mut self.arrived) {
                     segment.settle()?;
                 }
-                let left = self.settling.left.load(Ordering::Acquire);
+                let left = self.verification.left.load(Ordering::Acquire);
                 if left > 0 {
                     let what = format!("{left} segments that were neither verified nor synced");
-                    return Err(DiskError::corrupt(STREAM, self.taken, what));
+                    return Err(DiskError::corrupt(STREAM, self.consumed, what));
                 }
                 checkpoint.received_index = checkpoint.applied_index;
                 replace_checkpoint(&*self.disk, &self.directory, &checkpoint)?;
-                let loading = self.settling.ahead.lock().loading.take();
+                let loading = self.verification.preload.lock().loading.take();
                 Ok(Received { checkpoint, directory: self.directory, loading })
             }
-            State::Failed => Err(DiskError::corrupt(STREAM, self.taken, "an error before the end of the stream")),
+            State::Failed => Err(DiskError::corrupt(STREAM, self.consumed, "an error before the end of the stream")),
             _ => {
-                let end = self.taken + self.pending.len() as u64;
+                let end = self.consumed + self.pending.len() as u64;
                 Err(DiskError::corrupt(STREAM, end, format!("the end of the stream, expected {} bytes", self.total)))
             }
         }
     }
 
     fn corrupt<T>(&self, what: impl Into<String>) -> Result<T, DiskError> {
-        Err(DiskError::corrupt(STREAM, self.taken, what))
+        Err(DiskError::corrupt(STREAM, self.consumed, what))
     }
 
-    /// How many bytes make the unit that begins with `begun`, as far as it can be told from those.
-    fn wanted(&self, begun: &[u8]) -> Result<usize, DiskError> {
+    /// Returns the length of the preamble or frame that starts with `begun`. If the frame's head is incomplete, returns the
+    /// length of the head.
+    fn unit_bytes(&self, begun: &[u8]) -> Result<usize, DiskError> {
         if let State::Preamble = self.state {
             return Ok(PREAMBLE_BYTES);
         }
@@ -232,18 +235,18 @@ impl SnapshotSink {
         Ok(FRAME_HEAD_BYTES + length)
     }
 
-    fn take(&mut self, unit: &[u8]) -> Result<(), DiskError> {
+    fn consume_unit(&mut self, unit: &[u8]) -> Result<(), DiskError> {
         let is_preamble = matches!(self.state, State::Preamble);
         self.read(unit)?;
         let checksum = if is_preamble { crc32c::crc32c(unit) } else { checksum_of(unit) };
-        self.taken += unit.len() as u64;
+        self.consumed += unit.len() as u64;
         self.checksum = joined(self.checksum, checksum, unit.len());
         Ok(())
     }
 
     fn read(&mut self, unit: &[u8]) -> Result<(), DiskError> {
         if let State::Preamble = self.state {
-            return self.take_preamble(unit);
+            return self.on_preamble(unit);
         }
         let payload = &unit[FRAME_HEAD_BYTES..];
         let found = crc32c::crc32c_append(crc32c::crc32c(&unit[..5]), payload);
@@ -251,19 +254,19 @@ impl SnapshotSink {
             return self.corrupt(format!("a frame with checksum {found:08x}, expected {:08x}", u32_at(unit, 5)));
         }
         match unit[0] {
-            KIND_CHECKPOINT => self.take_checkpoint(payload),
-            KIND_SEGMENT if payload.len() == SEGMENT_PAYLOAD_BYTES => self.take_segment(payload),
-            KIND_DATA if !payload.is_empty() => self.take_data(payload),
-            KIND_END if payload.len() == END_PAYLOAD_BYTES => self.take_end(payload),
-            KIND_OWN => self.take_own(payload),
-            KIND_FOOTER if payload.is_empty() => self.take_footer(),
-            KIND_SHARED => self.take_shared(payload),
-            KIND_COMPRESSED if payload.len() == COMPRESSED_PAYLOAD_BYTES => self.take_compressed(u64_at(payload, 0)),
+            KIND_CHECKPOINT => self.on_checkpoint(payload),
+            KIND_SEGMENT if payload.len() == SEGMENT_PAYLOAD_BYTES => self.on_segment(payload),
+            KIND_DATA if !payload.is_empty() => self.on_data(payload),
+            KIND_END if payload.len() == END_PAYLOAD_BYTES => self.on_end(payload),
+            KIND_OWN => self.on_own_run(payload),
+            KIND_FOOTER if payload.is_empty() => self.on_footer(),
+            KIND_SHARED => self.on_shared(payload),
+            KIND_COMPRESSED if payload.len() == COMPRESSED_PAYLOAD_BYTES => self.on_compressed(u64_at(payload, 0)),
             kind => self.corrupt(format!("a frame of kind {kind} and {} bytes", payload.len())),
         }
     }
 
-    fn take_preamble(&mut self, unit: &[u8]) -> Result<(), DiskError> {
+    fn on_preamble(&mut self, unit: &[u8]) -> Result<(), DiskError> {
         if unit[..4] != MAGIC || crc32c::crc32c(&unit[..16]) != u32_at(unit, 16) {
             return self.corrupt("bytes that do not begin a snapshot");
         }
@@ -277,7 +280,7 @@ impl SnapshotSink {
         Ok(())
     }
 
-    fn take_checkpoint(&mut self, payload: &[u8]) -> Result<(), DiskError> {
+    fn on_checkpoint(&mut self, payload: &[u8]) -> Result<(), DiskError> {
         match &mut self.state {
             State::Checkpoint { encoded } => {
                 encoded.extend_from_slice(payload);
@@ -287,13 +290,14 @@ impl SnapshotSink {
         }
     }
 
-    /// Goes from the checkpoint to the segments, at the first frame that is no piece of it.
+    /// Decodes the checkpoint and starts to expect segments. This happens at the first frame that is not part of the
+    /// checkpoint.
     fn begin_segments(&mut self) -> Result<(), DiskError> {
         if let State::Checkpoint { encoded } = &mut self.state {
             match shape::decode::<Checkpoint>(mem::take(encoded).into(), &QUORATEPB_CHECKPOINT) {
                 Ok(checkpoint) => {
                     let loading = Loading::begin(self.disk.clone(), &self.directory, &checkpoint);
-                    self.settling.ahead.lock().loading = Some(loading);
+                    self.verification.preload.lock().loading = Some(loading);
                     let missing = checkpoint.segments.iter().cloned().collect();
                     self.state = State::Segments { checkpoint, missing, writing: None };
                 }
@@ -303,7 +307,7 @@ impl SnapshotSink {
         Ok(())
     }
 
-    fn take_segment(&mut self, payload: &[u8]) -> Result<(), DiskError> {
+    fn on_segment(&mut self, payload: &[u8]) -> Result<(), DiskError> {
         self.begin_segments()?;
         let sealed = payload[12];
         let (id, length) = (u32_at(payload, 0), u64_at(payload, 4));
@@ -333,7 +337,7 @@ impl SnapshotSink {
     }
 
     /// Notes that the data of the current segment are a compressed file of `file_bytes` bytes.
-    fn take_compressed(&mut self, file_bytes: u64) -> Result<(), DiskError> {
+    fn on_compressed(&mut self, file_bytes: u64) -> Result<(), DiskError> {
         let State::Segments { writing: Some(current), .. } = &mut self.state else {
             return self.corrupt("a compressed file outside of a segment");
         };
@@ -346,7 +350,7 @@ impl SnapshotSink {
         Ok(())
     }
 
-    fn take_data(&mut self, payload: &[u8]) -> Result<(), DiskError> {
+    fn on_data(&mut self, payload: &[u8]) -> Result<(), DiskError> {
         let State::Segments { writing: Some(current), .. } = &mut self.state else {
             return self.corrupt("data outside of a segment");
         };
@@ -367,26 +371,26 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// A run that the sender left out.
-    fn take_own(&mut self, payload: &[u8]) -> Result<(), DiskError> {
+    /// Copies a run that the sender left out from the current store.
+    fn on_own_run(&mut self, payload: &[u8]) -> Result<(), DiskError> {
         let digest = payload.first_chunk().filter(|digest| digest.len() == payload.len());
-        let run = digest.and_then(|digest| self.holdings.as_ref()?.take(digest));
+        let run = digest.and_then(|digest| self.inventory.as_ref()?.read_run(digest));
         let Some(run) = run else {
             return self.corrupt("records that this member does not have, or can't read any more");
         };
         self.reused += run.len() as u64;
-        self.take_data(&run)
+        self.on_data(&run)
     }
 
-    /// A whole segment that the sender left out: it has its name here already.
-    fn take_shared(&mut self, contents: &[u8]) -> Result<(), DiskError> {
+    /// Accepts a whole segment that the sender left out. It is already hard-linked into the new generation.
+    fn on_shared(&mut self, contents: &[u8]) -> Result<(), DiskError> {
         self.begin_segments()?;
         let State::Segments { checkpoint, missing, writing } = &mut self.state else {
             return self.corrupt("a segment behind the end");
         };
         let position = checkpoint.segments.len() - missing.len();
         let named = missing.pop_front().filter(|named| named.contents == contents && writing.is_none());
-        let shared = self.holdings.as_mut().and_then(|holdings| holdings.take_shared(contents));
+        let shared = self.inventory.as_mut().and_then(|inventory| inventory.take_shared(contents));
         let Some((shared, _)) = shared.zip(named).filter(|(shared, named)| shared.length == named.length) else {
             return self.corrupt("a segment that this member does not have, or the checkpoint does not name here");
         };
@@ -394,12 +398,12 @@ impl SnapshotSink {
         reference.id = shared.id;
         self.reused += shared.length;
         let reference = reference.clone();
-        self.push_arrived(position, reference, Came::Shared);
+        self.push_arrived(position, reference, SegmentSource::Shared);
         Ok(())
     }
 
-    /// The records of a sealed segment are there: what follows from them was left out.
-    fn take_footer(&mut self) -> Result<(), DiskError> {
+    /// Ends a sealed segment whose footer the sender left out. The footer is rebuilt from the records.
+    fn on_footer(&mut self) -> Result<(), DiskError> {
         let State::Segments { writing, .. } = &mut self.state else {
             return self.corrupt("a footer outside of a segment");
         };
@@ -416,23 +420,23 @@ impl SnapshotSink {
             let written = whole.file.write_at(&encode_header_of(whole.reference.id, whole.version), 0);
             written.map_err(|error| DiskError::io(segment_path(&self.directory, whole.reference.id), error))?;
         }
-        self.push_arrived(whole.position, whole.reference, Came::Written { file: whole.file, has_footer });
+        self.push_arrived(whole.position, whole.reference, SegmentSource::Written { file: whole.file, has_footer });
         Ok(())
     }
 
-    fn push_arrived(&mut self, position: usize, reference: SegmentRef, came: Came) {
-        self.settling.left.fetch_add(1, Ordering::Relaxed);
+    fn push_arrived(&mut self, position: usize, reference: SegmentRef, source: SegmentSource) {
+        self.verification.left.fetch_add(1, Ordering::Relaxed);
         self.arrived.push(Arrived {
             disk: self.disk.clone(),
             directory: self.directory.clone(),
             position,
             reference,
-            came,
-            settling: self.settling.clone(),
+            source,
+            verification: self.verification.clone(),
         });
     }
 
-    fn take_end(&mut self, payload: &[u8]) -> Result<(), DiskError> {
+    fn on_end(&mut self, payload: &[u8]) -> Result<(), DiskError> {
         self.begin_segments()?;
         let State::Segments { checkpoint, missing, writing } = &mut self.state else {
             return self.corrupt("a second end");
@@ -441,7 +445,7 @@ impl SnapshotSink {
             return self.corrupt("the end, expected more segments");
         }
         let checkpoint = mem::take(checkpoint);
-        let end = self.taken + (FRAME_HEAD_BYTES + payload.len()) as u64;
+        let end = self.consumed + (FRAME_HEAD_BYTES + payload.len()) as u64;
         if u32_at(payload, 0) != self.checksum || (end != self.total && self.total != 0) {
             return self.corrupt("an end that does not belong to what came before it");
         }
@@ -450,41 +454,43 @@ impl SnapshotSink {
     }
 }
 
-/// A segment that is there, neither verified nor durable yet if it was written. Any thread may see to that; what follows is
-/// quickest when they are settled in their order.
+/// A complete segment that, unless it is hard-linked, is not yet verified or durable. Any thread may sync and verify it.
+/// Installing the snapshot is fastest if this happens in the order of the segments.
 pub struct Arrived {
     disk: Arc<dyn Disk>,
     directory: String,
-    /// Its place in the checkpoint.
+    /// The segment's position in the checkpoint.
     position: usize,
     reference: SegmentRef,
-    came: Came,
-    settling: Arc<Settling>,
+    source: SegmentSource,
+    verification: Arc<Verification>,
 }
 
-/// How a segment came.
-enum Came {
-    /// Its bytes did, and with them the footer of a sealed one or not.
+/// The source of a segment's file.
+enum SegmentSource {
+    /// The sink wrote the file. `has_footer` is false if the sender left out the footer of a sealed segment.
     Written { file: Arc<dyn DiskFile>, has_footer: bool },
-    /// The member has it already.
+    /// The file is hard-linked from the current store.
     Shared,
 }
 
 impl Arrived {
-    /// Syncs the segment and verifies its records; writes the footer that follows from them, if that was left out. Then reads
-    /// what the store will want to know of it.
+    /// Syncs the segment, verifies its records, and rebuilds its footer if the sender left that out. Then adds the segment's
+    /// records to the new key index.
     pub fn settle(self) -> Result<(), DiskError> {
-        match &self.came {
-            Came::Written { file, has_footer: true } => {
+        match &self.source {
+            SegmentSource::Written { file, has_footer: true } => {
                 let synced = file.sync();
                 synced.map_err(|error| DiskError::io(segment_path(&self.directory, self.reference.id), error))?;
                 verify_segment(&*self.disk, &self.directory, &self.reference)?;
             }
-            Came::Written { has_footer: false, .. } => complete_segment(&*self.disk, &self.directory, &self.reference)?,
-            Came::Shared => {}
+            SegmentSource::Written { has_footer: false, .. } => {
+                complete_segment(&*self.disk, &self.directory, &self.reference)?
+            }
+            SegmentSource::Shared => {}
         }
-        self.settling.ahead.lock().read(self.position, &self.reference);
-        self.settling.left.fetch_sub(1, Ordering::Release);
+        self.verification.preload.lock().read(self.position, &self.reference);
+        self.verification.left.fetch_sub(1, Ordering::Release);
         Ok(())
     }
 }
@@ -495,6 +501,6 @@ pub struct Received {
     pub checkpoint: Checkpoint,
     /// Its directory.
     pub directory: String,
-    /// What was read of its segments already.
+    /// The key index and leases that were built while the segments arrived.
     pub(crate) loading: Option<Loading>,
 }

@@ -2,14 +2,14 @@
 
 use super::{
     COMPRESSED_FILES_VERSION, DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES,
-    FRAMES_PER_PIECE_MAX, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT,
+    FRAMES_PER_CHUNK_MAX, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT,
     KIND_SHARED, PAYLOAD_BYTES_MAX, PIECE_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of,
     encode_frame, encode_preamble, encode_segment, framed_bytes, seal_frame,
 };
 use crate::error::DiskError;
 use crate::meta::feature_level::FeatureLevel;
 use crate::storage::checksum::joined;
-use crate::storage::persist::holdings::Known;
+use crate::storage::persist::inventory::Known;
 use crate::storage::revlog::{
     Blocks, HEADER_BYTES, RunDigest, Runs, Segment, SegmentSet, StoredFile, check_segment, copy_records, run_digest,
 };
@@ -19,7 +19,7 @@ use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use std::mem;
 use std::sync::Arc;
 
-/// Bytes of a segment that are compared at the most before the receiver has some of them.
+/// If the receiver has nothing of this many bytes at the start of a segment, the rest is not compared.
 const COMPARED_BYTES_MAX: usize = 1 << 20;
 
 /// A snapshot to send: the checkpoint and the files it names, held open, so that compaction may go on.
@@ -34,38 +34,38 @@ pub struct SnapshotSource {
     checkpoint: Vec<u8>,
     segments: Vec<(SegmentRef, Arc<Segment>)>,
     next: Next,
-    /// What the receiver has.
+    /// The receiver's inventory.
     known: Option<Known>,
-    /// The segment that is compared with it.
-    comparing: Option<Comparing>,
+    /// The segment that is being compared with the inventory.
+    comparison: Option<Comparison>,
     /// The compressed file that is being sent.
     stored: Option<StoredFile>,
-    /// A frame that the latest piece had no room for.
+    /// A frame that did not fit into the previous chunk, with its checksum.
     held: Option<(Vec<u8>, u32)>,
     piece_checksum: u32,
 }
 
-/// A segment of which the receiver may have something.
-struct Comparing {
+/// The comparison of one segment with the receiver's inventory.
+struct Comparison {
     runs: Runs,
-    /// What the receiver does not have, behind room for a frame's head.
+    /// The next data frame: space for its head, followed by bytes that the receiver lacks.
     frame: Vec<u8>,
-    /// What follows it.
+    /// Further bytes that the receiver lacks, which follow `frame`.
     unsent: Bytes,
-    /// The run behind both, which the receiver has.
+    /// A run that the receiver has, which follows `frame` and `unsent`.
     own: Option<RunDigest>,
     /// Bytes whose digests were looked up, and whether the receiver had any of them.
     compared_bytes: usize,
     is_known: bool,
     segment: Arc<Segment>,
-    /// Where its records end.
+    /// The offset at which the segment's records end.
     end: u64,
-    /// How far it was copied, once nothing of it is looked up any more.
+    /// The offset up to which the segment was copied, once the comparison has been given up.
     copied: Option<u64>,
 }
 
-impl Comparing {
-    /// `end`: where the records end.
+impl Comparison {
+    /// `end` is the offset at which the segment's records end.
     fn new(segment: &Arc<Segment>, end: u64, known: &Known) -> Result<Self, DiskError> {
         Ok(Self {
             runs: Runs::new(segment.clone(), end, known.run_bytes()),
@@ -109,11 +109,11 @@ impl Comparing {
         is_known.then_some(digest)
     }
 
-    /// Fills the frame with records that nobody looks up. One that is too long for any frame is unsent afterwards.
+    /// Fills the frame with records without comparing them. A record that is too long for any frame goes into `unsent`.
     fn copy(&mut self) -> Result<(), DiskError> {
         let start = self.copied.unwrap_or_else(|| self.runs.position());
-        let room = PIECE_BYTES_MAX - self.frame.len();
-        let mut position = copy_records(&self.segment, start, self.end, room, &mut self.frame)?;
+        let capacity = PIECE_BYTES_MAX - self.frame.len();
+        let mut position = copy_records(&self.segment, start, self.end, capacity, &mut self.frame)?;
         if position == start && position < self.end && self.frame.len() == FRAME_HEAD_BYTES {
             let mut blocks = Blocks::new(self.segment.clone(), start as u32, self.end);
             let record = blocks.next().transpose()?;
@@ -124,19 +124,19 @@ impl Comparing {
         Ok(())
     }
 
-    /// The next frame; `None` at the segment's end. What the receiver does not have goes in as few frames as it takes, however
-    /// short the runs are.
+    /// Returns the next frame, or `None` at the end of the segment. Data that the receiver lacks is packed into as few frames
+    /// as possible, however short the runs are.
     fn next(&mut self, known: &Known) -> Result<Option<Vec<u8>>, DiskError> {
         loop {
             if self.frame.is_empty() {
                 self.frame.reserve_exact(PIECE_BYTES_MAX);
                 self.frame.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
             }
-            let room = PIECE_BYTES_MAX - self.frame.len();
+            let capacity = PIECE_BYTES_MAX - self.frame.len();
             let is_begun = self.frame.len() > FRAME_HEAD_BYTES;
-            // What does not fit begins the next frame, so that only what is longer than one is divided.
-            if self.unsent.len() <= room || !is_begun {
-                let count = self.unsent.len().min(room);
+            // Data that does not fit starts the next frame, so only data longer than a frame is split.
+            if self.unsent.len() <= capacity || !is_begun {
+                let count = self.unsent.len().min(capacity);
                 self.frame.extend_from_slice(&self.unsent.split_to(count));
             }
             let is_more_wanted = self.unsent.is_empty() && self.own.is_none();
@@ -187,7 +187,7 @@ enum Next {
 }
 
 impl SnapshotSource {
-    /// The segments named by `checkpoint`, from a view taken at the same moment.
+    /// Creates a source for the segments that `checkpoint` names. `segments` must be a view from the time of the checkpoint.
     pub fn new(checkpoint: &Checkpoint, segments: &Arc<SegmentSet>) -> Result<Self, DiskError> {
         let mut named = Vec::with_capacity(checkpoint.segments.len());
         let checkpoint_bytes = checkpoint.encode_to_vec();
@@ -215,7 +215,7 @@ impl SnapshotSource {
             segments: named,
             next,
             known: None,
-            comparing: None,
+            comparison: None,
             stored: None,
             held: None,
             piece_checksum: 0,
@@ -244,8 +244,8 @@ impl SnapshotSource {
 
         if let Some(known) = &self.known {
             let end = if reference.sealed { segment.records_end().into() } else { reference.length };
-            if !(may_send_file && Comparing::new(segment, end, known)?.proves_new(known)?) {
-                self.comparing = Some(Comparing::new(segment, end, known)?);
+            if !(may_send_file && Comparison::new(segment, end, known)?.proves_new(known)?) {
+                self.comparison = Some(Comparison::new(segment, end, known)?);
                 return Ok(Next::Runs { position });
             }
         }
@@ -259,7 +259,7 @@ impl SnapshotSource {
     }
 
     /// Lets the disk read a segment while the previous one is sent, because old files are rarely in the page cache.
-    fn expect(&self, position: usize) {
+    fn prefetch(&self, position: usize) {
         if let Some((reference, segment)) = self.segments.get(position)
             && !self.known.as_ref().is_some_and(|known| known.has_all_of(reference))
         {
@@ -267,16 +267,16 @@ impl SnapshotSource {
         }
     }
 
-    /// The next piece of the stream, at most 256 KiB; `None` at the end. See also [`Self::piece_checksum`].
+    /// Returns the next chunk of the stream (at most 256 KiB), or `None` at the end. See also [`Self::chunk_checksum`].
     #[expect(clippy::should_implement_trait, reason = "a source that failed is not an iterator that ended")]
     pub fn next(&mut self) -> Result<Option<Bytes>, DiskError> {
-        let (mut piece, mut checksum) = self.held.take().unwrap_or_default();
-        for _ in 0..FRAMES_PER_PIECE_MAX {
+        let (mut chunk, mut checksum) = self.held.take().unwrap_or_default();
+        for _ in 0..FRAMES_PER_CHUNK_MAX {
             match self.next_frame()? {
                 None => break,
-                Some(frame) if piece.is_empty() => (piece, checksum) = frame,
-                Some((frame, own)) if piece.len() + frame.len() <= PIECE_BYTES_MAX => {
-                    piece.extend_from_slice(&frame);
+                Some(frame) if chunk.is_empty() => (chunk, checksum) = frame,
+                Some((frame, own)) if chunk.len() + frame.len() <= PIECE_BYTES_MAX => {
+                    chunk.extend_from_slice(&frame);
                     checksum = joined(checksum, own, frame.len());
                 }
                 frame => {
@@ -284,7 +284,7 @@ impl SnapshotSource {
                     break;
                 }
             }
-            // A few bytes of a compressed file can be a whole segment to verify and sync, so a piece holds at most one.
+            // A few bytes of a compressed file can be a whole segment to verify and sync, so a chunk holds at most one.
             if let (Next::Data { offset, .. }, Some(file)) = (self.next, &self.stored)
                 && offset == file.bytes()
             {
@@ -292,10 +292,10 @@ impl SnapshotSource {
             }
         }
         self.piece_checksum = checksum;
-        Ok((!piece.is_empty()).then(|| piece.into()))
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 
-    /// The CRC-32C of the piece that [`Self::next`] gave last.
+    /// Returns the CRC-32C of the chunk that [`Self::next`] returned last.
     pub fn piece_checksum(&self) -> u32 {
         self.piece_checksum
     }
@@ -326,9 +326,9 @@ impl SnapshotSource {
                     Some((reference, _)) => {
                         let frame = encode_frame(KIND_SEGMENT, &encode_segment(reference));
                         if position == 0 {
-                            self.expect(position);
+                            self.prefetch(position);
                         }
-                        self.expect(position + 1);
+                        self.prefetch(position + 1);
                         self.next = self.begin_segment(position)?;
                         frame
                     }
@@ -358,12 +358,12 @@ impl SnapshotSource {
                     encode_frame(KIND_DATA, &bytes)
                 }
                 Next::Runs { position } => {
-                    if let (Some(comparing), Some(known)) = (&mut self.comparing, &self.known)
-                        && let Some(frame) = comparing.next(known)?
+                    if let (Some(comparison), Some(known)) = (&mut self.comparison, &self.known)
+                        && let Some(frame) = comparison.next(known)?
                     {
                         frame
                     } else {
-                        self.comparing = None;
+                        self.comparison = None;
                         self.next = Next::Segment { position: position + 1 };
                         if !self.segments[position].0.sealed {
                             continue;

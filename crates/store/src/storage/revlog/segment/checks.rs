@@ -26,7 +26,7 @@ impl Segment {
     }
 
     /// Returns whether [`Self::repair_ends`] has something to repair.
-    pub(crate) fn has_broken_ends(&self) -> bool {
+    pub(crate) fn has_corrupt_ends(&self) -> bool {
         match self.compressed() {
             Some(file) => file.wrong_ends(self.id).is_ok_and(|ends| !ends.is_empty()),
             None => self.header_of(&*self.file()).is_ok_and(|header| header != encode_header(self.id)),

@@ -1,4 +1,4 @@
-//! The list of the data that the receiver of a snapshot already has. The sender leaves that data out.
+//! The *inventory*: the list of the data that the receiver of a snapshot already has. The sender leaves that data out.
 //!
 //! This module writes and reads the list, and `revlog` decides where runs are cut. The list is only a hint: a run is verified
 //! by its digest when it is copied from the old store, and again when its segment is complete. The receiver's segments need
@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! offer:  format version u32, then digests of what sealed segments hold, 16 bytes each
-//! pieces: format version u32 | usual length of a run u32, then digests of 16 bytes each, as many as there are
+//! chunks: format version u32 | usual length of a run u32, then digests of 16 bytes each, as many as there are
 //! ```
 
 use crate::error::DiskError;
@@ -27,61 +27,61 @@ const FORMAT_VERSION: u32 = 1;
 const HEAD_BYTES: usize = 8;
 const DIGEST_BYTES: usize = size_of::<RunDigest>();
 /// The number of runs to aim for in a store. Each run costs its digest on the network, and its length if any record in it differs.
-const RUNS_AIM: u64 = 16_384;
+const RUNS_TARGET: u64 = 16_384;
 const RUN_BYTES_MIN: u32 = 512;
 /// The most runs in the list.
 const RUNS_MAX: usize = 1 << 20;
-/// Bytes read of the store between two pieces: the sender waits for each.
-const BYTES_PER_PIECE: u64 = 16 << 20;
-/// What errors name instead of a file.
+/// The bytes that the receiver reads from its store between two chunks. The sender waits for each chunk.
+const BYTES_PER_CHUNK: u64 = 16 << 20;
+/// The name that errors show in place of a path.
 const STREAM: &str = "list of what the receiver has";
 const OFFER_VERSION: u32 = 1;
-/// Segments with a larger id get no second name: those that arrive are numbered behind them.
+/// Segments with a larger id are not hard-linked, because received segments are numbered after the linked ones.
 const SHARED_ID_MAX: u32 = u32::MAX / 2;
 
-/// The sealed segments that a checkpoint names, to be told to the receiver before it says what it has.
+/// Encodes the digests of a checkpoint's sealed segments. The sender sends them before the receiver sends its inventory.
 pub fn offer(checkpoint: &Checkpoint) -> Vec<u8> {
     let mut offer = OFFER_VERSION.to_le_bytes().to_vec();
     checkpoint.segments.iter().for_each(|segment| offer.extend_from_slice(&segment.contents));
     offer
 }
 
-/// What an offer names; of another version nothing.
+/// Decodes the digests of an offer. An offer of another format version counts as empty.
 fn offered(offer: &[u8]) -> BTreeSet<[u8; CONTENTS_BYTES]> {
     let digests = offer.strip_prefix(&OFFER_VERSION.to_le_bytes()).unwrap_or_default();
     digests.as_chunks().0.iter().copied().collect()
 }
 
-/// A sealed segment of the store in use that has a second name in the new generation.
+/// A sealed segment of the current store that is hard-linked into the new generation.
 #[derive(Clone, Copy)]
 pub(super) struct Shared {
     pub(super) id: u32,
     pub(super) length: u64,
 }
 
-/// The receiver's end: where each run lies, and which segments are there as a whole.
+/// The receiver's side of the inventory: the location of each run, and the segments that it has hard-linked.
 #[derive(Default)]
-pub(super) struct Holdings {
+pub(super) struct LocalInventory {
     runs: BTreeMap<RunDigest, (Arc<Segment>, u64, u32)>,
     shared: BTreeMap<[u8; CONTENTS_BYTES], Shared>,
 }
 
-/// Where the new generation is made.
+/// The directory of the new generation.
 pub(super) struct Destination<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) directory: &'a str,
-    /// Whether nothing was found broken in the store in use.
+    /// Whether the current store has no known damage.
     pub(super) is_sound: bool,
 }
 
 impl Destination<'_> {
-    /// Gives a segment a second name here, if its file is complete and durable, and the file system can do it.
+    /// Hard-links a segment into the new generation, if its file is complete and durable, and the file system supports links.
     ///
-    /// Of a sound store the records are not read for that: what rots in them is found as it would be in the old generation, by whoever
-    /// reads it or by the scrub, and comes from another member. To read them all first was a fifth of the time of catching up.
+    /// The records of a sound store are not verified here, because that would take a fifth of the time of catching up. A later
+    /// read or the scrub finds any corrupt record, as it would in the old generation, and another member then repairs it.
     fn share(&self, own: &SegmentSet, segment: &Segment) -> Option<Shared> {
         let reference = segment.reference();
-        // A worn file may still hold what was repaired in memory only.
+        // A file that needs a rewrite may hold corrupt records that were repaired only in memory.
         let is_whole = || match self.is_sound && !segment.condition().needs_rewrite() {
             true => is_complete(self.disk, own.directory(), &reference),
             false => verify_segment(self.disk, own.directory(), &reference).is_ok(),
@@ -90,7 +90,7 @@ impl Destination<'_> {
             return None;
         }
         if !segment.is_durable() {
-            // By a handle of its own: should it fail, the store in use is to hear of it, too, with its next sync.
+            // Sync through a separate handle, so that the current store's next sync also reports a failure.
             self.disk.open(segment.path()).and_then(|file| file.sync()).ok()?;
         }
         self.disk.link(segment.path(), &segment_path(self.directory, reference.id)).ok()?;
@@ -98,30 +98,30 @@ impl Destination<'_> {
     }
 }
 
-impl Holdings {
-    /// Reads everything that can be read of a store, and gives `tell` one piece after the other; when that answers `false` the rest
-    /// is not told. What is in the sender's `offer` is shared as a whole.
+impl LocalInventory {
+    /// Reads all readable records of a store, and passes the inventory to `send` in chunks. Stops early if `send` returns
+    /// false. Segments in the sender's `offer` are hard-linked whole.
     pub(super) fn read(
         own: &SegmentSet,
         offer: &[u8],
         destination: &Destination<'_>,
-        tell: &mut dyn FnMut(Vec<u8>) -> bool,
+        send: &mut dyn FnMut(Vec<u8>) -> bool,
     ) -> Self {
         let offered = offered(offer);
         let total: u64 = own.ordered().iter().map(|segment| segment.record_bytes()).sum();
-        let run_bytes = u32::try_from(total / RUNS_AIM).unwrap_or(u32::MAX).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
-        let mut holdings = Self::default();
-        let mut piece = [FORMAT_VERSION.to_le_bytes(), run_bytes.to_le_bytes()].concat();
+        let run_bytes = u32::try_from(total / RUNS_TARGET).unwrap_or(u32::MAX).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
+        let mut inventory = Self::default();
+        let mut chunk = [FORMAT_VERSION.to_le_bytes(), run_bytes.to_le_bytes()].concat();
         let mut unread = 0;
         for segment in own.ordered() {
             if let Ok(contents) = (*segment.reference().contents).try_into()
                 && offered.contains(&contents)
                 && let Some(shared) = destination.share(own, segment)
             {
-                holdings.shared.insert(contents, shared);
-                piece.extend_from_slice(&contents);
-                if !tell(std::mem::take(&mut piece)) {
-                    return holdings;
+                inventory.shared.insert(contents, shared);
+                chunk.extend_from_slice(&contents);
+                if !send(std::mem::take(&mut chunk)) {
+                    return inventory;
                 }
                 continue;
             }
@@ -131,59 +131,59 @@ impl Holdings {
                     Ok(Some(run)) => {
                         let digest = run_digest(&run.bytes);
                         unread += run.bytes.len() as u64;
-                        piece.extend_from_slice(&digest);
-                        holdings.runs.insert(digest, (segment.clone(), run.offset, run.bytes.len() as u32));
+                        chunk.extend_from_slice(&digest);
+                        inventory.runs.insert(digest, (segment.clone(), run.offset, run.bytes.len() as u32));
                     }
-                    Err(_) if runs.pass_over() => {}
+                    Err(_) if runs.skip_corrupt_record() => {}
                     Ok(None) | Err(_) => break,
                 }
-                if unread >= BYTES_PER_PIECE {
+                if unread >= BYTES_PER_CHUNK {
                     unread = 0;
-                    if !tell(std::mem::take(&mut piece)) || holdings.runs.len() >= RUNS_MAX {
-                        return holdings;
+                    if !send(std::mem::take(&mut chunk)) || inventory.runs.len() >= RUNS_MAX {
+                        return inventory;
                     }
                 }
             }
         }
-        if !piece.is_empty() {
-            tell(piece);
+        if !chunk.is_empty() {
+            send(chunk);
         }
-        holdings
+        inventory
     }
 
-    /// The segment that holds what a digest tells; each stands for one of the sender's.
+    /// Removes and returns the hard-linked segment with this digest. Each linked segment replaces one segment of the sender.
     pub(super) fn take_shared(&mut self, contents: &[u8]) -> Option<Shared> {
         self.shared.remove(<&[u8; CONTENTS_BYTES]>::try_from(contents).ok()?)
     }
 
-    /// The largest id that a second name was given; 0: there is none.
+    /// Returns the largest id of a hard-linked segment, or 0 if there is none.
     pub(super) fn shared_id_max(&self) -> u32 {
         self.shared.values().map(|shared| shared.id).max().unwrap_or(0)
     }
 
-    /// A run's bytes; `None` when it is not there, or not what it was.
-    pub(super) fn take(&self, digest: &RunDigest) -> Option<Vec<u8>> {
+    /// Reads a run. Returns `None` if the run is unknown, unreadable, or no longer matches its digest.
+    pub(super) fn read_run(&self, digest: &RunDigest) -> Option<Vec<u8>> {
         let (segment, offset, length) = self.runs.get(digest)?;
         segment.read(*offset, *length as usize).ok().filter(|bytes| run_digest(bytes) == *digest)
     }
 }
 
-/// The sender's end: what the receiver has.
+/// The sender's side of the inventory: the digests of the data that the receiver has.
 #[derive(Default)]
 pub struct Known {
     run_bytes: u32,
-    /// In order, once all pieces are here.
+    /// Sorted by `finish`.
     digests: Vec<RunDigest>,
 }
 
 impl Known {
-    /// Adds the next piece of the list that the receiver sends.
-    pub fn take(&mut self, piece: &[u8]) -> Result<(), DiskError> {
-        let mut rest = piece;
+    /// Adds the next chunk of the list that the receiver sends.
+    pub fn take(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
+        let mut rest = chunk;
         if self.run_bytes == 0 {
             let corrupt = |what: String| DiskError::corrupt(STREAM, 0, what);
-            let Some((head, digests)) = piece.split_at_checked(HEAD_BYTES) else {
-                return Err(corrupt(format!("{} bytes, expected at least {HEAD_BYTES}", piece.len())));
+            let Some((head, digests)) = chunk.split_at_checked(HEAD_BYTES) else {
+                return Err(corrupt(format!("{} bytes, expected at least {HEAD_BYTES}", chunk.len())));
             };
             if u32_at(head, 0) != FORMAT_VERSION {
                 let (path, found) = (STREAM.to_owned(), u32_at(head, 0));
@@ -192,13 +192,13 @@ impl Known {
             self.run_bytes = u32_at(head, 4).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
             rest = digests;
         }
-        let room = RUNS_MAX.saturating_sub(self.digests.len());
+        let capacity = RUNS_MAX.saturating_sub(self.digests.len());
         let (digests, _) = rest.as_chunks::<DIGEST_BYTES>();
-        self.digests.extend(digests.iter().take(room));
+        self.digests.extend(digests.iter().take(capacity));
         Ok(())
     }
 
-    /// Completes the list after its last piece. Returns `None` if the receiver has nothing.
+    /// Completes the list after its last chunk. Returns `None` if the receiver has nothing.
     pub fn finish(mut self) -> Option<Self> {
         self.digests.sort_unstable();
         (!self.digests.is_empty()).then_some(self)

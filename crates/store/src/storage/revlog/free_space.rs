@@ -5,15 +5,15 @@
 
 use super::log::RevLog;
 use super::segment::Segment;
-use crate::storage::disk::has_room;
+use crate::storage::disk::has_free_space;
 
 /// Rewrites follow each other without a pause while the disk has room for this many segments.
 const AMPLE_SEGMENTS: u64 = 4;
 
-/// Why the next rewrite cannot begin yet.
+/// The reason why the next rewrite must wait for disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// The previous rewrite has not given its space back until its sources are deleted and its output is compressed.
+    /// The previous rewrite will free space once its sources are deleted and its output is compressed.
     Passing,
     /// No segment that should be rewritten fits into the free space.
     Lasting,
@@ -25,17 +25,17 @@ impl RevLog {
         u64::from(self.config.segment_bytes) / 2
     }
 
-    pub(super) fn has_room_to_compress(&self) -> bool {
-        has_room(&*self.disk, 2 * self.margin_bytes())
+    pub(super) fn has_space_to_compress(&self) -> bool {
+        has_free_space(&*self.disk, 2 * self.margin_bytes())
     }
 
     /// Returns whether the index file may grow. Unlike compression it frees nothing, so it leaves room for that, too.
-    pub(crate) fn has_room_for_index(&self) -> bool {
-        has_room(&*self.disk, 4 * self.margin_bytes())
+    pub(crate) fn has_space_for_index(&self) -> bool {
+        has_free_space(&*self.disk, 4 * self.margin_bytes())
     }
 
     /// Returns the free space, if it is so little that rewrites must be chosen by their size.
-    pub(super) fn scarce_room(&self) -> Option<u64> {
+    pub(super) fn scarce_free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes().filter(|&free| free < AMPLE_SEGMENTS * u64::from(self.config.segment_bytes))
     }
 
@@ -51,7 +51,7 @@ impl RevLog {
     /// Returns why the next rewrite must wait for space, if it must. `compresses` says whether the store compresses its
     /// segments.
     pub(crate) fn shortage(&self, compresses: bool) -> Option<Shortage> {
-        if self.is_rewriting() || self.scarce_room().is_none() {
+        if self.is_rewriting() || self.scarce_free_bytes().is_none() {
             return None;
         }
         if self.retired_bytes() > 0 || (compresses && self.will_compress()) {

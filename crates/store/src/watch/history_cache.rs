@@ -1,86 +1,86 @@
-//! A small LRU cache of recently read pieces of the log.
+//! A small LRU cache of recently read chunks of the log.
 //!
-//! A stream's queue takes only a part of a piece at a time, so a watcher comes back for the same piece several times.
+//! A stream's queue takes only a part of a chunk at a time, so a watcher comes back for the same chunk several times.
 //! And after a restart, many watchers want the same history, but their clients consume it at different speeds. With the
 //! cache, these events are still read and encoded only once.
 //!
 //! The cache is bounded. It is cleared by a snapshot, by a compaction, and when no watcher needs history any more.
 
 use super::event::EventRecord;
-use super::history::{self, Missing, Piece};
+use super::history::{self, Chunk, HistoryError};
 use crate::mvcc::state::{Core, Source};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
 
-/// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
+/// Limit on the bytes of records that one read of the revision log (a [`Chunk`]) returns. A read exceeds it only to
 /// complete its last revision.
-const PIECE_BYTES: usize = 1 << 20;
-/// Limit on the memory of the cache, with the encoded forms of its events. It holds a piece for each of about ten watchers
+const CHUNK_BYTES: usize = 1 << 20;
+/// Limit on the memory of the cache, with the encoded forms of its events. It holds a chunk for each of about ten watchers
 /// that are at different places in the history.
 const BYTES_MAX: usize = 32 << 20;
-/// Maximum number of pieces in the cache, which is searched linearly.
-const PIECES_MAX: usize = 64;
-/// While watchers are being served, this many pieces stay whatever their size, so that they share even huge revisions.
-const PIECES_IN_USE: usize = 4;
+/// Maximum number of chunks in the cache, which is searched linearly.
+const CHUNKS_MAX: usize = 64;
+/// While watchers are being served, this many chunks stay whatever their size, so that they share even huge revisions.
+const CHUNKS_IN_USE: usize = 4;
 /// Watchers of a single key share one copy of an event of at least this size, even if they read it at different times.
 const LARGE_BYTES_MIN: usize = 32 << 10;
 /// Maximum number of such events that are remembered.
 const LARGE_EVENTS_MAX: usize = 64;
 
-/// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
+/// The result of [`HistoryCache::read`]: a slice of a [`Chunk`] of history. A cached chunk may hold more revisions than the
 /// caller asked for, so `events` selects the requested ones.
-pub(super) struct Part {
-    piece: Arc<Piece>,
+pub(super) struct ChunkSlice {
+    chunk: Arc<Chunk>,
     events: Range<usize>,
     /// The revision at which the next read must start. `events` covers all requested changes up to `next - 1`.
     pub(super) next: i64,
 }
 
-impl Part {
+impl ChunkSlice {
     /// Returns the changes in order. They form whole revisions.
     pub(super) fn events(&self) -> &[Arc<EventRecord>] {
-        &self.piece.events[self.events.clone()]
+        &self.chunk.events[self.events.clone()]
     }
 }
 
-/// A piece in the cache.
+/// A chunk in the cache.
 struct Cached {
-    /// First revision that the piece covers.
+    /// First revision that the chunk covers.
     first: i64,
-    piece: Arc<Piece>,
-    /// The memory of the piece once its events are encoded.
+    chunk: Arc<Chunk>,
+    /// The memory of the chunk once its events are encoded.
     bytes: usize,
 }
 
 /// An LRU cache of the results of recent reads from the revision log.
 #[derive(Default)]
-pub(super) struct Recent {
+pub(super) struct HistoryCache {
     /// The number of snapshots that the store had installed ([`Core::installs`]) when the cached history was read. If
     /// that number changes, a snapshot has replaced the store, and `read` clears the cache.
     installs: u64,
     /// The compact revision when the cached history was read. An encoded event may hold a previous value, which must not
     /// be served once it is compacted.
     compact_revision: i64,
-    /// The pieces, least recently used first.
-    pieces: VecDeque<Cached>,
+    /// The chunks, least recently used first.
+    chunks: VecDeque<Cached>,
     /// The latest large events of single keys, oldest first. An event stays only while a queue or a response holds it.
     large: VecDeque<Weak<EventRecord>>,
 }
 
-impl Recent {
+impl HistoryCache {
     /// Empties the cache and frees its memory.
     pub(super) fn clear(&mut self) {
-        self.pieces = VecDeque::new();
+        self.chunks = VecDeque::new();
     }
 
-    /// Drops the least recently used pieces until the cache is within its limits, or has only `pieces_min` pieces.
-    pub(super) fn trim(&mut self, pieces_min: usize) {
-        let mut bytes: usize = self.pieces.iter().map(|cached| cached.bytes).sum();
-        while self.pieces.len() > pieces_min
-            && (bytes > BYTES_MAX || self.pieces.len() > PIECES_MAX)
-            && let Some(oldest) = self.pieces.pop_front()
+    /// Drops the least recently used chunks until the cache is within its limits, or has only `chunks_min` chunks.
+    pub(super) fn trim(&mut self, chunks_min: usize) {
+        let mut bytes: usize = self.chunks.iter().map(|cached| cached.bytes).sum();
+        while self.chunks.len() > chunks_min
+            && (bytes > BYTES_MAX || self.chunks.len() > CHUNKS_MAX)
+            && let Some(oldest) = self.chunks.pop_front()
         {
             bytes -= oldest.bytes;
         }
@@ -104,11 +104,11 @@ impl Recent {
         from: i64,
         to: i64,
         bytes_max: usize,
-    ) -> Result<Piece, Missing> {
+    ) -> Result<Chunk, HistoryError> {
         self.forget_outdated(core);
-        let mut piece = history::of_key(core, key, from, to, bytes_max)?;
+        let mut chunk = history::of_key(core, key, from, to, bytes_max)?;
 
-        for event in piece.events.iter_mut().filter(|event| event.bytes() >= LARGE_BYTES_MIN) {
+        for event in chunk.events.iter_mut().filter(|event| event.bytes() >= LARGE_BYTES_MIN) {
             if let Some(shared) = self.large.iter().filter_map(Weak::upgrade).find(|other| other.is_same_change(event))
             {
                 *event = shared;
@@ -119,37 +119,37 @@ impl Recent {
             }
             self.large.push_back(Arc::downgrade(event));
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
     /// Returns the changes from revision `from` to `to`, inclusive. The result may end earlier, because one read of the
-    /// log is limited in size. `Part::next` tells where to continue.
-    pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<Part, Missing> {
+    /// log is limited in size. `ChunkSlice::next` tells where to continue.
+    pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<ChunkSlice, HistoryError> {
         let newest = self.forget_outdated(core);
-        let position = self.pieces.iter().position(|cached| cached.first <= from && from < cached.piece.next);
-        let piece = match position.and_then(|position| self.pieces.remove(position)) {
+        let position = self.chunks.iter().position(|cached| cached.first <= from && from < cached.chunk.next);
+        let chunk = match position.and_then(|position| self.chunks.remove(position)) {
             Some(cached) => {
-                let piece = cached.piece.clone();
-                self.pieces.push_back(cached);
+                let chunk = cached.chunk.clone();
+                self.chunks.push_back(cached);
                 history::check(core, from)?;
-                piece
+                chunk
             }
             None => {
-                let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Just after a snapshot, `to` may lie beyond the store. Such a piece would hide the changes that come next.
-                if piece.next <= newest + 1 {
+                let chunk = Arc::new(history::of_all(core, from, to, CHUNK_BYTES)?);
+                // Just after a snapshot, `to` may lie beyond the store. Such a chunk would hide the changes that come next.
+                if chunk.next <= newest + 1 {
                     let bytes =
-                        piece.events.iter().map(|event| size_of::<EventRecord>() + event.encoded_memory()).sum();
-                    self.pieces.push_back(Cached { first: from, piece: piece.clone(), bytes });
-                    self.trim(PIECES_IN_USE);
+                        chunk.events.iter().map(|event| size_of::<EventRecord>() + event.encoded_memory()).sum();
+                    self.chunks.push_back(Cached { first: from, chunk: chunk.clone(), bytes });
+                    self.trim(CHUNKS_IN_USE);
                 }
-                piece
+                chunk
             }
         };
 
-        let first = piece.events.partition_point(|event| event.main < from);
-        let end = piece.events.partition_point(|event| event.main <= to);
-        let next = piece.next.min(to + 1);
-        Ok(Part { piece, events: first..end, next })
+        let first = chunk.events.partition_point(|event| event.main < from);
+        let end = chunk.events.partition_point(|event| event.main <= to);
+        let next = chunk.next.min(to + 1);
+        Ok(ChunkSlice { chunk, events: first..end, next })
     }
 }
