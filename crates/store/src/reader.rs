@@ -222,7 +222,8 @@ impl StoreReader {
         history::history(&self.core, request)
     }
 
-    /// Returns the largest directories below a prefix, largest first. This visits every key there, so do not call it on a network thread.
+    /// Returns the largest directories below a prefix, largest first. This visits every key there, so do not call it
+    /// on a network thread.
     pub fn usage(&self, prefix: &Bytes) -> UsageResponse {
         usage::usage(&self.core, prefix)
     }
