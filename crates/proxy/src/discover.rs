@@ -11,14 +11,14 @@ use quorate_net::tls::{Protocol, TlsDialer, TlsSettings, handshake_text};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long an endpoint may take to show its certificate.
+/// The timeout for an endpoint's TLS handshake, including the connect.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An endpoint of a domain.
+/// An endpoint from a domain's SRV records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Discovered {
     pub(super) is_encrypted: bool,
-    /// Its target has no dot at the end.
+    /// The record, whose target has no trailing dot.
     pub(super) record: Srv,
 }
 
@@ -29,17 +29,19 @@ impl Discovered {
     }
 }
 
-/// The endpoints that the flags ask for, protected ones first; none where no domain is given, or nobody can be trusted. The
-/// error says why the name servers know nothing. `authority_flag` names who signs the endpoints' certificates.
-pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec<Discovered>, String> {
+/// Returns the endpoints of `--discovery-srv`, those with TLS first. The list is empty if the flag is not set or no endpoint
+/// can be verified. Fails if the lookups find no record. `ca_flag` names the flag with the CA of the endpoints' certificates.
+pub(super) async fn discover(flags: &Values, ca_flag: &str) -> Result<Vec<Discovered>, String> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());
     }
+
     let suffix = match flags.text("discovery-srv-name") {
         "" => String::new(),
         name => format!("-{name}"),
     };
+
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     for (service, is_encrypted) in [("etcd-client-ssl", true), ("etcd-client", false)] {
         match quorate_dns::look_up(&format!("_{service}{suffix}._tcp.{domain}")) {
@@ -53,19 +55,21 @@ pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec
     if found.is_empty() {
         return Err(format!("dns lookup errors: {}", errors.join(" and ")));
     }
-    tracing::info!("srv-server" = domain, endpoints = listed(&found), "discovered cluster from SRV");
+    tracing::info!("srv-server" = domain, endpoints = address_list(&found), "discovered cluster from SRV");
+
     if flags.is_set("insecure-discovery") {
         return Ok(found);
     }
-    let authority = Some(flags.text(authority_flag)).filter(|path| !path.is_empty());
-    let settings = TlsSettings { trusted_ca_file: authority.map(Into::into), ..TlsSettings::default() };
+
+    let ca_file = Some(flags.text(ca_flag)).filter(|path| !path.is_empty());
+    let settings = TlsSettings { trusted_ca_file: ca_file.map(Into::into), ..TlsSettings::default() };
     let dialer = TlsDialer::new(&settings, Protocol::Http1).map_err(|error| error.to_string())?;
     let mut trusted = Vec::new();
-    for one in found {
-        match verify(&one, domain, &dialer).await {
-            Ok(()) => trusted.push(one),
+    for discovered in found {
+        match verify(&discovered, domain, &dialer).await {
+            Ok(()) => trusted.push(discovered),
             Err(error) => {
-                let endpoint = one.address().to_string();
+                let endpoint = discovered.address().to_string();
                 tracing::warn!(
                     endpoint,
                     error,
@@ -74,22 +78,26 @@ pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec
             }
         }
     }
-    tracing::info!("srv-server" = domain, endpoints = listed(&trusted), "using validated discovered SRV endpoints");
+    tracing::info!(
+        "srv-server" = domain,
+        endpoints = address_list(&trusted),
+        "using validated discovered SRV endpoints"
+    );
     Ok(trusted)
 }
 
-fn listed(found: &[Discovered]) -> String {
-    found.iter().map(|one| one.address().to_string()).collect::<Vec<_>>().join(",")
+fn address_list(found: &[Discovered]) -> String {
+    found.iter().map(|discovered| discovered.address().to_string()).collect::<Vec<_>>().join(",")
 }
 
-async fn verify(one: &Discovered, domain: &str, dialer: &TlsDialer) -> Result<(), String> {
-    let address = one.address();
-    if !one.is_encrypted {
+async fn verify(discovered: &Discovered, domain: &str, dialer: &TlsDialer) -> Result<(), String> {
+    let address = discovered.address();
+    if !discovered.is_encrypted {
         return Err("it is insecure: its record is one of connections without TLS".to_owned());
     }
-    let shaking = async {
+    let handshake = async {
         let (socket, _) = connect(std::slice::from_ref(&address)).await.map_err(|error| error.to_string())?;
         dialer.connect(socket, domain).await.map_err(|error| handshake_text(&error))
     };
-    timeout(TIMEOUT, shaking).await.map_err(|_| "i/o timeout".to_owned())?.map(drop)
+    timeout(TIMEOUT, handshake).await.map_err(|_| "i/o timeout".to_owned())?.map(drop)
 }

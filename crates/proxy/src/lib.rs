@@ -54,27 +54,28 @@ fn block_on(proxy: impl Future<Output = Result<(), String>>) -> Result<(), Strin
     runtime.map_err(|error| error.to_string())?.block_on(proxy)
 }
 
-/// The flags of `etcd PROGRAM start`. For any other command line it prints help or an error, and gives the exit code.
+/// Parses the flags of `etcd PROGRAM start`. For any other command line it prints the help or an error, and returns the exit
+/// code.
 fn start_flags(
     called_as: &str,
     program: &str,
-    starts: &str,
+    start_help: &str,
     flags: &'static [Flag],
     arguments: &[String],
 ) -> Result<Values, i32> {
-    let (about, usage, fault) = match command_place(arguments).filter(|&place| arguments[place] == "start") {
-        Some(place) => {
+    let (about, usage, fault) = match command_index(arguments).filter(|&index| arguments[index] == "start") {
+        Some(index) => {
             let flags: Vec<&Flag> = flags.iter().collect();
             let usage =
                 format!("Usage:\n  {called_as} {program} start [flags]\n\nFlags:\n{}", flags_help(&flags, "start"));
-            match Values::read(&flags, &[&arguments[..place], &arguments[place + 1..]].concat()) {
+            match Values::read(&flags, &[&arguments[..index], &arguments[index + 1..]].concat()) {
                 Ok(values) => return Ok(values),
-                Err(fault) => (starts.to_owned(), usage, fault),
+                Err(fault) => (start_help.to_owned(), usage, fault),
             }
         }
         None => {
             let usage = format!(
-                "Usage:\n  {called_as} {program} [command]\n\nAvailable Commands:\n  start       {starts}\n\nFlags:\n{}\n\
+                "Usage:\n  {called_as} {program} [command]\n\nAvailable Commands:\n  start       {start_help}\n\nFlags:\n{}\n\
                  Use \"{called_as} {program} [command] --help\" for more information about a command.\n",
                 flags_help(&[], program)
             );
@@ -88,16 +89,16 @@ fn start_flags(
     Err(i32::from(fault != Fault::Help))
 }
 
-/// Where the first word is that is neither a flag nor what may be a flag's value. Which flags take one is known only
-/// behind the command, so that a switch before it, `--help` too, takes the next word for its own, as in etcd.
-fn command_place(arguments: &[String]) -> Option<usize> {
-    let mut place = 0;
+/// Returns the index of the first word that is neither a flag nor possibly a flag's value. Only the command determines which
+/// flags take a value. So, as in etcd, even a boolean flag such as `--help` before the command consumes the next word.
+fn command_index(arguments: &[String]) -> Option<usize> {
+    let mut index = 0;
     loop {
-        match arguments.get(place)?.as_str() {
+        match arguments.get(index)?.as_str() {
             "--" => return None,
-            flag if flag.starts_with('-') => place += if flag.contains('=') { 1 } else { 2 },
-            "" => place += 1,
-            _ => return Some(place),
+            flag if flag.starts_with('-') => index += if flag.contains('=') { 1 } else { 2 },
+            "" => index += 1,
+            _ => return Some(index),
         }
     }
 }
@@ -116,18 +117,20 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         false => found.into_iter().map(|found| found.record).collect(),
         true => flags.texts("endpoints").iter().map(|text| parse_endpoint(text)).collect::<Result<Vec<_>, _>>()?,
     };
+
     let (host, port) = host_and_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
-    let places = listen.to_socket_addrs().map_err(|_| format!("failed to resolve listen host: {host}"))?;
-    let places: Vec<_> = places.collect();
+    let listen_addresses = listen.to_socket_addrs().map_err(|_| format!("failed to resolve listen host: {host}"))?;
+    let listen_addresses: Vec<_> = listen_addresses.collect();
     for Srv { target, port, .. } in &records {
         let resolved = (target.as_str(), *port).to_socket_addrs();
         let mut resolved = resolved.map_err(|_| format!("failed to resolve endpoint host: {target}"))?;
-        if let Some(own) = resolved.find(|address| places.contains(address)) {
+        if let Some(own) = resolved.find(|address| listen_addresses.contains(address)) {
             return Err(format!(
                 "SRV or endpoint ({target}:{port}->{own}) should not resolve to the gateway listen addr ({listen})"
             ));
         }
     }
+
     if records.is_empty() {
         return Err("no endpoints found".to_owned());
     }
@@ -135,6 +138,7 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         Duration::ZERO => RETRY_DELAY_OF_ZERO,
         delay => delay,
     };
+
     ignore_signals().map_err(|error| error.to_string())?;
     let listener = quorate_net::listen::listen_tcp(host, port).map_err(|error| quorate_daemon::reason(&error))?;
     Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;
@@ -142,9 +146,9 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
 }
 
 fn parse_endpoint(text: &str) -> Result<Srv, String> {
-    let place = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest);
-    let place = place.split('/').next().unwrap_or_default();
-    let (host, port) = host_and_port(place).ok_or_else(|| format!("error parsing endpoint {place:?}"))?;
+    let address = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest);
+    let address = address.split('/').next().unwrap_or_default();
+    let (host, port) = host_and_port(address).ok_or_else(|| format!("error parsing endpoint {address:?}"))?;
     Ok(Srv { priority: 0, weight: 0, port, target: host.to_owned() })
 }
 

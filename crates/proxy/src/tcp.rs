@@ -14,13 +14,12 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Connections at once at the most; more wait.
+/// The maximum number of concurrent connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 16_384;
-/// How long an endpoint may take to accept.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause when the process has no file left for a connection.
+/// The pause after a failed accept, which usually means that the process may open no more files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// One in so many goes to an endpoint of weight 0 beside others that have one, as in etcd.
+/// If other endpoints have weights, those with weight 0 get one in this many connections, as in etcd.
 const UNWEIGHTED_ONE_IN: u32 = 100;
 
 /// An endpoint.
@@ -46,7 +45,7 @@ impl Remote {
     }
 }
 
-/// See the module.
+/// The endpoints, and the state of the round robin among them.
 pub(super) struct Gateway {
     remotes: Vec<Remote>,
     retry_delay: Duration,
@@ -58,16 +57,17 @@ impl Gateway {
         Self { remotes, retry_delay, picks: AtomicUsize::new(0) }
     }
 
-    /// Serves for ever.
+    /// Serves clients until the process exits.
     pub(super) async fn run(self, listener: TcpListener) {
         let endpoints = self.remotes.iter().map(Remote::address).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, "ready to proxy client requests");
         notify_ready();
+
         let gateway = Arc::new(self);
-        tokio::spawn(gateway.clone().look_again());
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        tokio::spawn(gateway.clone().probe_inactive());
+        let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let permit = room.clone().acquire_owned().await.expect("never closed");
+            let permit = connection_slots.clone().acquire_owned().await.expect("never closed");
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let gateway = gateway.clone();
@@ -84,14 +84,14 @@ impl Gateway {
         }
     }
 
-    async fn serve(&self, mut inner: TcpStream) {
+    async fn serve(&self, mut client: TcpStream) {
         while let Some(remote) = self.pick() {
             match remote.connect().await {
-                Ok(mut outer) => {
-                    // What is said in small pieces goes on in small pieces; without it, only later.
-                    let _ = (inner.set_nodelay(true), outer.set_nodelay(true));
-                    // Either end may break off.
-                    let _ = copy_bidirectional(&mut inner, &mut outer).await;
+                Ok(mut upstream) => {
+                    // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
+                    let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
+                    // An error only means that one side has closed the connection.
+                    let _ = copy_bidirectional(&mut client, &mut upstream).await;
                     return;
                 }
                 Err(error) => {
@@ -107,7 +107,7 @@ impl Gateway {
         }
     }
 
-    /// Of those with the best priority that are not left out: by weight where there are weights, else in turn.
+    /// Picks one of the active endpoints with the best priority: by weight if they have weights, otherwise round robin.
     fn pick(&self) -> Option<&Remote> {
         let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed));
         let priority = active().map(|remote| remote.record.priority).min()?;
@@ -119,7 +119,7 @@ impl Gateway {
         weighted.choose_weighted(&mut rand::rng(), |remote| u32::from(remote.record.weight)).ok().copied()
     }
 
-    async fn look_again(self: Arc<Self>) {
+    async fn probe_inactive(self: Arc<Self>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
             for remote in self.remotes.iter().filter(|remote| !remote.is_active.load(Relaxed)) {

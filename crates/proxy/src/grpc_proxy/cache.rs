@@ -13,25 +13,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// How long an answer is given again. As long may a member lag behind without anybody calling it broken.
+/// How long a response is served from the cache. A healthy member may lag behind by as much.
 const AGE_MAX: Duration = Duration::from_millis(500);
-/// Answers kept at the most.
-const ANSWERS_MAX: usize = 1_024;
-/// A longer answer is given to those who wait for it, and not kept.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const ENTRIES_MAX: usize = 1_024;
+/// A larger response goes to the callers that already wait for it, but is not cached.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-type Answering = Shared<BoxFuture<'static, Result<Bytes, Status>>>;
+type SharedResponse = Shared<BoxFuture<'static, Result<Bytes, Status>>>;
 
-/// First key and end of a range, as in requests: without an end it is one key, `\0` is the end of all keys.
+/// The key and range end, as in requests. An empty end means one key, and `\0` means all following keys.
 pub(super) type Range = (Bytes, Bytes);
 
 struct Entry {
-    began: Instant,
+    requested_at: Instant,
     range: Range,
-    answer: Answering,
+    response: SharedResponse,
 }
 
-/// See the module.
+/// The cached and pending responses, by their encoded requests.
 #[derive(Default)]
 pub(super) struct Cache {
     entries: Mutex<HashMap<Bytes, Entry>>,
@@ -40,61 +39,60 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    /// How many answers are kept.
     pub(super) fn len(&self) -> usize {
         self.entries.lock().len()
     }
 
-    /// The answer to `request`, by `ask` unless somebody asked the same a moment ago.
+    /// Returns the cached or pending response to `request`. Runs `fetch` if there is no recent one.
     pub(super) async fn get(
         self: &Arc<Self>,
         request: Bytes,
         range: Range,
-        ask: impl Future<Output = Result<Bytes, Status>> + Send + 'static,
+        fetch: impl Future<Output = Result<Bytes, Status>> + Send + 'static,
     ) -> Result<Bytes, Status> {
-        let answer = {
+        let response = {
             let mut entries = self.entries.lock();
-            match entries.get(&request).filter(|entry| entry.began.elapsed() < AGE_MAX) {
+            match entries.get(&request).filter(|entry| entry.requested_at.elapsed() < AGE_MAX) {
                 Some(entry) => {
                     self.hits.fetch_add(1, Relaxed);
-                    entry.answer.clone()
+                    entry.response.clone()
                 }
                 None => {
                     self.misses.fetch_add(1, Relaxed);
-                    if entries.len() >= ANSWERS_MAX {
-                        entries.retain(|_, entry| entry.began.elapsed() < AGE_MAX);
+                    if entries.len() >= ENTRIES_MAX {
+                        entries.retain(|_, entry| entry.requested_at.elapsed() < AGE_MAX);
                     }
-                    let began = Instant::now();
-                    let answer = self.clone().keep(request.clone(), began, ask).boxed().shared();
-                    if entries.len() < ANSWERS_MAX {
-                        entries.insert(request, Entry { began, range, answer: answer.clone() });
+                    let requested_at = Instant::now();
+                    let response = self.clone().fetch_or_evict(request.clone(), requested_at, fetch).boxed().shared();
+                    if entries.len() < ENTRIES_MAX {
+                        entries.insert(request, Entry { requested_at, range, response: response.clone() });
                     }
-                    answer
+                    response
                 }
             }
         };
-        answer.await
+        response.await
     }
 
-    /// Asks, and forgets what is not to be kept.
-    async fn keep(
+    /// Runs `fetch`, and removes the entry if the result is an error or too large.
+    async fn fetch_or_evict(
         self: Arc<Self>,
         request: Bytes,
-        began: Instant,
-        ask: impl Future<Output = Result<Bytes, Status>> + Send,
+        requested_at: Instant,
+        fetch: impl Future<Output = Result<Bytes, Status>> + Send,
     ) -> Result<Bytes, Status> {
-        let answer = ask.await;
-        if answer.as_ref().map_or(true, |bytes| bytes.len() > ANSWER_BYTES_MAX) {
+        let response = fetch.await;
+        if response.as_ref().map_or(true, |bytes| bytes.len() > RESPONSE_BYTES_MAX) {
             let mut entries = self.entries.lock();
-            if entries.get(&request).is_some_and(|entry| entry.began == began) {
+            if entries.get(&request).is_some_and(|entry| entry.requested_at == requested_at) {
                 entries.remove(&request);
             }
         }
-        answer
+        response
     }
 
-    /// A write touched these keys; `None`: any.
-    pub(super) fn forget(&self, written: Option<&Range>) {
+    /// Removes the entries that overlap a written range. `None` removes all entries.
+    pub(super) fn invalidate(&self, written: Option<&Range>) {
         let mut entries = self.entries.lock();
         match written {
             None => entries.clear(),
@@ -141,25 +139,25 @@ mod tests {
     #[tokio::test]
     async fn one_answer_serves_all_until_a_write() {
         let cache = Arc::new(Cache::default());
-        let asked = Arc::new(AtomicUsize::new(0));
+        let fetches = Arc::new(AtomicUsize::new(0));
         let get = |key: &str| {
-            let asked = asked.clone();
-            let ask = async move {
+            let fetches = fetches.clone();
+            let fetch = async move {
                 tokio::task::yield_now().await;
-                Ok(Bytes::from(asked.fetch_add(1, Relaxed).to_string()))
+                Ok(Bytes::from(fetches.fetch_add(1, Relaxed).to_string()))
             };
             let (cache, range) = (cache.clone(), range(key, ""));
-            async move { cache.get(range.0.clone(), range, ask).await }
+            async move { cache.get(range.0.clone(), range, fetch).await }
         };
         let (one, two) = tokio::join!(get("a"), get("a"));
         assert_eq!((one.as_deref(), two.as_deref()), (Ok(&b"0"[..]), Ok(&b"0"[..])));
-        cache.forget(Some(&range("b", "")));
+        cache.invalidate(Some(&range("b", "")));
         assert_eq!(get("a").await.as_deref(), Ok(&b"0"[..]));
-        cache.forget(Some(&range("a", "")));
+        cache.invalidate(Some(&range("a", "")));
         assert_eq!(get("a").await.as_deref(), Ok(&b"1"[..]));
         let mut early = Box::pin(get("b"));
         assert!(futures::poll!(early.as_mut()).is_pending());
-        cache.forget(None);
+        cache.invalidate(None);
         assert_eq!(get("b").await.as_deref(), Ok(&b"2"[..]), "what began before a write is not for those after it");
         assert_eq!(early.await.as_deref(), Ok(&b"3"[..]));
     }

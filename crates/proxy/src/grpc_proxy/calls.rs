@@ -6,8 +6,8 @@
 use super::cache::Range;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};
 use super::read_ahead::read_ahead;
-use super::upstream::{in_pieces, messages, placed, revision_of, send, whole};
-use super::{Proxy, Stopping, leases, listing, watch};
+use super::upstream::{apply_namespace, call_buffered, call_streamed, messages, revision_of, send};
+use super::{Proxy, Stopping, leases, registration, watch};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
@@ -28,15 +28,15 @@ use quorate_proto::method::{Kind, Method, Property};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Bytes of one request, as in gRPC-Go, unless `--max-send-bytes` allows more.
+/// The maximum size of a request, as in gRPC-Go, unless `--max-send-bytes` allows more.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A larger request is not cached, since the cache keeps it.
 const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
-/// What says who calls, and what for.
+/// The headers that identify the caller, or require a leader.
 const IDENTITY: [&str; 3] = ["authorization", "hasleader", "token"];
 
-/// A call on its way through the proxy.
-struct Passing<'a> {
+/// A call that the proxy forwards.
+struct ProxiedCall<'a> {
     proxy: &'a Arc<Proxy>,
     connection: &'a Opened,
     method: Method,
@@ -45,7 +45,7 @@ struct Passing<'a> {
 }
 
 /// Answers a call.
-pub(super) async fn answer(
+pub(super) async fn respond(
     proxy: &Arc<Proxy>,
     connection: &Opened,
     method: Method,
@@ -57,7 +57,7 @@ pub(super) async fn answer(
     let reader = |bytes_max| MessageReader::new(body, bytes_max, head.encoding).within(connection.clone());
     match method {
         Method::Watch => {
-            // Equal watches are shared by those who are judged alike.
+            // Only callers with the same identity may share a watch.
             let (metadata, reader) = (identity(&headers), reader(REQUEST_BYTES_MAX));
             Ok(Reply::Stream(watch::watch(proxy.clone(), connection.clone(), metadata, reader, stopping)))
         }
@@ -72,7 +72,7 @@ pub(super) async fn answer(
             let message = reader(bytes_max.max(REQUEST_BYTES_MAX)).unary().await?;
 
             // All clients share the proxy's connections to the members. So a client is charged twice what a member charges, and
-            // runs out of room here before the proxy does there.
+            // exhausts its budget here before the proxy exhausts its own at the member.
             let decoded = match decoded_bytes(method, &message, TXN_LEVELS_MAX)? {
                 Some(bytes) => Some(reserve_decoding(connection, bytes).await?),
                 None => None,
@@ -81,13 +81,15 @@ pub(super) async fn answer(
                 .hold_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
                 .ok_or(NO_ROOM)?;
 
-            let message = placed(proxy, method, message)?;
+            let message = apply_namespace(proxy, method, message)?;
             if message.len() > bytes_max {
                 let text = format!("trying to send message larger than max ({} vs. {bytes_max})", message.len());
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
-            Ok(match unary(Passing { proxy, connection, method, metadata: forwarded(headers), message }).await? {
-                // The member holds the request of a stream for as long as that lasts.
+
+            let call = ProxiedCall { proxy, connection, method, metadata: forwarded_headers(headers), message };
+            Ok(match unary(call).await? {
+                // The member holds the request of a stream until the stream ends.
                 Reply::Stream(chunks) if method.kind() != Kind::Unary => {
                     Reply::Stream(Box::pin(chunks.inspect(move |_| {
                         let _ = (&decoded, &copies);
@@ -99,9 +101,9 @@ pub(super) async fn answer(
     }
 }
 
-/// The part of a request's head that says who calls.
+/// Returns the headers that are listed in [`IDENTITY`].
 fn identity(headers: &HeaderMap) -> HeaderMap {
-    // The copies let the connection's buffer go.
+    // The values are copied, so that they do not keep the connection's buffer alive.
     let named = |name: &str| {
         Some((
             HeaderName::from_bytes(name.as_bytes()).ok()?,
@@ -111,8 +113,8 @@ fn identity(headers: &HeaderMap) -> HeaderMap {
     IDENTITY.iter().filter_map(|name| named(name)).collect()
 }
 
-/// What is given on of a request's head: all but what concerns the client's connection, whose messages are unpacked.
-fn forwarded(mut headers: HeaderMap) -> HeaderMap {
+/// Removes the headers that concern only the client's connection. The proxy forwards messages uncompressed.
+fn forwarded_headers(mut headers: HeaderMap) -> HeaderMap {
     headers.remove(HOST);
     headers.remove(CONTENT_LENGTH);
     headers.remove("grpc-encoding");
@@ -120,27 +122,28 @@ fn forwarded(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-async fn unary(call: Passing<'_>) -> Result<Reply, Status> {
+async fn unary(call: ProxiedCall<'_>) -> Result<Reply, Status> {
     let proxy = call.proxy;
     match call.method {
-        Method::MemberList if !proxy.settings.listing.advertised.is_empty() => {
-            let list = listing::members(proxy, &call.metadata).await;
+        Method::MemberList if !proxy.settings.registration.advertised.is_empty() => {
+            let list = registration::members(proxy, &call.metadata).await;
             Ok(Reply::Message(framed_bytes(&list.encode_to_vec())))
         }
         Method::Range => range(call).await,
-        method if method.has(Property::ReadOnly) => ask(call).await,
+        method if method.has(Property::ReadOnly) => forward(call).await,
         method => {
             let written = written_range(method, &call.message);
-            // Before, for whoever gives up waiting; behind, for what was read meanwhile.
-            proxy.cache.forget(written.as_ref());
-            let answer = ask(call).await;
-            proxy.cache.forget(written.as_ref());
-            answer
+            // The first invalidation covers a caller that stops waiting. The second covers ranges that were read during the
+            // write.
+            proxy.cache.invalidate(written.as_ref());
+            let response = forward(call).await;
+            proxy.cache.invalidate(written.as_ref());
+            response
         }
     }
 }
 
-/// The keys that a call may change, where that is easily seen.
+/// Returns the keys that a put or delete may change. Returns `None` for other calls, which may change any key.
 fn written_range(method: Method, message: &Bytes) -> Option<Range> {
     match method {
         Method::Put => PutRequest::decode(message.clone()).ok().map(|put| (put.key, Bytes::new())),
@@ -151,61 +154,64 @@ fn written_range(method: Method, message: &Bytes) -> Option<Range> {
     }
 }
 
-async fn range(call: Passing<'_>) -> Result<Reply, Status> {
+async fn range(call: ProxiedCall<'_>) -> Result<Reply, Status> {
     let is_anonymous = IDENTITY.iter().all(|name| !call.metadata.contains_key(*name));
     let request = RangeRequest::decode(call.message.clone()).ok().filter(|request| request.serializable);
     match request {
-        Some(_) if call.proxy.newest_revision.is_some() => in_order(call).await,
-        // What somebody is shown for who they are is shown to nobody else.
+        Some(_) if call.proxy.newest_revision.is_some() => ordered_range(call).await,
+        // A response that depends on the caller's identity must not be served to other callers.
         Some(request) if is_anonymous && call.message.len() <= CACHED_REQUEST_BYTES_MAX => {
-            let asking = {
+            let fetch = {
                 let (proxy, connection, message) = (call.proxy.clone(), call.connection.clone(), call.message.clone());
-                // The answer is for others, too: one caller's deadline is not theirs.
+                // Other callers share the response, so this caller's deadline is not forwarded.
                 async move {
-                    let answer = whole(&proxy, &connection, Method::Range, HeaderMap::new(), message).await?;
-                    Ok(framed_bytes(&answer))
+                    let response = call_buffered(&proxy, &connection, Method::Range, HeaderMap::new(), message).await?;
+                    Ok(framed_bytes(&response))
                 }
             };
-            match call.proxy.cache.get(call.message.clone(), (request.key, request.range_end), asking).await {
-                // An answer that is too large to be held can still pass in pieces.
-                Err(status) if status.code == Code::ResourceExhausted => ask(call).await,
+            match call.proxy.cache.get(call.message.clone(), (request.key, request.range_end), fetch).await {
+                // A response that is too large to buffer can still be streamed.
+                Err(status) if status.code == Code::ResourceExhausted => forward(call).await,
                 cached => cached.map(Reply::Message),
             }
         }
-        _ => ask(call).await,
+        _ => forward(call).await,
     }
 }
 
-/// A serializable range that is no older than anything that was answered before: members that lag behind are passed over.
-async fn in_order(call: Passing<'_>) -> Result<Reply, Status> {
+/// Serves a serializable range at a revision no older than any earlier response. Members that lag behind are skipped.
+async fn ordered_range(call: ProxiedCall<'_>) -> Result<Reply, Status> {
     let newest = call.proxy.newest_revision.as_ref().expect("asked for in this order only");
     for _ in 0..=call.proxy.balancer.endpoints().len() {
         let wanted = newest.load(Relaxed);
-        let answer =
-            whole(call.proxy, call.connection, call.method, call.metadata.clone(), call.message.clone()).await?;
-        if revision_of(&answer) >= wanted {
-            return Ok(Reply::Message(framed_bytes(&answer)));
+        let response =
+            call_buffered(call.proxy, call.connection, call.method, call.metadata.clone(), call.message.clone())
+                .await?;
+        if revision_of(&response) >= wanted {
+            return Ok(Reply::Message(framed_bytes(&response)));
         }
     }
     let text = "etcdclient: no cluster members have a revision higher than the previously received revision";
     Err(Status::new(Code::Unknown, text))
 }
 
-/// The answer, in pieces where nothing has to be looked at.
-async fn ask(Passing { proxy, connection, method, metadata, message }: Passing<'_>) -> Result<Reply, Status> {
-    let is_rewritten = proxy.settings.namespace.is_some() && Namespace::concerns(method);
-    let is_followed = proxy.newest_revision.is_some() && method.service() == Method::Range.service();
-    if method.kind() == Kind::Unary && (is_rewritten || is_followed) {
-        return Ok(Reply::Message(framed_bytes(&whole(proxy, connection, method, metadata, message).await?)));
+/// Forwards a call. The response is streamed, unless the proxy must rewrite it or read its revision.
+async fn forward(
+    ProxiedCall { proxy, connection, method, metadata, message }: ProxiedCall<'_>,
+) -> Result<Reply, Status> {
+    let is_rewritten = proxy.settings.namespace.is_some() && Namespace::response_has_keys(method);
+    let tracks_revision = proxy.newest_revision.is_some() && method.service() == Method::Range.service();
+    if method.kind() == Kind::Unary && (is_rewritten || tracks_revision) {
+        return Ok(Reply::Message(framed_bytes(&call_buffered(proxy, connection, method, metadata, message).await?)));
     }
     if method.kind() == Kind::Unary {
-        return in_pieces(proxy, connection, method, metadata, message).await.map(Reply::Stream);
+        return call_streamed(proxy, connection, method, metadata, message).await.map(Reply::Stream);
     }
 
-    let answer = send(proxy, method, &metadata, &message).await?;
+    let response = send(proxy, method, &metadata, &message).await?;
     let chunks = match is_rewritten {
-        true => rewritten(proxy.clone(), method, messages(proxy, connection, answer)),
-        false => answer.chunks(proxy.settings.answer_bytes_max),
+        true => rewritten(proxy.clone(), method, messages(proxy, connection, response)),
+        false => response.chunks(proxy.settings.response_bytes_max),
     };
     Ok(Reply::Stream(read_ahead(chunks, connection.clone())))
 }
@@ -214,7 +220,7 @@ fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStre
     Box::pin(stream::try_unfold((proxy, messages), move |(proxy, mut messages)| async move {
         let Some(namespace) = &proxy.settings.namespace else { return Ok(None) };
         let Some(message) = messages.next().await? else { return Ok(None) };
-        let bytes = framed_bytes(&namespace.answer(method, message)?);
+        let bytes = framed_bytes(&namespace.strip_response(method, message)?);
         Ok(Some((Chunk { bytes, messages: 1 }, (proxy, messages))))
     }))
 }

@@ -3,7 +3,7 @@
 //! If a member fails before it answers, the renewal is sent to another member. A duplicate renewal is harmless, and a lease
 //! must not expire because one member failed.
 
-use super::{Proxy, Stopping, passes};
+use super::{Proxy, Stopping, is_retryable};
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Incoming;
@@ -19,95 +19,100 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Renewals of one stream that wait for their answers, as many as a member takes; further ones are read when there is room.
+/// The maximum number of unanswered renewals on one stream, as at a member. Further renewals are not read until one is
+/// answered.
 const UNANSWERED_MAX: usize = 256;
-/// Answers that wait for the client to take them.
-const ANSWERS_MAX: usize = 64;
-/// Pause before the cluster is asked again.
+/// The maximum number of responses that wait for the client to read them.
+const RESPONSES_MAX: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves a stream of renewals until its client, or the proxy, has enough.
+/// Serves a stream of renewals until the client leaves or the proxy stops.
 pub(super) fn keep_alive(
     proxy: Arc<Proxy>,
     metadata: HeaderMap,
     mut reader: MessageReader<Incoming>,
     mut stopping: Stopping,
 ) -> ChunkStream {
-    let (answers, mut told) = mpsc::channel(ANSWERS_MAX);
+    let (responses, mut receiver) = mpsc::channel(RESPONSES_MAX);
     tokio::spawn(async move {
-        let renewals =
-            Renewals { proxy, metadata, answers: answers.clone(), unanswered: VecDeque::new(), is_read: false };
+        let renewals = Renewals {
+            proxy,
+            metadata,
+            responses: responses.clone(),
+            unanswered: VecDeque::new(),
+            is_half_closed: false,
+        };
         let end = tokio::select! {
             end = renewals.run(&mut reader) => end,
-            () = answers.closed() => return,
-            // A sender that is gone means the same.
+            () = responses.closed() => return,
+            // A dropped sender also means that the proxy stops.
             _ = stopping.wait_for(|stop| *stop) => Err(Status::new(Code::Unavailable, "the proxy is stopping")),
         };
         if let Err(status) = end {
-            // Without a client there is nobody to tell.
-            let _ = answers.send(Err(status)).await;
+            // The send fails only if the client has left.
+            let _ = responses.send(Err(status)).await;
         }
     });
-    Box::pin(futures::stream::poll_fn(move |cx| told.poll_recv(cx)))
+    Box::pin(futures::stream::poll_fn(move |cx| receiver.poll_recv(cx)))
 }
 
 struct Renewals {
     proxy: Arc<Proxy>,
     metadata: HeaderMap,
-    answers: mpsc::Sender<Result<Chunk, Status>>,
-    /// Framed, in the order in which they are answered.
+    responses: mpsc::Sender<Result<Chunk, Status>>,
+    /// The framed renewals, in the order in which they are answered.
     unanswered: VecDeque<Bytes>,
-    /// Whether the client has nothing more to ask.
-    is_read: bool,
+    /// Whether the client has closed its sending side.
+    is_half_closed: bool,
 }
 
 impl Renewals {
-    /// Ends well when the client has asked all it had to ask, and knows all answers.
+    /// Returns `Ok` when the client has closed its sending side and all renewals are answered.
     async fn run(mut self, reader: &mut MessageReader<Incoming>) -> Result<(), Status> {
         loop {
             while self.unanswered.is_empty() {
-                if self.is_read {
+                if self.is_half_closed {
                     return Ok(());
                 }
                 self.read(poll_fn(|cx| reader.poll_message(cx)).await)?;
             }
             let first = self.unanswered[0].clone();
             let connecting = self.proxy.balancer.open_stream(Method::LeaseKeepAlive, &self.metadata, first);
-            let lost = match connecting.await {
+            let outcome = match connecting.await {
                 Ok(connection) => self.serve(connection, reader).await,
                 Err(status) => Err(status),
             };
-            match lost {
+            match outcome {
                 Ok(()) => return Ok(()),
-                Err(status) if passes(&status, &self.metadata) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(status) if is_retryable(&status, &self.metadata) => tokio::time::sleep(RETRY_PAUSE).await,
                 Err(status) => return Err(status),
             }
         }
     }
 
-    /// Over one connection, which was told the first renewal; the error is how it ended.
+    /// Forwards renewals over one call, which was opened with the first unanswered renewal.
     async fn serve(&mut self, mut member: StreamingCall, reader: &mut MessageReader<Incoming>) -> Result<(), Status> {
-        // How many of the renewals without an answer the member was told.
-        let mut asked = 1;
+        // The number of unanswered renewals that this member has been sent.
+        let mut sent = 1;
         loop {
-            if self.is_read && self.unanswered.is_empty() {
+            if self.is_half_closed && self.unanswered.is_empty() {
                 return Ok(());
             }
-            let has_room = !self.is_read && self.unanswered.len() < UNANSWERED_MAX;
+            let can_read = !self.is_half_closed && self.unanswered.len() < UNANSWERED_MAX;
             tokio::select! {
-                room = member.requests.reserve(), if asked < self.unanswered.len() => {
+                slot = member.requests.reserve(), if sent < self.unanswered.len() => {
                     let gone = |_| Status::new(Code::Unavailable, "the member ended the call");
-                    room.map_err(gone)?.send(self.unanswered[asked].clone());
-                    asked += 1;
+                    slot.map_err(gone)?.send(self.unanswered[sent].clone());
+                    sent += 1;
                 }
-                renewal = poll_fn(|cx| reader.poll_message(cx)), if has_room => self.read(renewal)?,
-                answer = member.answers.next() => {
+                renewal = poll_fn(|cx| reader.poll_message(cx)), if can_read => self.read(renewal)?,
+                response = member.answers.next() => {
                     let silent = || Status::new(Code::Unavailable, "the member ended the call");
-                    let answer = framed_bytes(&answer?.ok_or_else(silent)?);
+                    let response = framed_bytes(&response?.ok_or_else(silent)?);
                     self.unanswered.pop_front();
-                    asked = asked.saturating_sub(1);
-                    // A client that is gone ends all this.
-                    let _ = self.answers.send(Ok(Chunk { bytes: answer, messages: 1 })).await;
+                    sent = sent.saturating_sub(1);
+                    // If the client has left, `keep_alive` drops this future.
+                    let _ = self.responses.send(Ok(Chunk { bytes: response, messages: 1 })).await;
                 }
             }
         }
@@ -120,7 +125,7 @@ impl Renewals {
                 let request: LeaseKeepAliveRequest = decode(renewal?, Method::LeaseKeepAlive.shape(), 1)?;
                 self.unanswered.push_back(framed(&request));
             }
-            None => self.is_read = true,
+            None => self.is_half_closed = true,
         }
         Ok(())
     }

@@ -6,10 +6,10 @@
 mod cache;
 mod calls;
 mod leases;
-mod listing;
 mod namespace;
 mod pages;
 mod read_ahead;
+mod registration;
 mod settings;
 mod upstream;
 mod watch;
@@ -48,12 +48,12 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch as signal};
 
-/// Connections of clients at once at the most.
+/// The maximum number of concurrent client connections on a listener.
 const CONNECTIONS_MAX: usize = 65_536;
 /// Longest wait for a connection to a member, as in etcd.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long calls that are under way may take to end when the proxy stops.
-const FAREWELL: Duration = Duration::from_millis(500);
+/// How long calls in flight may take to finish when the proxy stops.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// How long the cluster may take to list its members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -66,24 +66,24 @@ struct Proxy {
     balancer: Balancer,
     /// The memory that clients hold.
     loads: Arc<Loads>,
-    /// Counts the answers that several clients share.
+    /// The account for responses that belong to no single client.
     unattributed: Opened,
     cache: Arc<Cache>,
-    shares: watch::Shares,
-    /// With `--experimental-serializable-ordering`: the newest revision that was answered.
+    shared_watches: watch::SharedWatches,
+    /// The newest revision in any response, with `--experimental-serializable-ordering`.
     newest_revision: Option<AtomicI64>,
     /// The lease under which this proxy is registered.
-    registration: Mutex<Option<i64>>,
-    /// Calls that began, by method.
+    registration_lease: Mutex<Option<i64>>,
+    /// The number of started calls, by method.
     calls: [Counter; Method::ALL.len()],
-    /// For the members' pages.
+    /// The dialer for the members' HTTP pages.
     pages_dialer: TlsDialer,
 }
 
-/// Whether another member may do better, so that a stream goes on without a word to its client.
-fn passes(status: &Status, metadata: &HeaderMap) -> bool {
-    let is_answer = metadata.contains_key("hasleader") && *status == NO_LEADER;
-    status.code == Code::Unavailable && !is_answer
+/// Returns whether a stream should continue at another member, without reporting the error to its client.
+fn is_retryable(status: &Status, metadata: &HeaderMap) -> bool {
+    let is_final = metadata.contains_key("hasleader") && *status == NO_LEADER;
+    status.code == Code::Unavailable && !is_final
 }
 
 /// `etcd grpc-proxy`.
@@ -101,6 +101,7 @@ async fn run(flags: &Values) -> Result<(), String> {
         true => settings.endpoints.clone(),
         false => found.iter().map(super::discover::Discovered::address).collect(),
     };
+
     let dialer = |protocol| TlsDialer::new(&settings.member_tls, protocol).map_err(|error| error.to_string());
     let balancer = BalancerSettings {
         tls: dialer(Protocol::Http2)?.into(),
@@ -108,15 +109,16 @@ async fn run(flags: &Values) -> Result<(), String> {
         keep_alive: settings.keep_alive,
         pings_idle: settings.pings_idle,
     };
+
     let loads = Loads::within(settings.budget);
     let proxy = Arc::new(Proxy {
         unattributed: loads.unattributed(),
         loads,
-        balancer: Balancer::new(balancer, endpoints, settings.answer_bytes_max),
+        balancer: Balancer::new(balancer, endpoints, settings.response_bytes_max),
         cache: Arc::default(),
-        shares: watch::Shares::default(),
+        shared_watches: watch::SharedWatches::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
-        registration: Mutex::default(),
+        registration_lease: Mutex::default(),
         calls: std::array::from_fn(|_| Counter::default()),
         pages_dialer: dialer(Protocol::Http1)?,
         settings,
@@ -138,6 +140,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
             Some(Arc::new(acceptor.map_err(|error| error.to_string())?))
         }
     };
+
     let bind = |address| {
         let claims = claim_all(std::slice::from_ref(address), acceptor.as_ref(), ReusePort::No);
         let listeners = claims.and_then(listen_all);
@@ -150,51 +153,57 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     if proxy.newest_revision.is_some() {
         recover_order(&proxy).await;
     }
+
     let (stop, stopped) = signal::channel(false);
     let accepting = |listener: Listener, only_pages: bool| {
         let (proxy, stopping, connection) = (proxy.clone(), stopped.clone(), settings.connection);
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let serve = move |accepted: Accepted| {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
                 let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
                 let client = info.connection.clone();
                 let stopped = stopping.clone();
-                let answer = move |request| answer(proxy.clone(), client.clone(), request, stopped.clone(), only_pages);
-                // A broken connection is its client's own matter.
-                let _ = connection::serve_client(connection, load, &info, accepted.stream, answer, stopping).await;
+                let respond =
+                    move |request| respond(proxy.clone(), client.clone(), request, stopped.clone(), only_pages);
+                // A broken connection affects only its own client.
+                let _ = connection::serve_client(connection, load, &info, accepted.stream, respond, stopping).await;
             }
         };
         let stopped = stopped.clone();
         tokio::spawn(async move {
-            accept_all(listener, room, &ClientThreads::only_this(), stopped, serve).await;
+            accept_all(listener, connection_slots, &ClientThreads::only_this(), stopped, serve).await;
         });
     };
+
     if let Some(address) = &settings.listen_metrics {
         let listener = bind(address)?;
         tracing::info!(address = listener.url(), "gRPC proxy listening for metrics");
         accepting(listener, true);
     }
     accepting(listener, false);
-    if !settings.listing.prefix.is_empty() {
-        tokio::spawn(listing::keep_registered(proxy.clone()));
+
+    if !settings.registration.prefix.is_empty() {
+        tokio::spawn(registration::keep_registered(proxy.clone()));
     }
     if let Some(interval) = settings.sync_interval {
-        tokio::spawn(follow_members(proxy.clone(), interval));
+        tokio::spawn(sync_endpoints(proxy.clone(), interval));
     }
+
     tracing::info!(address, endpoints = proxy.balancer.endpoints().join(","), "started gRPC proxy");
     notify_ready();
+
     let signal = signals.next().await;
     tracing::info!(signal, "stop listening gRPC proxy client requests");
-    // Clients are told where else to go before they lose this one.
-    listing::leave(&proxy).await;
-    // Nobody listens if no connection is open.
+    // The proxy deregisters first, so that clients find the other proxies before they lose this one.
+    registration::deregister(&proxy).await;
+    // The send fails only if there is no receiver left.
     let _ = stop.send(true);
-    tokio::time::sleep(FAREWELL).await;
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
     Ok(())
 }
 
-async fn answer(
+async fn respond(
     proxy: Arc<Proxy>,
     client: Opened,
     request: Request<Incoming>,
@@ -212,13 +221,15 @@ async fn answer(
         if proxy.settings.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {
             return Box::pin(profiles::answer(path, request.uri().query().unwrap_or(""))).await;
         }
-        return pages::answer(&proxy, path).await;
+        return pages::respond(&proxy, path).await;
     }
+
     let path = request.uri().path();
     let Some(method) = Method::find(path) else { return refused(&unknown(path)) };
     proxy.calls[method as usize].increment();
+
     let (parts, body) = request.into_parts();
-    let outcome = calls::answer(&proxy, &client, method, parts.headers, body, stopping).await;
+    let outcome = calls::respond(&proxy, &client, method, parts.headers, body, stopping).await;
     if proxy.settings.logs_calls {
         let code = outcome.as_ref().err().map_or("OK", |status| status.code.name());
         tracing::info!(method = method.path(), code, "a call was answered");
@@ -226,44 +237,49 @@ async fn answer(
     response(outcome)
 }
 
-/// Learns the cluster's revision, so that nothing older is answered from now on.
+/// Reads the cluster's current revision, so that no later response is older.
 async fn recover_order(proxy: &Proxy) {
     tracing::info!("waiting for linearized read from cluster to recover ordering");
     let request = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
-    while let Err(status) =
-        upstream::whole(proxy, &proxy.unattributed, Method::Range, HeaderMap::new(), request.encode_to_vec().into())
-            .await
+    while let Err(status) = upstream::call_buffered(
+        proxy,
+        &proxy.unattributed,
+        Method::Range,
+        HeaderMap::new(),
+        request.encode_to_vec().into(),
+    )
+    .await
     {
         tracing::warn!(error = &*status.message, "ordering recovery failed, retrying in 1s");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// Keeps the endpoints those of the voters. While no voter answers, the replicas are added, since a
-/// recovery may move the cluster there.
-async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
-    let mut known = Vec::new();
+/// Keeps the endpoints equal to the voters' client URLs. While no voter answers, the replicas are added, since a recovery may
+/// move the cluster there.
+async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration) {
+    let mut fallback = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
-        let answer = proxy.balancer.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
-        let endpoints = match answer {
+        let listed = proxy.balancer.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
+        let endpoints = match listed {
             Ok(MemberListResponse { members, .. }) => {
                 let addresses = |is_wanted: fn(&Member) -> bool| -> Vec<Address> {
                     let wanted = members.iter().filter(|member| !member.name.is_empty() && is_wanted(member));
                     let urls = wanted.flat_map(|member| &member.client_ur_ls);
                     urls.filter_map(|url| parse_endpoint(url, proxy.settings.is_encrypted).ok()).collect()
                 };
-                known = addresses(|member| !member.is_learner || member.is_replica);
+                fallback = addresses(|member| !member.is_learner || member.is_replica);
                 addresses(|member| !member.is_learner)
             }
             Err(status) => {
                 tracing::info!(error = &*status.message, "Auto sync endpoints failed.");
-                known.clone()
+                fallback.clone()
             }
         };
 
-        // Better old endpoints than none.
+        // An empty list is ignored, because stale endpoints are better than none.
         if !endpoints.is_empty() && proxy.balancer.set_endpoints(endpoints) {
             tracing::info!(endpoints = proxy.balancer.endpoints().join(","), "set etcd endpoints by autoSync");
         }

@@ -17,10 +17,10 @@ use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::kv::range::prefix_end;
 
-/// Levels of transactions in each other; the cluster has its own, lower bound.
+/// The maximum nesting depth of transactions. The cluster has its own, lower limit.
 pub(super) const TXN_LEVELS_MAX: usize = 1_024;
 
-/// See the module.
+/// Adds the prefix to the keys of requests, and strips it from those of responses.
 pub(super) struct Namespace {
     prefix: Bytes,
 }
@@ -34,8 +34,8 @@ impl Namespace {
         &self.prefix
     }
 
-    /// Whether answers to a method hold keys.
-    pub(super) fn concerns(method: Method) -> bool {
+    /// Returns whether the responses of a method contain keys.
+    pub(super) fn response_has_keys(method: Method) -> bool {
         matches!(
             method,
             Method::Range
@@ -47,8 +47,8 @@ impl Namespace {
         )
     }
 
-    /// A request as the cluster gets it.
-    pub(super) fn request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    /// Adds the prefix to the keys of a request.
+    pub(super) fn prefix_request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         fn edit<M: Message + Default>(
             method: Method,
             message: Bytes,
@@ -59,13 +59,13 @@ impl Namespace {
         }
         match method {
             Method::Range | Method::RangeStream => {
-                edit(method, message, |RangeRequest { key, range_end, .. }| self.range(key, range_end))
+                edit(method, message, |RangeRequest { key, range_end, .. }| self.prefix_range(key, range_end))
             }
-            Method::Put => edit(method, message, |PutRequest { key, .. }| self.key(key)),
+            Method::Put => edit(method, message, |PutRequest { key, .. }| self.prefix_key(key)),
             Method::DeleteRange => {
-                edit(method, message, |DeleteRangeRequest { key, range_end, .. }| self.range(key, range_end))
+                edit(method, message, |DeleteRangeRequest { key, range_end, .. }| self.prefix_range(key, range_end))
             }
-            Method::Txn => edit(method, message, |txn| self.txn(txn)),
+            Method::Txn => edit(method, message, |txn| self.prefix_txn(txn)),
             Method::History | Method::Browse | Method::Usage | Method::Activity | Method::Limit | Method::Kill => {
                 Err(Status::new(Code::Unimplemented, "quorate: a proxy with a namespace does not pass this call on"))
             }
@@ -73,18 +73,18 @@ impl Namespace {
         }
     }
 
-    /// A watch as the cluster gets it: without a key it is one of everything that is to be seen.
-    pub(super) fn watch(&self, request: &mut WatchCreateRequest) {
-        (request.key, request.range_end) = self.placed(&request.key, &request.range_end);
+    /// Adds the prefix to the range of a watch. Unlike other requests, a watch may have an empty key.
+    pub(super) fn prefix_watch(&self, request: &mut WatchCreateRequest) {
+        (request.key, request.range_end) = self.prefixed_range(&request.key, &request.range_end);
     }
 
-    /// An answer as the client gets it.
-    pub(super) fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    /// Strips the prefix from the keys of a response.
+    pub(super) fn strip_response(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         fn edit<M: Message + Default>(message: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, Status> {
             let unreadable = |_| Status::new(Code::Internal, "the server's answer is no message");
-            let mut answer = M::decode(message).map_err(unreadable)?;
-            change(&mut answer);
-            Ok(answer.encode_to_vec().into())
+            let mut response = M::decode(message).map_err(unreadable)?;
+            change(&mut response);
+            Ok(response.encode_to_vec().into())
         }
         match method {
             Method::Range => edit(message, |RangeResponse { kvs, .. }| self.strip_all(kvs)),
@@ -102,7 +102,7 @@ impl Namespace {
         }
     }
 
-    /// The same for what a watcher is told.
+    /// Strips the prefix from the keys of watch events.
     pub(super) fn strip_events(&self, response: &mut WatchResponse) {
         for event in &mut response.events {
             self.strip_all(event.kv.as_mut_slice());
@@ -110,21 +110,21 @@ impl Namespace {
         }
     }
 
-    fn key(&self, key: &mut Bytes) -> Result<(), Status> {
-        self.range(key, &mut Bytes::new())
+    fn prefix_key(&self, key: &mut Bytes) -> Result<(), Status> {
+        self.prefix_range(key, &mut Bytes::new())
     }
 
-    fn range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
+    fn prefix_range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
-            // With the prefix it would be a key after all.
+            // The cluster would not notice the missing key after the prefix is added.
             return Err(KEY_NOT_PROVIDED);
         }
-        (*key, *end) = self.placed(key, end);
+        (*key, *end) = self.prefixed_range(key, end);
         Ok(())
     }
 
-    /// Where a range lies at the cluster.
-    fn placed(&self, key: &[u8], end: &[u8]) -> (Bytes, Bytes) {
+    /// Returns the key and range end with the prefix.
+    fn prefixed_range(&self, key: &[u8], end: &[u8]) -> (Bytes, Bytes) {
         let end = match end {
             [] => Bytes::new(),
             [0] => prefix_end(&self.prefix).into(),
@@ -133,24 +133,26 @@ impl Namespace {
         ([&self.prefix[..], key].concat().into(), end)
     }
 
-    fn txn(&self, txn: &mut TxnRequest) -> Result<(), Status> {
+    fn prefix_txn(&self, txn: &mut TxnRequest) -> Result<(), Status> {
         for compare in &mut txn.compare {
-            (compare.key, compare.range_end) = self.placed(&compare.key, &compare.range_end);
+            (compare.key, compare.range_end) = self.prefixed_range(&compare.key, &compare.range_end);
         }
         for operation in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut operation.request {
-                Some(Request::RequestRange(range)) => self.range(&mut range.key, &mut range.range_end)?,
-                Some(Request::RequestPut(put)) => self.key(&mut put.key)?,
-                Some(Request::RequestDeleteRange(delete)) => self.range(&mut delete.key, &mut delete.range_end)?,
-                Some(Request::RequestTxn(nested)) => self.txn(nested)?,
+                Some(Request::RequestRange(range)) => self.prefix_range(&mut range.key, &mut range.range_end)?,
+                Some(Request::RequestPut(put)) => self.prefix_key(&mut put.key)?,
+                Some(Request::RequestDeleteRange(delete)) => {
+                    self.prefix_range(&mut delete.key, &mut delete.range_end)?
+                }
+                Some(Request::RequestTxn(nested)) => self.prefix_txn(nested)?,
                 None => {}
             }
         }
         Ok(())
     }
 
-    fn strip_txn(&self, answer: &mut TxnResponse) {
-        for response in &mut answer.responses {
+    fn strip_txn(&self, txn: &mut TxnResponse) {
+        for response in &mut txn.responses {
             match &mut response.response {
                 Some(Response::ResponseRange(range)) => self.strip_all(&mut range.kvs),
                 Some(Response::ResponsePut(put)) => self.strip_all(put.prev_kv.as_mut_slice()),
@@ -178,17 +180,17 @@ mod tests {
 
     #[test]
     fn ranges_stay_inside() {
-        let places = |prefix: &str, key: &str, end: &str| {
-            let (key, end) = Namespace::new(prefix).placed(key.as_bytes(), end.as_bytes());
+        let prefixed = |prefix: &str, key: &str, end: &str| {
+            let (key, end) = Namespace::new(prefix).prefixed_range(key.as_bytes(), end.as_bytes());
             (String::from_utf8_lossy(&key).into_owned(), String::from_utf8_lossy(&end).into_owned())
         };
         let pair = |key: &str, end: &str| (key.to_owned(), end.to_owned());
-        assert_eq!(places("a/", "k", ""), pair("a/k", ""));
-        assert_eq!(places("a/", "k", "l"), pair("a/k", "a/l"));
-        assert_eq!(places("a/", "\0", "\0"), pair("a/\0", "a0"));
+        assert_eq!(prefixed("a/", "k", ""), pair("a/k", ""));
+        assert_eq!(prefixed("a/", "k", "l"), pair("a/k", "a/l"));
+        assert_eq!(prefixed("a/", "\0", "\0"), pair("a/\0", "a0"));
         let namespace = Namespace { prefix: Bytes::from_static(b"a\xff\xff") };
-        assert_eq!(namespace.placed(b"", b"\0").1, &b"b"[..]);
-        assert_eq!(Namespace { prefix: Bytes::from_static(b"\xff") }.placed(b"", b"\0").1, &b"\0"[..]);
+        assert_eq!(namespace.prefixed_range(b"", b"\0").1, &b"b"[..]);
+        assert_eq!(Namespace { prefix: Bytes::from_static(b"\xff") }.prefixed_range(b"", b"\0").1, &b"\0"[..]);
     }
 
     #[test]
@@ -202,9 +204,9 @@ mod tests {
             quorate_proto::etcdserverpb::RequestOp { request: Some(Request::RequestTxn(inner)) }
         };
         let outer = |inner: &str| TxnRequest { success: vec![nested(inner)], ..TxnRequest::default() };
-        let rewritten = namespace.request(Method::Txn, outer("k").encode_to_vec().into()).expect("good");
+        let rewritten = namespace.prefix_request(Method::Txn, outer("k").encode_to_vec().into()).expect("good");
         assert_eq!(TxnRequest::decode(rewritten), Ok(outer("n/k")));
-        let refused = namespace.request(Method::Txn, outer("").encode_to_vec().into());
+        let refused = namespace.prefix_request(Method::Txn, outer("").encode_to_vec().into());
         assert_eq!(refused, Err(KEY_NOT_PROVIDED));
     }
 }

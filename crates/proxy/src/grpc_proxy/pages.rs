@@ -28,16 +28,16 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4");
 const HEALTH_KEY: &[u8] = b"a";
 /// How long a read may take before the cluster counts as not healthy.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a watch may take to stand.
+/// The timeout for creating a watch.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a member may take to show its figures.
+/// The timeout for fetching a member's metrics.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pages that are being fetched from members. Each takes a connection and is held whole.
 static FETCHES: Semaphore = Semaphore::const_new(64);
 
-/// Answers a request that is no call.
-pub(super) async fn answer(proxy: &Arc<Proxy>, path: &str) -> Response<ReplyBody> {
+/// Answers an HTTP request that is not a gRPC call.
+pub(super) async fn respond(proxy: &Arc<Proxy>, path: &str) -> Response<ReplyBody> {
     match path {
         "/health" => health(cluster_health(proxy).await, path),
         "/proxy/health" => health(proxy_health(proxy).await, path),
@@ -58,14 +58,19 @@ fn health(result: Result<(), String>, path: &str) -> Response<ReplyBody> {
     refusal(StatusCode::SERVICE_UNAVAILABLE, text + "\n")
 }
 
-/// Whether the cluster answers a read that a majority stands for.
+/// Checks that the cluster answers a linearizable read.
 async fn cluster_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), count_only: true, ..RangeRequest::default() };
-    let asking =
-        upstream::whole(proxy, &proxy.unattributed, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
-    match timeout(READ_TIMEOUT, asking).await {
+    let probe = upstream::call_buffered(
+        proxy,
+        &proxy.unattributed,
+        Method::Range,
+        HeaderMap::new(),
+        request.encode_to_vec().into(),
+    );
+    match timeout(READ_TIMEOUT, probe).await {
         Ok(Ok(_)) => Ok(()),
-        // Who has users judges everybody who asks: it is alive.
+        // A cluster with authentication refuses the anonymous read, which also shows that it is alive.
         Ok(Err(Status { code: Code::PermissionDenied, .. })) => Ok(()),
         Ok(Err(status)) if status.message == "etcdserver: user name is empty" => Ok(()),
         Ok(Err(status)) => Err(format!("GET ERROR:{}", status.message)),
@@ -73,23 +78,23 @@ async fn cluster_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     }
 }
 
-/// Whether clients are served, watches included.
+/// Checks that the proxy can serve both reads and watches.
 async fn proxy_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     cluster_health(proxy).await?;
     let create = WatchCreateRequest { key: HEALTH_KEY.into(), ..WatchCreateRequest::default() };
     let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let asking = async {
+    let probe = async {
         let mut watch = proxy.balancer.open_stream(Method::Watch, &HeaderMap::new(), request).await?;
         watch.answers.next().await
     };
-    match timeout(WATCH_TIMEOUT, asking).await {
+    match timeout(WATCH_TIMEOUT, probe).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(format!("WATCH ERROR:{}", status.message)),
         Err(_) => Err("WATCH TIMEOUT".to_owned()),
     }
 }
 
-/// The figures of one of the members.
+/// Returns the metrics of the first member that answers.
 async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
     let Ok(_permit) = FETCHES.try_acquire() else {
         return refusal(StatusCode::TOO_MANY_REQUESTS, "too many requests\n");
@@ -97,7 +102,7 @@ async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
     for endpoint in proxy.balancer.endpoints() {
         let Ok(address) = parse_url(&endpoint) else { continue };
         match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_TIMEOUT).await {
-            Ok(answer) if answer.status == StatusCode::OK => return content(TEXT, answer.body),
+            Ok(response) if response.status == StatusCode::OK => return content(TEXT, response.body),
             Ok(_) | Err(_) => {}
         }
     }
@@ -110,7 +115,7 @@ fn own_metrics(proxy: &Proxy) -> String {
         "etcd_grpc_proxy_watchers_coalescing_total",
         "Watchers that hear what another one hears, and need no watch of their own at the cluster.",
     )
-    .show(proxy.shares.coalesced());
+    .show(proxy.shared_watches.coalesced());
     out.gauge("etcd_grpc_proxy_cache_keys_total", "Answers to serializable ranges that are kept.")
         .show(proxy.cache.len() as u64);
     out.gauge("etcd_grpc_proxy_cache_hits_total", "Serializable ranges that were answered by the proxy.")
@@ -121,7 +126,7 @@ fn own_metrics(proxy: &Proxy) -> String {
         "etcd_grpc_proxy_events_coalescing_total",
         "Responses of watches that the cluster did not have to send once more.",
     )
-    .show(proxy.shares.events_spared.load(Relaxed));
+    .show(proxy.shared_watches.events_coalesced.load(Relaxed));
     out.counter("grpc_server_started_total", "Total number of RPCs started on the server.")
         .show_each(Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls[method as usize].get())));
     client_memory(&mut out, &proxy.loads);

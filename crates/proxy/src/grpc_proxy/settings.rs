@@ -1,7 +1,7 @@
 //! The command line of `etcd grpc-proxy start`: etcd's flags, and every rule between them.
 
-use super::listing::Listing;
 use super::namespace::Namespace;
+use super::registration::RegistrationSettings;
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::urls::{Address, parse as parse_url, parse_endpoint};
 use quorate_net::connection::ConnectionSettings;
@@ -59,13 +59,13 @@ pub(super) static FLAGS: &[Flag] = &[
     Flag::new("trusted-ca-file", Kind::Text, "certificate authority (CA) that verifies client certificates; setting it requires mutual TLS (mTLS)"),
 ];
 
-/// What a proxy is told when it starts.
+/// The validated configuration of the gRPC proxy.
 pub(super) struct Settings {
     pub(super) listen: Address,
     pub(super) listen_metrics: Option<Address>,
-    /// For clients; without a certificate there is no TLS.
+    /// TLS toward clients. It is off without a certificate.
     pub(super) client_tls: TlsSettings,
-    /// For members.
+    /// TLS toward members.
     pub(super) member_tls: TlsSettings,
     pub(super) endpoints: Vec<Address>,
     /// Whether endpoints without a scheme are reached with TLS.
@@ -75,10 +75,10 @@ pub(super) struct Settings {
     pub(super) pings_idle: bool,
     pub(super) connection: ConnectionSettings,
     pub(super) request_bytes_max: usize,
-    pub(super) answer_bytes_max: usize,
+    pub(super) response_bytes_max: usize,
     pub(super) budget: Budget,
     pub(super) namespace: Option<Namespace>,
-    pub(super) listing: Listing,
+    pub(super) registration: RegistrationSettings,
     pub(super) orders_reads: bool,
     pub(super) logs_calls: bool,
     pub(super) serves_profiles: bool,
@@ -88,7 +88,7 @@ fn path(flags: &Values, name: &str) -> Option<PathBuf> {
     flags.given(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Checks what was given; the error is in etcd's words where etcd has the rule.
+/// Validates the flags. An error has etcd's text if etcd has the same rule.
 pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     let advertised = flags.text("advertise-client-url").to_owned();
     let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
@@ -106,6 +106,7 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
                     answer with old values: leave it out"
             .to_owned());
     }
+
     let member_tls = TlsSettings {
         cert_file: path(flags, "cert"),
         key_file: path(flags, "key"),
@@ -115,6 +116,7 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     };
     check_common_name(&member_tls)?;
     let is_encrypted = member_tls != TlsSettings::default();
+
     let client_tls = client_tls(flags)?;
     let scheme = if client_tls.is_empty() { "http" } else { "https" };
     let address =
@@ -123,11 +125,12 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     let above_zero = |name| Some(flags.duration(name)).filter(|duration| !duration.is_zero());
     let defaults = ConnectionSettings::default();
     let streams = u32::try_from(flags.uint("max-concurrent-streams"));
+
     let bytes = |name, default| match flags.int(name) {
         bytes @ 1.. => usize::try_from(bytes).unwrap_or(usize::MAX),
         _ => usize::try_from(default).unwrap_or(usize::MAX),
     };
-    let answer_bytes_max = bytes("max-recv-bytes", i64::from(i32::MAX)).min(i32::MAX as usize);
+    let response_bytes_max = bytes("max-recv-bytes", i64::from(i32::MAX)).min(i32::MAX as usize);
     let request_bytes_max = bytes("max-send-bytes", SEND_BYTES_MAX_DEFAULT);
     // The proxy charges a request twice.
     let charged_max = request_bytes_max.saturating_mul(2);
@@ -158,10 +161,10 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
             ping_interval_min: above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
         },
         request_bytes_max,
-        answer_bytes_max,
+        response_bytes_max,
         budget,
         namespace: Some(flags.text("namespace")).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
-        listing: Listing { advertised, prefix: prefix.to_owned(), ttl_seconds: ttl },
+        registration: RegistrationSettings { advertised, prefix: prefix.to_owned(), ttl_seconds: ttl },
         orders_reads: flags.is_set("experimental-serializable-ordering"),
         logs_calls: flags.is_set("experimental-enable-grpc-logging"),
         serves_profiles: flags.is_set("enable-pprof"),
@@ -178,6 +181,7 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     for name in ["tls-min-version", "tls-max-version"] {
         TlsVersion::parse(flags.text(name)).map_err(|reason| format!("{name} is invalid: {reason}"))?;
     }
+
     let [min, max, suites] =
         ["tls-min-version", "tls-max-version", "listen-cipher-suites"].map(|name| flags.text(name));
     let common = TlsSettings::of_protocol(min, max, suites)?;
@@ -190,10 +194,11 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
         ..common.clone()
     };
     if given != common {
-        // One file without the other is an error with a reason of its own.
+        // A certificate without a key, or a key without a certificate, has its own error.
         given.server_files().map_err(|error| error.to_string())?;
         return Ok(given);
     }
+
     if !flags.is_set("auto-tls") {
         return Ok(common);
     }
@@ -208,10 +213,10 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     Ok(TlsSettings { generated: Some(generated), ..common })
 }
 
-/// Members may take the common name for a user's, and all clients would be that user.
+/// Refuses a certificate with a common name. Members may take it as a user name, and all clients would then be that user.
 fn check_common_name(tls: &TlsSettings) -> Result<(), String> {
     let Some(file) = &tls.cert_file else { return Ok(()) };
-    // What is wrong with the file itself is found when it is read for use.
+    // An unreadable file is reported later, when the certificate is loaded.
     let Ok(certificate) = CertificateDer::from_pem_file(file) else { return Ok(()) };
     match CertificateNames::read(&certificate) {
         Some(names) if !names.common_name.is_empty() => {
@@ -231,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn rules_have_etcds_words() {
-        for (line, said) in [
+    fn errors_have_etcds_texts() {
+        for (line, expected) in [
             ("--resolver-prefix=a", "invalid resolver-ttl 0"),
             ("--resolver-ttl=1", "invalid resolver-prefix \"\""),
             ("--resolver-prefix=a --resolver-ttl=1 --advertise-client-url=", "invalid advertise-client-url \"\""),
@@ -250,7 +255,7 @@ mod tests {
             ),
             ("--cert-file=a", "KeyFile and CertFile must both be present[key: , cert: a]"),
         ] {
-            assert_eq!(resolved(line).err().as_deref(), Some(said), "{line}");
+            assert_eq!(resolved(line).err().as_deref(), Some(expected), "{line}");
         }
         assert!(resolved("--experimental-leasing-prefix=x").is_err_and(|reason| reason.contains("is not served")));
         assert!(resolved("--tls-min-version=x").is_err_and(|reason| reason.starts_with("tls-min-version is invalid")));
@@ -261,7 +266,7 @@ mod tests {
         let settings = resolved("").expect("good");
         assert_eq!(settings.listen.to_string(), "http://127.0.0.1:23790");
         assert_eq!(settings.endpoints[0].to_string(), "http://127.0.0.1:2379");
-        assert_eq!((settings.request_bytes_max, settings.answer_bytes_max), (1_572_864, i32::MAX as usize));
+        assert_eq!((settings.request_bytes_max, settings.response_bytes_max), (1_572_864, i32::MAX as usize));
         let encrypted = resolved("--insecure-skip-tls-verify --endpoints a:1,http://b:2").expect("good");
         let endpoints: Vec<String> = encrypted.endpoints.iter().map(Address::to_string).collect();
         assert_eq!(endpoints, ["https://a:1", "http://b:2"]);

@@ -17,30 +17,30 @@ use quorate_proto::etcdserverpb::CompactionResponse;
 use quorate_proto::method::{Method, Property};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The largest answer that is held whole. Rewriting it takes two more copies.
-const WHOLE_BYTES_MAX: usize = 256 << 20;
+/// The largest response that is buffered. Rewriting it takes two more copies.
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
-/// Returns the most that is charged for an answer in pieces: its window, and what the member holds meanwhile, which is another
-/// window and the value that it has begun to send. So a client runs out of room here before the proxy does there.
-fn passing_bytes_max(proxy: &Proxy) -> usize {
+/// Returns the maximum charge for a streamed response: its window, and what the member holds meanwhile, which is another window
+/// and the value that it is sending. So a client exhausts its budget here before the proxy does at the member.
+fn streamed_charge_max(proxy: &Proxy) -> usize {
     proxy.settings.request_bytes_max.saturating_add(2 * STREAM_WINDOW_BYTES as usize)
 }
 
-/// A request as the cluster gets it: with `--namespace`, in it.
-pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
+/// Adds the prefix of `--namespace`, if there is one, to the keys of a request.
+pub(super) fn apply_namespace(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
     match &proxy.settings.namespace {
-        Some(namespace) => namespace.request(method, message),
+        Some(namespace) => namespace.prefix_request(method, message),
         None => Ok(message),
     }
 }
 
-/// The revision in an answer's header, which all of them have at the same place.
-pub(super) fn revision_of(answer: &Bytes) -> i64 {
-    let header = CompactionResponse::decode(answer.clone()).ok().and_then(|answer| answer.header);
+/// Returns the revision of any response. The header has the same field number in all response types.
+pub(super) fn revision_of(response: &Bytes) -> i64 {
+    let header = CompactionResponse::decode(response.clone()).ok().and_then(|response| response.header);
     header.map_or(0, |header| header.revision)
 }
 
-/// Sends one message; another endpoint is tried only for a call that changes nothing.
+/// Sends one message. Only a read-only call is retried at another endpoint.
 pub(super) async fn send(
     proxy: &Proxy,
     method: Method,
@@ -48,19 +48,19 @@ pub(super) async fn send(
     message: &Bytes,
 ) -> Result<CallResponse, Status> {
     let message = framed_bytes(message);
-    let repeat = if method.has(Property::ReadOnly) { Resend::Harmless(message.clone()) } else { Resend::Never };
-    proxy.balancer.send(method, metadata, message_body(message), repeat).await
+    let resend = if method.has(Property::ReadOnly) { Resend::Harmless(message.clone()) } else { Resend::Never };
+    proxy.balancer.send(method, metadata, message_body(message), resend).await
 }
 
-/// The messages of an answer that the proxy must hold whole. They count for `connection`.
-pub(super) fn messages(proxy: &Proxy, connection: &Opened, answer: CallResponse) -> Messages {
-    let mut messages = answer.messages(proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX));
+/// Returns the messages of a response that the proxy must buffer. They are charged to `connection`.
+pub(super) fn messages(proxy: &Proxy, connection: &Opened, response: CallResponse) -> Messages {
+    let mut messages = response.messages(proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX));
     messages.count_for(connection.clone());
     messages
 }
 
-/// A unary answer of which the length is known.
-struct Begun {
+/// A unary response whose length is known, but whose body may not have arrived yet.
+struct SizedResponse {
     chunks: ChunkStream,
     framed_bytes: usize,
 }
@@ -69,7 +69,7 @@ fn not_one_message() -> Status {
     Status::new(Code::Internal, "the server's answer is not one message")
 }
 
-impl Begun {
+impl SizedResponse {
     async fn read(mut chunks: ChunkStream) -> Result<Self, Status> {
         let mut first = chunks.try_next().await?.ok_or_else(not_one_message)?;
         while first.bytes.len() < FRAME_HEAD_BYTES {
@@ -81,88 +81,93 @@ impl Begun {
         Ok(Self { chunks: stream::iter([Ok(first)]).chain(chunks).boxed(), framed_bytes })
     }
 
-    /// Keeps `held` until the chunks are dropped.
-    fn holding(self, held: Option<MemoryPermit>) -> Self {
+    /// Keeps `permit` until the chunks are dropped.
+    fn holding(self, permit: Option<MemoryPermit>) -> Self {
         let chunks = self.chunks.inspect(move |_| {
-            let _ = &held;
+            let _ = &permit;
         });
         Self { chunks: chunks.boxed(), ..self }
     }
 }
 
-/// Makes a unary call with `ask`, and returns when the answer has room. The proxy will hold at most `held_max` of it.
-async fn with_room<Asking: Future<Output = Result<ChunkStream, Status>>>(
+/// Makes a unary call with `call`, and waits until the response fits the client's budget. The proxy holds at most `held_max`
+/// bytes of the response.
+async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
     connection: &Opened,
     method: Method,
     held_max: usize,
-    ask: impl Fn() -> Asking,
-) -> Result<Begun, Status> {
-    let mut answer = Begun::read(ask().await?).await?;
-    let bytes = answer.framed_bytes.min(held_max);
+    call: impl Fn() -> Call,
+) -> Result<SizedResponse, Status> {
+    let mut response = SizedResponse::read(call().await?).await?;
+    let bytes = response.framed_bytes.min(held_max);
 
-    // The member sends a window ahead. So a read waits without a call and is repeated, which a write cannot be.
+    // The member sends a window ahead. So a read is cancelled while it waits, and is then repeated. A write cannot be repeated.
     if bytes as u64 > turns::LARGE_BYTES && !connection.has_room_for_answer(bytes) {
         if method.has(Property::ReadOnly) {
-            drop(answer);
-            let _room = connection.reserve_answer(bytes).await;
-            answer = Begun::read(ask().await?).await?;
+            drop(response);
+            let _reservation = connection.reserve_answer(bytes).await;
+            response = SizedResponse::read(call().await?).await?;
         } else if let Some(rest) = bytes.checked_sub(STREAM_WINDOW_BYTES as usize) {
             let _ahead = connection.waits(bytes - rest);
             connection.reserve_answer(rest).await;
         }
     }
 
-    let held = connection.waits(answer.framed_bytes.min(held_max));
-    Ok(answer.holding(held))
+    let permit = connection.waits(response.framed_bytes.min(held_max));
+    Ok(response.holding(permit))
 }
 
-/// The answer to a unary call, in pieces as they arrive.
-pub(super) async fn in_pieces(
+/// Makes a unary call, and returns the chunks of the response as they arrive.
+pub(super) async fn call_streamed(
     proxy: &Proxy,
     connection: &Opened,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
 ) -> Result<ChunkStream, Status> {
-    let ask =
-        || send(proxy, method, &metadata, &message).map_ok(|answer| answer.chunks(proxy.settings.answer_bytes_max));
-    Ok(with_room(connection, method, passing_bytes_max(proxy), ask).await?.chunks)
+    let call = || {
+        send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(proxy.settings.response_bytes_max))
+    };
+    Ok(call_within_budget(connection, method, streamed_charge_max(proxy), call).await?.chunks)
 }
 
-/// Reads the only message of an answer.
-async fn collect(Begun { mut chunks, framed_bytes }: Begun, connection: &Opened) -> Result<Bytes, Status> {
-    let mut arrived = Vec::with_capacity(framed_bytes);
-    while arrived.len() <= framed_bytes
+/// Reads the only message of a response.
+async fn collect(
+    SizedResponse { mut chunks, framed_bytes }: SizedResponse,
+    connection: &Opened,
+) -> Result<Bytes, Status> {
+    let mut buffer = Vec::with_capacity(framed_bytes);
+    while buffer.len() <= framed_bytes
         && let Some(chunk) = chunks.try_next().await?
     {
-        arrived.extend_from_slice(&chunk.bytes);
-        if arrived.len() < framed_bytes {
+        buffer.extend_from_slice(&chunk.bytes);
+        if buffer.len() < framed_bytes {
             connection.note_read();
         }
     }
-    (arrived.len() == framed_bytes).then(|| Bytes::from(arrived).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
+    (buffer.len() == framed_bytes).then(|| Bytes::from(buffer).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
 }
 
-/// The whole answer to a unary call, as the client gets it.
-pub(super) async fn whole(
+/// Makes a unary call, and returns the whole response without the namespace prefix.
+pub(super) async fn call_buffered(
     proxy: &Proxy,
     connection: &Opened,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
 ) -> Result<Bytes, Status> {
-    let bytes_max = proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX);
-    let ask = || send(proxy, method, &metadata, &message).map_ok(|answer| answer.chunks(bytes_max));
-    let answer = with_room(connection, method, bytes_max, ask).await?;
-    let answer = connection.keep_answer(collect(answer, connection).await?);
+    let bytes_max = proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX);
+    let call = || send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(bytes_max));
+    let response = call_within_budget(connection, method, bytes_max, call).await?;
+    let response = connection.keep_answer(collect(response, connection).await?);
     turns::next(connection).await;
-    turns::made(answer.len() as u64);
+    turns::made(response.len() as u64);
 
     if let Some(newest) = &proxy.newest_revision {
-        newest.fetch_max(revision_of(&answer), Relaxed);
+        newest.fetch_max(revision_of(&response), Relaxed);
     }
     match &proxy.settings.namespace {
-        Some(namespace) => namespace.answer(method, answer),
-        None => Ok(answer),
+        Some(namespace) => namespace.strip_response(method, response),
+        None => Ok(response),
     }
 }

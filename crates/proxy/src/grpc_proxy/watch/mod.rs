@@ -1,24 +1,24 @@
 //! Watches through the proxy.
 //!
 //! This module serves one client's stream: its watchers, their ids, and its progress notifications. [`source`] receives the
-//! events from the cluster, and [`shares`] coalesces equal watches.
+//! events from the cluster, and [`shared`] coalesces equal watches.
 
 mod outbox;
-mod passage;
+mod passthrough;
 mod progress;
-mod shares;
+mod shared;
 mod source;
 
-pub(super) use shares::Shares;
+pub(super) use shared::SharedWatches;
 
 use super::Proxy;
 use bytes::Bytes;
 use futures::stream;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use outbox::{Outbox, Outgoing, Piece, WATCHERS_MAX, response_head};
+use outbox::{Outbox, Outgoing, RelayChunk, WATCHERS_MAX, response_head};
 use parking_lot::Mutex;
-use progress::{Pending, Progress};
+use progress::{PendingProgress, Progress};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::request::{MessageReader, decode};
@@ -30,25 +30,25 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_proto::method::Method;
-use shares::{WATCHER_WORK, Watcher, begin};
-use source::{Source, Terms};
+use shared::{WATCHER_WORK, Watcher, spawn_watcher};
+use source::{Source, WatchParams};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// The memory of a watcher beside its terms.
+/// The memory of a watcher without its parameters.
 const WATCHER_BYTES: usize = 1 << 10;
-/// Ending a watcher, and perhaps its watch at the cluster, takes as long as making so many bytes of an answer.
+/// The work of ending a watcher and perhaps its watch at the cluster, in bytes of a response that cost as much.
 const SOURCE_END_WORK: usize = 16 << 10;
-/// The id of a watcher that does not stand.
+/// The watch id in the response to a refused watcher.
 const NO_WATCHER: i64 = -1;
-/// A response up to this size is sent in one piece with its head; a larger one is not copied.
+/// A response up to this size is copied into one chunk with its frame head. A larger one is not copied.
 const JOINED_BYTES_MAX: usize = 4_096;
-/// A connection is charged for all that it is handed, so it gets a response that many share in pieces of this size.
-const PIECE_BYTES: usize = 32 << 10;
+/// A connection is charged for all bytes that it is given, so it gets a large shared response in chunks of this size.
+const CHUNK_BYTES: usize = 32 << 10;
 
-/// Serves a stream of watches until its client, or the proxy, has enough.
+/// Serves a watch stream until the client leaves or the proxy stops.
 pub(super) fn watch(
     proxy: Arc<Proxy>,
     connection: Opened,
@@ -57,8 +57,8 @@ pub(super) fn watch(
     stopping: watch::Receiver<bool>,
 ) -> ChunkStream {
     let outbox = Arc::new(Outbox::new(connection));
-    let pending = Arc::new(Mutex::new(Pending::default()));
-    let client = Client {
+    let pending = Arc::new(Mutex::new(PendingProgress::default()));
+    let client = ClientStream {
         proxy,
         metadata,
         outbox: outbox.clone(),
@@ -69,43 +69,45 @@ pub(super) fn watch(
         header: ResponseHeader::default(),
     };
     tokio::spawn(client.run(reader, stopping));
-    let reading = Reading { outbox, pending, answers: Vec::new(), behind_answers: None, rest: None, relayed: None };
-    Box::pin(stream::unfold(reading, |mut reading| async move {
-        let chunk = reading.next().await?;
-        Some((chunk, reading))
+
+    let responses =
+        ResponseStream { outbox, pending, due_progress: Vec::new(), deferred: None, rest: None, relayed: None };
+    Box::pin(stream::unfold(responses, |mut responses| async move {
+        let chunk = responses.next().await?;
+        Some((chunk, responses))
     }))
 }
 
-/// The end of the stream is told to whoever fills it, however it comes.
-struct Reading {
+/// Turns the outbox into the chunks of the response body. Dropping it closes the outbox, which stops the senders.
+struct ResponseStream {
     outbox: Arc<Outbox>,
-    pending: Arc<Mutex<Pending>>,
-    /// The answers about progress that are due, and the response that waits for them.
-    answers: Vec<Progress>,
-    behind_answers: Option<Outgoing>,
-    /// What belongs behind the last chunk.
+    pending: Arc<Mutex<PendingProgress>>,
+    /// The progress notifications that are due, and the response that must follow them.
+    due_progress: Vec<Progress>,
+    deferred: Option<Outgoing>,
+    /// The unsent rest of the current response.
     rest: Option<Bytes>,
-    relayed: Option<mpsc::Receiver<Piece>>,
+    relayed: Option<mpsc::Receiver<RelayChunk>>,
 }
 
-impl Drop for Reading {
+impl Drop for ResponseStream {
     fn drop(&mut self) {
         self.outbox.abandon();
     }
 }
 
-impl Reading {
-    /// Reads the outbox, and turns the progress of single watchers into the answers that the client asked for.
+impl ResponseStream {
+    /// Reads the outbox, and combines the progress of single watchers into the notifications that the client requested.
     async fn next_due(&mut self) -> Option<Result<Outgoing, Status>> {
         loop {
-            if let Some(due) = self.answers.pop().map(Outgoing::Progress).or_else(|| self.behind_answers.take()) {
+            if let Some(due) = self.due_progress.pop().map(Outgoing::Progress).or_else(|| self.deferred.take()) {
                 return Some(Ok(due));
             }
             match self.outbox.next().await? {
-                Ok(Outgoing::Progress(progress)) => self.answers = self.pending.lock().hear(progress),
+                Ok(Outgoing::Progress(progress)) => self.due_progress = self.pending.lock().record(progress),
                 Ok(response @ (Outgoing::Response(id, _) | Outgoing::Relayed(id, _))) => {
-                    self.answers = self.pending.lock().before_response(id);
-                    self.behind_answers = Some(response);
+                    self.due_progress = self.pending.lock().before_response(id);
+                    self.deferred = Some(response);
                 }
                 other => return Some(other),
             }
@@ -115,26 +117,26 @@ impl Reading {
     async fn next(&mut self) -> Option<Result<Chunk, Status>> {
         if let Some(mut rest) = self.rest.take() {
             turns::next(&self.outbox.connection).await;
-            let bytes = rest.split_to(PIECE_BYTES.min(rest.len()));
+            let bytes = rest.split_to(CHUNK_BYTES.min(rest.len()));
             turns::made(bytes.len() as u64);
             self.rest = Some(rest).filter(|rest| !rest.is_empty());
             return Some(Ok(Chunk { bytes, messages: u64::from(self.rest.is_none()) }));
         }
         loop {
             if let Some(relayed) = &mut self.relayed {
-                let broken_off = || Err(Status::new(Code::Unavailable, "the proxy has ended the stream"));
-                match relayed.recv().await.unwrap_or_else(broken_off).transpose() {
+                let aborted = || Err(Status::new(Code::Unavailable, "the proxy has ended the stream"));
+                match relayed.recv().await.unwrap_or_else(aborted).transpose() {
                     None => self.relayed = None,
-                    piece => return piece,
+                    chunk => return chunk,
                 }
             }
 
             let (id, body) = match self.next_due().await? {
                 Err(status) => return Some(Err(status)),
                 Ok(Outgoing::Response(id, body)) => (id, body),
-                Ok(Outgoing::Whole(body)) => (0, body),
-                Ok(Outgoing::Relayed(_, pieces)) => {
-                    self.relayed = Some(pieces);
+                Ok(Outgoing::Verbatim(body)) => (0, body),
+                Ok(Outgoing::Relayed(_, chunks)) => {
+                    self.relayed = Some(chunks);
                     continue;
                 }
                 Ok(Outgoing::Progress(Progress { id, header, .. })) => {
@@ -149,7 +151,8 @@ impl Reading {
     }
 }
 
-/// The frame of a response with an id in front of its other fields, whose order says nothing; a large rest comes apart.
+/// Frames a response and puts the watch id before its other fields, since protobuf ignores their order. A large body is
+/// returned separately.
 fn framed_response(id: i64, body: Bytes) -> (Bytes, Option<Bytes>) {
     let mut bytes = response_head(id, body.len());
     if body.len() <= JOINED_BYTES_MAX {
@@ -159,14 +162,14 @@ fn framed_response(id: i64, body: Bytes) -> (Bytes, Option<Bytes>) {
     (bytes.into(), Some(body))
 }
 
-/// What a client's stream keeps of a watcher.
+/// The stream's handle to one of its watchers.
 struct WatcherHandle {
     serial: u64,
-    /// Dropped or true: the client has enough.
+    /// Sending true or dropping this cancels the watcher.
     stop: watch::Sender<bool>,
-    asked: Arc<Notify>,
-    terms: Arc<Terms>,
-    _held: MemoryPermit,
+    progress_requested: Arc<Notify>,
+    params: Arc<WatchParams>,
+    _permit: MemoryPermit,
 }
 
 impl WatcherHandle {
@@ -175,29 +178,29 @@ impl WatcherHandle {
     }
 }
 
-struct Client {
+struct ClientStream {
     proxy: Arc<Proxy>,
     metadata: HeaderMap,
     outbox: Arc<Outbox>,
-    pending: Arc<Mutex<Pending>>,
+    pending: Arc<Mutex<PendingProgress>>,
     watchers: BTreeMap<i64, WatcherHandle>,
-    /// How many watchers there were when the ended ones were last forgotten.
+    /// The number of watchers after the last [`Self::forget_ended`].
     watchers_after_sweep: usize,
     next_id: i64,
-    /// Of the newest watcher's creation.
+    /// The header of the response that created the newest watcher.
     header: ResponseHeader,
 }
 
-impl Client {
+impl ClientStream {
     /// Forgets watchers that the cluster ended.
     fn forget_ended(&mut self) {
         turns::made(WATCHER_WORK * self.watchers.len() as u64);
-        self.watchers.retain(|_, held| !held.has_ended());
+        self.watchers.retain(|_, handle| !handle.has_ended());
         self.watchers_after_sweep = self.watchers.len();
     }
 
-    fn stands(&self, id: i64) -> bool {
-        self.watchers.get(&id).is_some_and(|held| !held.has_ended())
+    fn is_active(&self, id: i64) -> bool {
+        self.watchers.get(&id).is_some_and(|handle| !handle.has_ended())
     }
 
     async fn run(mut self, mut reader: MessageReader<Incoming>, mut stopping: watch::Receiver<bool>) {
@@ -210,51 +213,53 @@ impl Client {
                     decode(bytes, Method::Watch.shape(), 1)
                 });
                 match request {
-                    Ok(request) => self.take(request).await,
+                    Ok(request) => self.handle_request(request).await,
                     Err(status) => return outbox.close(Some(status)),
                 }
             }
-            // Whoever has nothing more to ask still listens.
+            // A client that has closed its sending side still receives events.
             outbox.closed().await;
         };
+
         tokio::select! {
             () = reading => {}
             () = outbox.closed() => {}
-            // A sender that is gone means the same.
+            // A dropped sender also means that the proxy stops.
             _ = stopping.wait_for(|stop| *stop) => {
                 outbox.close(Some(Status::new(Code::Unavailable, "the proxy is stopping")));
             }
         }
 
-        for held in std::mem::take(&mut self.watchers).into_values() {
+        for handle in std::mem::take(&mut self.watchers).into_values() {
             turns::next(&outbox.connection).await;
-            turns::made((SOURCE_END_WORK + held.terms.bytes()) as u64);
-            drop(held.stop);
-            self.proxy.shares.leave(&held.terms, held.serial);
+            turns::made((SOURCE_END_WORK + handle.params.bytes()) as u64);
+            drop(handle.stop);
+            self.proxy.shared_watches.leave(&handle.params, handle.serial);
         }
     }
 
-    async fn take(&mut self, request: WatchRequest) {
+    async fn handle_request(&mut self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
-            Some(RequestUnion::ProgressRequest(_)) => self.ask_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(),
             None => {}
         }
     }
 
-    /// Creates a watcher, and waits until it stands: clients tell answers apart by their order.
+    /// Creates a watcher, and waits for the result, because clients match these responses to their requests by order.
     async fn create(&mut self, request: WatchCreateRequest) {
-        // A pass over all watchers is paid for by those that were made since the last one.
+        // The sweep runs when the number of watchers has doubled, which amortizes its cost.
         if self.watchers.len() >= (2 * self.watchers_after_sweep).min(WATCHERS_MAX) {
             self.forget_ended();
         }
-        while self.stands(self.next_id) {
+        while self.is_active(self.next_id) {
             self.next_id += 1;
         }
+
         let id = if request.watch_id == 0 { self.next_id } else { request.watch_id };
-        let (start_revision, terms) = (request.start_revision, self.terms(request));
-        if self.stands(id) {
+        let (start_revision, params) = (request.start_revision, self.params(request));
+        if self.is_active(id) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
         if self.watchers.len() >= WATCHERS_MAX {
@@ -262,20 +267,20 @@ impl Client {
         }
 
         let client = &self.outbox.connection;
-        let held = client.take(Resource::Watchers, WATCHER_BYTES + 2 * terms.bytes(), || Priority::Ordinary);
-        let source = Source::create(self.proxy.clone(), client, terms.clone(), start_revision);
-        let Some((_held, source)) = held.zip(source) else {
+        let permit = client.take(Resource::Watchers, WATCHER_BYTES + 2 * params.bytes(), || Priority::Ordinary);
+        let source = Source::create(self.proxy.clone(), client, params.clone(), start_revision);
+        let Some((_permit, source)) = permit.zip(source) else {
             return self.refuse(&TOO_MANY_REQUESTS.message).await;
         };
 
-        let (serial, (stop, stopped), asked) =
-            (self.proxy.shares.new_serial(), watch::channel(false), Arc::new(Notify::new()));
-        let watcher = Watcher::new(id, serial, self.outbox.clone(), stopped, asked.clone());
-        let (created, stands) = oneshot::channel();
-        // It is listed first, so that it leaves with the client also if that hangs up now.
-        self.watchers.insert(id, WatcherHandle { serial, stop, asked, terms, _held });
-        begin(self.proxy.clone(), source, watcher, Some(created));
-        match stands.await {
+        let (serial, (stop, stopped), progress_requested) =
+            (self.proxy.shared_watches.new_serial(), watch::channel(false), Arc::new(Notify::new()));
+        let watcher = Watcher::new(id, serial, self.outbox.clone(), stopped, progress_requested.clone());
+        let (created, creation) = oneshot::channel();
+        // The watcher is registered first, so that it is removed even if the client disconnects during the wait.
+        self.watchers.insert(id, WatcherHandle { serial, stop, progress_requested, params, _permit });
+        spawn_watcher(self.proxy.clone(), source, watcher, Some(created));
+        match creation.await {
             Ok(header) => {
                 self.header = header;
                 self.next_id += i64::from(id == self.next_id);
@@ -284,8 +289,8 @@ impl Client {
         }
     }
 
-    /// The terms of a request. They are copies, since the message may be far larger than they are.
-    fn terms(&self, request: WatchCreateRequest) -> Arc<Terms> {
+    /// Returns the parameters of a request. The keys are copied, since they would keep a far larger message in memory.
+    fn params(&self, request: WatchCreateRequest) -> Arc<WatchParams> {
         let known = [FilterType::Noput as i32, FilterType::Nodelete as i32];
         let mut request = WatchCreateRequest {
             key: Bytes::copy_from_slice(&request.key),
@@ -296,9 +301,9 @@ impl Client {
             ..request
         };
         if let Some(namespace) = &self.proxy.settings.namespace {
-            namespace.watch(&mut request);
+            namespace.prefix_watch(&mut request);
         }
-        Arc::new(Terms::new(request, self.metadata.clone()))
+        Arc::new(WatchParams::new(request, self.metadata.clone()))
     }
 
     async fn refuse(&self, reason: &str) {
@@ -310,28 +315,28 @@ impl Client {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        self.outbox.put(Outgoing::Whole(refused.encode_to_vec().into())).await;
+        self.outbox.put(Outgoing::Verbatim(refused.encode_to_vec().into())).await;
     }
 
     async fn cancel(&mut self, id: i64) {
-        let Some(held) = self.watchers.remove(&id) else { return };
-        let _ = held.stop.send(true);
-        self.proxy.shares.leave(&held.terms, held.serial);
+        let Some(handle) = self.watchers.remove(&id) else { return };
+        let _ = handle.stop.send(true);
+        self.proxy.shared_watches.leave(&handle.params, handle.serial);
         let cancelled = WatchResponse { header: Some(self.header), canceled: true, ..WatchResponse::default() };
         self.outbox.put(Outgoing::Response(id, cancelled.encode_to_vec().into())).await;
     }
 
-    /// Asks how far all watchers are.
-    fn ask_progress(&mut self) {
+    /// Requests the progress of all watchers.
+    fn request_progress(&mut self) {
         self.forget_ended();
         if self.watchers.is_empty() {
             return;
         }
-        *self.pending.lock() = Pending::new(self.watchers.keys().copied());
-        for held in self.watchers.values() {
-            turns::made(held.terms.bytes() as u64);
-            held.asked.notify_one();
-            self.proxy.shares.ask_progress(&held.terms);
+        *self.pending.lock() = PendingProgress::new(self.watchers.keys().copied());
+        for handle in self.watchers.values() {
+            turns::made(handle.params.bytes() as u64);
+            handle.progress_requested.notify_one();
+            self.proxy.shared_watches.request_progress(&handle.params);
         }
     }
 }

@@ -15,17 +15,17 @@ use quorate_proto::etcdserverpb::WatchResponse;
 use std::collections::VecDeque;
 use tokio::sync::{Notify, mpsc};
 
-/// Watchers of one stream at the most.
+/// The maximum number of watchers on one stream.
 pub(super) const WATCHERS_MAX: usize = 65_536;
-/// Messages at the most.
+/// The maximum number of queued messages.
 const MESSAGES_MAX: usize = 1_024;
-/// Bytes at the most, beyond the message that reaches them.
+/// The maximum of queued bytes. The last message may exceed it.
 const BYTES_MAX: usize = 4 << 20;
-/// The same for a watcher that shares its bytes with no other. It loses nothing by waiting.
+/// The limit for a watcher that shares its bytes with no other. Such a watcher loses nothing by waiting.
 const OWN_BYTES_MAX: usize = 256 << 10;
 
-/// A piece of responses that are passed on as they arrive, or `None` at their end.
-pub(super) type Piece = Result<Option<Chunk>, Status>;
+/// A chunk of responses that are forwarded as they arrive, or `None` at their end.
+pub(super) type RelayChunk = Result<Option<Chunk>, Status>;
 
 /// Returns the beginning of a framed response for the watcher `id`. Its other fields follow, and have `length` bytes.
 pub(super) fn response_head(id: i64, length: usize) -> Vec<u8> {
@@ -36,23 +36,23 @@ pub(super) fn response_head(id: i64, length: usize) -> Vec<u8> {
     head
 }
 
-/// One thing to tell.
+/// An entry of the outbox.
 #[derive(Debug)]
 pub(super) enum Outgoing {
-    /// An encoded response without an id, for the watcher with this one.
+    /// A watch id, and an encoded response that does not contain the id yet.
     Response(i64, Bytes),
-    /// An encoded response as it is.
-    Whole(Bytes),
-    /// A member's answer to a request for progress.
+    /// An encoded response that is sent unchanged.
+    Verbatim(Bytes),
+    /// A member's response to a progress request.
     Progress(Progress),
-    /// Framed responses for one watcher, between which nothing else may be told.
-    Relayed(i64, mpsc::Receiver<Piece>),
+    /// Framed responses for one watcher. No other message may be sent between their chunks.
+    Relayed(i64, mpsc::Receiver<RelayChunk>),
 }
 
 impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
-            Self::Response(_, body) | Self::Whole(body) => body.len(),
+            Self::Response(_, body) | Self::Verbatim(body) => body.len(),
             Self::Progress(..) | Self::Relayed(..) => 0,
         }
     }
@@ -60,32 +60,32 @@ impl Outgoing {
 
 #[derive(Default)]
 struct State {
-    /// Each with the client's part of its bytes.
+    /// The messages, each with the bytes that this client is charged for it.
     queue: VecDeque<(Outgoing, usize)>,
     bytes: usize,
-    /// The client's part of the bytes, which it shares with others, and the permit for that.
+    /// The bytes that this client is charged. Clients that share a message split its cost.
     own_bytes: usize,
-    held: Option<MemoryPermit>,
-    /// Nobody reads any more, or the stream ends with `failure` once all is told.
+    permit: Option<MemoryPermit>,
+    /// Whether the client has left, or the stream ends with `failure` after the queued messages.
     is_closed: bool,
     failure: Option<Status>,
 }
 
 impl State {
-    fn count(&mut self, connection: &Opened) {
-        self.held = None;
-        self.held = connection.waits(self.own_bytes);
+    fn update_charge(&mut self, connection: &Opened) {
+        self.permit = None;
+        self.permit = connection.waits(self.own_bytes);
     }
 }
 
-/// See the module.
+/// The bounded queue of one client's watch stream.
 pub(super) struct Outbox {
-    /// The client.
+    /// The client that is charged for the queue's memory.
     pub(super) connection: Opened,
     state: Mutex<State>,
-    /// Something was put in, or the end came.
+    /// Notified when a message is queued or the outbox closes.
     filled: Notify,
-    /// Something was taken out, or the end came.
+    /// Notified when a message is removed or the outbox closes.
     emptied: Notify,
     ended: Notify,
 }
@@ -101,65 +101,65 @@ impl Outbox {
         }
     }
 
-    /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
-    pub(super) fn try_put(&self, told: Outgoing) -> Result<(), Outgoing> {
-        self.offer(told, 1)
+    /// Queues a message, or returns it if the outbox is full. A closed outbox drops the message.
+    pub(super) fn try_put(&self, message: Outgoing) -> Result<(), Outgoing> {
+        self.offer(message, 1)
     }
 
     /// Works like [`Self::try_put`] for bytes that `sharers` watchers get.
-    pub(super) fn offer(&self, told: Outgoing, sharers: usize) -> Result<(), Outgoing> {
-        self.offer_below(usize::MAX, told, sharers)
+    pub(super) fn offer(&self, message: Outgoing, sharers: usize) -> Result<(), Outgoing> {
+        self.offer_below(usize::MAX, message, sharers)
     }
 
-    fn offer_below(&self, own_bytes_max: usize, told: Outgoing, sharers: usize) -> Result<(), Outgoing> {
+    fn offer_below(&self, own_bytes_max: usize, message: Outgoing, sharers: usize) -> Result<(), Outgoing> {
         let mut state = self.state.lock();
         if state.is_closed {
             return Ok(());
         }
-        // A request for progress is answered only if every watcher's part of it fits.
-        let is_full = match told {
+        // A progress request is answered only if the reports of all watchers fit.
+        let is_full = match message {
             Outgoing::Progress(_) => state.queue.len() >= MESSAGES_MAX + WATCHERS_MAX,
             _ => state.queue.len() >= MESSAGES_MAX || state.bytes >= BYTES_MAX || state.own_bytes >= own_bytes_max,
         };
         if is_full {
-            return Err(told);
+            return Err(message);
         }
 
-        let own_bytes = size_of::<Outgoing>() + told.bytes() / sharers;
-        state.bytes += told.bytes();
+        let own_bytes = size_of::<Outgoing>() + message.bytes() / sharers;
+        state.bytes += message.bytes();
         state.own_bytes += own_bytes;
-        state.queue.push_back((told, own_bytes));
-        state.count(&self.connection);
+        state.queue.push_back((message, own_bytes));
+        state.update_charge(&self.connection);
         drop(state);
         self.filled.notify_one();
         Ok(())
     }
 
-    /// Puts something in once there is room.
-    pub(super) async fn put(&self, mut told: Outgoing) {
+    /// Queues a message, and waits while the outbox is full.
+    pub(super) async fn put(&self, mut message: Outgoing) {
         loop {
             let emptied = self.emptied.notified();
-            match self.offer_below(OWN_BYTES_MAX, told, 1) {
+            match self.offer_below(OWN_BYTES_MAX, message, 1) {
                 Ok(()) => return,
-                Err(back) => told = back,
+                Err(refused) => message = refused,
             }
             emptied.await;
         }
     }
 
-    /// The next thing; `None`: the stream ends.
+    /// Waits for the next message. Returns `None` at the end of the stream.
     pub(super) async fn next(&self) -> Option<Result<Outgoing, Status>> {
         loop {
             {
                 let mut state = self.state.lock();
-                if let Some((told, own_bytes)) = state.queue.pop_front() {
-                    state.bytes -= told.bytes();
+                if let Some((message, own_bytes)) = state.queue.pop_front() {
+                    state.bytes -= message.bytes();
                     state.own_bytes -= own_bytes;
-                    state.count(&self.connection);
+                    state.update_charge(&self.connection);
                     drop(state);
-                    // Each taken message makes room for one. Waking all would cost the square of their number.
+                    // Each removed message frees one slot. Waking all senders would take quadratic time.
                     self.emptied.notify_one();
-                    return Some(Ok(told));
+                    return Some(Ok(message));
                 }
                 if state.is_closed {
                     return state.failure.take().map(Err);
@@ -169,7 +169,7 @@ impl Outbox {
         }
     }
 
-    /// Ends the stream, with a reason once what waits is told.
+    /// Ends the stream. The client gets the queued messages first, and then `failure`.
     pub(super) fn close(&self, failure: Option<Status>) {
         let mut state = self.state.lock();
         if !state.is_closed {
@@ -182,13 +182,13 @@ impl Outbox {
         self.ended.notify_waiters();
     }
 
-    /// Ends the stream of a client that has gone, and drops what waits.
+    /// Ends the stream of a client that has left, and drops the queued messages.
     pub(super) fn abandon(&self) {
         *self.state.lock() = State { is_closed: true, ..State::default() };
         self.close(None);
     }
 
-    /// Returns when the stream is over.
+    /// Waits until the outbox is closed.
     pub(super) async fn closed(&self) {
         loop {
             let ended = self.ended.notified();
@@ -212,40 +212,40 @@ mod tests {
         }
     }
 
-    fn told(id: i64, bytes: usize) -> Outgoing {
+    fn response(id: i64, bytes: usize) -> Outgoing {
         Outgoing::Response(id, Bytes::from(vec![0; bytes]))
     }
 
     #[tokio::test]
-    async fn full_means_wait() {
+    async fn a_full_outbox_blocks_the_sender() {
         let outbox = Arc::new(Outbox::new(quorate_net::load::Loads::new().unattributed()));
-        assert_eq!(outbox.try_put(told(0, BYTES_MAX)), Ok(()));
-        assert_eq!(outbox.try_put(told(1, 1)), Err(told(1, 1)), "too many bytes");
+        assert_eq!(outbox.try_put(response(0, BYTES_MAX)), Ok(()));
+        assert_eq!(outbox.try_put(response(1, 1)), Err(response(1, 1)), "too many bytes");
         let putting = tokio::spawn({
             let outbox = outbox.clone();
-            async move { outbox.put(told(1, 1)).await }
+            async move { outbox.put(response(1, 1)).await }
         });
-        assert_eq!(outbox.next().await, Some(Ok(told(0, BYTES_MAX))));
+        assert_eq!(outbox.next().await, Some(Ok(response(0, BYTES_MAX))));
         putting.await.expect("there is room again");
-        assert_eq!(outbox.next().await, Some(Ok(told(1, 1))));
+        assert_eq!(outbox.next().await, Some(Ok(response(1, 1))));
         for id in 0..MESSAGES_MAX as i64 {
-            assert_eq!(outbox.try_put(told(id, 0)), Ok(()));
+            assert_eq!(outbox.try_put(response(id, 0)), Ok(()));
         }
-        assert!(outbox.try_put(told(0, 0)).is_err(), "too many messages");
-        let progress = Progress { id: 0, header: Default::default(), had: 0 };
+        assert!(outbox.try_put(response(0, 0)).is_err(), "too many messages");
+        let progress = Progress { id: 0, header: Default::default(), delivered: 0 };
         assert!((0..WATCHERS_MAX).all(|_| outbox.try_put(Outgoing::Progress(progress)).is_ok()));
         assert!(outbox.try_put(Outgoing::Progress(progress)).is_err());
     }
 
     #[tokio::test]
-    async fn the_end_comes_after_what_waits() {
+    async fn queued_messages_precede_the_failure() {
         let outbox = Outbox::new(quorate_net::load::Loads::new().unattributed());
-        outbox.try_put(told(1, 1)).expect("room");
+        outbox.try_put(response(1, 1)).expect("room");
         let status = Status::new(Code::Unavailable, "gone");
         outbox.close(Some(status.clone()));
-        outbox.put(told(2, 1)).await;
+        outbox.put(response(2, 1)).await;
         outbox.closed().await;
-        assert_eq!(outbox.next().await, Some(Ok(told(1, 1))));
+        assert_eq!(outbox.next().await, Some(Ok(response(1, 1))));
         assert_eq!(outbox.next().await, Some(Err(status)));
         assert_eq!(outbox.next().await, None);
     }

@@ -3,11 +3,11 @@
 //! It tracks its revision, and resumes from there at another member. Every event is delivered once and in order, and the
 //! events of one revision are delivered together.
 
-use super::outbox::{Piece, response_head};
-use super::passage::Passage;
+use super::outbox::{RelayChunk, response_head};
+use super::passthrough::Passthrough;
 use super::progress::ALL_WATCHERS;
 use crate::grpc_proxy::read_ahead::GRACE;
-use crate::grpc_proxy::{Proxy, passes};
+use crate::grpc_proxy::{Proxy, is_retryable};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use http::{HeaderMap, HeaderValue};
@@ -33,32 +33,32 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Pause before the cluster is asked again; it doubles up to the other.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The memory of a watch at the cluster, with its tasks and its stream, beside its terms.
+/// The first and the longest delay of the exponential backoff before a reconnect.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The memory of a watch at the cluster, with its tasks and its stream, but without its parameters.
 const SOURCE_BYTES: usize = 6 << 10;
 /// The most bytes that the proxy reads ahead of a slow client.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
-/// A response is held whole up to this size for each watcher that gets it.
-const WHOLE_BYTES_EACH: usize = 256 << 10;
+const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
+/// A response is buffered up to this size for each watcher that receives it.
+const BUFFERED_BYTES_PER_WATCHER: usize = 256 << 10;
 /// The bounds of that size for a shared watch. The lower one fits any single put with its previous value.
 const SHARED_BYTES_MIN: usize = 4 << 20;
 const SHARED_BYTES_MAX: usize = 32 << 20;
 /// The memory of a watch while it relays a large response.
-pub(super) const RELAY_BYTES: usize = WATCH_WINDOW_BYTES as usize + AHEAD_BYTES_MAX;
+pub(super) const RELAY_BYTES: usize = WATCH_WINDOW_BYTES as usize + READ_AHEAD_BYTES_MAX;
 
-/// What is watched, and on whose behalf: watchers with equal terms hear the same.
+/// The parameters of a watch, including the caller's credentials. Watchers with equal parameters receive the same events.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Terms {
-    /// A map that grows hashes all of its keys at once, and each of these can have megabytes.
+pub(super) struct WatchParams {
+    /// Computed once, because a map that grows hashes all of its keys again, and each key can have megabytes.
     hash: u64,
-    /// Without where it begins and without an id.
+    /// The request without its start revision and watch id.
     pub(super) request: WatchCreateRequest,
     pub(super) metadata: HeaderMap,
 }
 
-impl Terms {
+impl WatchParams {
     pub(super) fn new(request: WatchCreateRequest, metadata: HeaderMap) -> Self {
         static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         let hash =
@@ -66,112 +66,114 @@ impl Terms {
         Self { hash, request, metadata }
     }
 
-    /// Returns whether equal watchers may hear one watch. One that falls behind then needs a new watch, for which a token
-    /// may be too old. Clients each have their own token, so they would share little anyway.
+    /// Returns whether watchers with these parameters may share a watch. A watcher that falls behind needs a new watch, and its
+    /// token may have expired by then. Each client has its own token, so such watchers would share little anyway.
     pub(super) fn can_be_shared(&self) -> bool {
         !self.metadata.contains_key("token") && !self.metadata.contains_key("authorization")
     }
 
-    /// The memory of one copy of them.
+    /// Returns the memory of one copy of the parameters.
     pub(super) fn bytes(&self) -> usize {
         let metadata: usize = self.metadata.values().map(HeaderValue::len).sum();
         self.request.key.len() + self.request.range_end.len() + metadata
     }
 }
 
-impl Eq for Terms {}
+impl Eq for WatchParams {}
 
-impl Hash for Terms {
+impl Hash for WatchParams {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.hash.hash(state);
     }
 }
 
-/// A response with its bytes, which hold no id.
+/// A response together with its encoding, which has no watch id.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct EncodedResponse {
     pub(super) body: Bytes,
     pub(super) response: WatchResponse,
 }
 
-/// What was heard.
+/// The result of [`Source::receive`].
 #[derive(Debug)]
-pub(super) enum Heard {
-    /// Nothing that a client is told: it goes on, perhaps at another member.
+pub(super) enum SourceEvent {
+    /// There is nothing to send to a client. The watch continues, perhaps at another member.
     Nothing,
-    /// The watch stands.
-    Created(Part),
+    /// The cluster has created the watch.
+    Created(EncodedResponse),
     /// Events of one or more whole revisions.
-    Events { part: Part, first: i64, last: i64 },
-    /// Events that are too large to hold, or in fragments. [`Source::relay`] passes them to one client.
+    Events { encoded: EncodedResponse, first: i64, last: i64 },
+    /// Events that are fragmented or too large to buffer. [`Source::relay`] passes them to one client.
     Large { first: i64 },
-    /// Nothing happened up to the header's revision but what was told.
-    Progress { part: Part, was_asked_for: bool },
-    /// The cluster ended it.
-    Over(Part),
+    /// All events up to the header's revision have been delivered.
+    Progress { encoded: EncodedResponse, was_requested: bool },
+    /// The cluster has cancelled or refused the watch.
+    Canceled(EncodedResponse),
 }
 
-/// The call at a member, and what has arrived of its responses.
-struct Upstream {
+/// The call to a member, and the received bytes that are not consumed yet.
+struct UpstreamCall {
     call: StreamingCall<ChunkStream>,
-    arrived: BytesMut,
+    buffer: BytesMut,
     failure: Option<Status>,
-    held: Option<MemoryPermit>,
+    permit: Option<MemoryPermit>,
 }
 
-enum Next {
-    Whole(Part),
+enum NextResponse {
+    Buffered(EncodedResponse),
     Large { first: i64 },
 }
 
-impl Upstream {
+impl UpstreamCall {
     /// Reads until `bytes` have arrived, and charges them to `client`.
     async fn fill(&mut self, bytes: usize, client: &Opened) -> Result<(), Status> {
-        while self.arrived.len() < bytes {
+        while self.buffer.len() < bytes {
             if let Some(status) = &self.failure {
                 return Err(status.clone());
             }
             match self.call.answers.next().await {
-                Some(Ok(chunk)) => self.arrived.extend_from_slice(&chunk.bytes),
+                Some(Ok(chunk)) => self.buffer.extend_from_slice(&chunk.bytes),
                 Some(Err(status)) => self.failure = Some(status),
                 None => self.failure = Some(Status::new(Code::Unavailable, "the server ended the watch")),
             }
-            self.held = None;
-            self.held = client.waits(self.arrived.capacity().max(bytes));
+            self.permit = None;
+            self.permit = client.waits(self.buffer.capacity().max(bytes));
         }
         Ok(())
     }
 
     async fn next_length(&mut self, client: &Opened) -> Result<usize, Status> {
-        if self.arrived.len() < FRAME_HEAD_BYTES {
+        if self.buffer.len() < FRAME_HEAD_BYTES {
             // A quiet watch keeps no buffer.
-            (self.arrived, self.held) = (BytesMut::from(&self.arrived[..]), None);
+            (self.buffer, self.permit) = (BytesMut::from(&self.buffer[..]), None);
         }
         self.fill(FRAME_HEAD_BYTES, client).await?;
-        Ok(announced(&self.arrived).expect("the head has arrived"))
+        Ok(announced(&self.buffer).expect("the head has arrived"))
     }
 
-    /// Looks at the beginning of the next response, and leaves it.
-    async fn peek(&mut self, client: &Opened) -> Result<Next, Status> {
+    /// Reads the revision of the next response's first event, without consuming the response.
+    async fn peek(&mut self, client: &Opened) -> Result<NextResponse, Status> {
         let length = self.next_length(client).await?;
         loop {
-            let mut passage = Passage::new(length, &[]);
-            passage.pass(&mut self.arrived[FRAME_HEAD_BYTES..].into(), &mut Vec::new()).ok_or_else(no_watch)?;
-            match passage.first_event_revision {
-                Some(first) => return Ok(Next::Large { first }),
-                None if passage.is_over() => return Err(no_watch()),
-                None => self.fill((2 * self.arrived.len()).min(FRAME_HEAD_BYTES + length), client).await?,
+            let mut passthrough = Passthrough::new(length, &[]);
+            passthrough
+                .forward(&mut self.buffer[FRAME_HEAD_BYTES..].into(), &mut Vec::new())
+                .ok_or_else(malformed_response)?;
+            match passthrough.first_event_revision {
+                Some(first) => return Ok(NextResponse::Large { first }),
+                None if passthrough.is_complete() => return Err(malformed_response()),
+                None => self.fill((2 * self.buffer.len()).min(FRAME_HEAD_BYTES + length), client).await?,
             }
         }
     }
 
-    /// Takes the next response, unless it is a fragment or too long to be held for so many `watchers`.
-    async fn next(&mut self, watchers: usize, client: &Opened) -> Result<Next, Status> {
+    /// Consumes the next response, unless it is a fragment or too large to buffer for this number of `watchers`.
+    async fn next(&mut self, watchers: usize, client: &Opened) -> Result<NextResponse, Status> {
         let end = FRAME_HEAD_BYTES + self.next_length(client).await?;
         let bytes_max = match watchers {
-            ..=1 if client.has_room_for_answer(end) => WHOLE_BYTES_EACH,
+            ..=1 if client.has_room_for_answer(end) => BUFFERED_BYTES_PER_WATCHER,
             ..=1 => turns::LARGE_BYTES as usize,
-            _ => (watchers * WHOLE_BYTES_EACH).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
+            _ => (watchers * BUFFERED_BYTES_PER_WATCHER).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
         };
         if end > bytes_max {
             return self.peek(client).await;
@@ -179,169 +181,179 @@ impl Upstream {
         self.fill(end, client).await?;
 
         turns::made(end as u64);
-        let body = client.keep_answer(Bytes::copy_from_slice(&self.arrived[FRAME_HEAD_BYTES..end]));
-        let response = WatchResponse::decode(body.clone()).map_err(|_| no_watch())?;
+        let body = client.keep_answer(Bytes::copy_from_slice(&self.buffer[FRAME_HEAD_BYTES..end]));
+        let response = WatchResponse::decode(body.clone()).map_err(|_| malformed_response())?;
         if response.fragment {
             return self.peek(client).await;
         }
-        self.arrived.advance(end);
-        Ok(Next::Whole(Part { body, response }))
+        self.buffer.advance(end);
+        Ok(NextResponse::Buffered(EncodedResponse { body, response }))
     }
 }
 
-fn no_watch() -> Status {
+fn malformed_response() -> Status {
     Status::new(Code::Internal, "the server answers what is no watch")
 }
 
 /// One watch at the cluster, and its position.
 pub(super) struct Source {
     proxy: Arc<Proxy>,
-    pub(super) terms: Arc<Terms>,
+    pub(super) params: Arc<WatchParams>,
     cursor: WatchCursor,
     is_created: bool,
-    /// Whether everything that had happened when the last response was made has been heard.
+    /// Whether the watch had caught up with the member's revision at the last response.
     pub(super) is_in_sync: bool,
-    connection: Option<Upstream>,
-    pause: Duration,
-    /// The client for which it was made.
+    connection: Option<UpstreamCall>,
+    backoff: Duration,
+    /// The client that is charged for this watch's memory.
     client: Opened,
-    _held: Option<MemoryPermit>,
+    _permit: Option<MemoryPermit>,
 }
 
 impl Source {
-    /// Nothing is asked before [`Self::hear`]. Returns `None` if the client has no room for a new watcher.
-    pub(super) fn create(proxy: Arc<Proxy>, client: &Opened, terms: Arc<Terms>, start_revision: i64) -> Option<Self> {
-        let held = client.take(Resource::Watchers, Self::bytes(&terms), || Priority::Ordinary)?;
-        Some(Self::new(proxy, client, terms, start_revision, Some(held)))
+    /// Creates a watch, which connects in the first [`Self::receive`]. Returns `None` if the client's memory budget does not
+    /// allow another watcher.
+    pub(super) fn create(
+        proxy: Arc<Proxy>,
+        client: &Opened,
+        params: Arc<WatchParams>,
+        start_revision: i64,
+    ) -> Option<Self> {
+        let permit = client.take(Resource::Watchers, Self::bytes(&params), || Priority::Ordinary)?;
+        Some(Self::new(proxy, client, params, start_revision, Some(permit)))
     }
 
-    /// Continues a watcher that stands. It is never refused, because it needs this just when answers fill the budget.
-    pub(super) fn resume(proxy: Arc<Proxy>, client: &Opened, terms: Arc<Terms>, start_revision: i64) -> Self {
-        let held = client.count(Resource::Watchers, Self::bytes(&terms));
-        Self { is_created: true, ..Self::new(proxy, client, terms, start_revision, held) }
+    /// Continues an existing watcher. This is never refused, because it is needed exactly when unread responses fill the
+    /// budget.
+    pub(super) fn resume(proxy: Arc<Proxy>, client: &Opened, params: Arc<WatchParams>, start_revision: i64) -> Self {
+        let permit = client.count(Resource::Watchers, Self::bytes(&params));
+        Self { is_created: true, ..Self::new(proxy, client, params, start_revision, permit) }
     }
 
-    fn bytes(terms: &Terms) -> usize {
-        SOURCE_BYTES + 2 * terms.bytes()
+    fn bytes(params: &WatchParams) -> usize {
+        SOURCE_BYTES + 2 * params.bytes()
     }
 
     fn new(
         proxy: Arc<Proxy>,
         client: &Opened,
-        terms: Arc<Terms>,
+        params: Arc<WatchParams>,
         start_revision: i64,
-        _held: Option<MemoryPermit>,
+        _permit: Option<MemoryPermit>,
     ) -> Self {
         Self {
             proxy,
-            terms,
+            params,
             cursor: WatchCursor::at(start_revision),
             is_created: false,
             is_in_sync: false,
             connection: None,
-            pause: RETRY_PAUSE,
+            backoff: BACKOFF_MIN,
             client: client.clone(),
-            _held,
+            _permit,
         }
     }
 
-    /// The revision up to which everything was heard.
+    /// Returns the revision up to which all events have been received.
     pub(super) fn position(&self) -> i64 {
         self.cursor.start_revision() - 1
     }
 
-    /// Asks how far the watch is; the answer comes once it has told everything.
-    pub(super) fn ask_progress(&self) {
+    /// Requests a progress notification. The member sends it after all pending events.
+    pub(super) fn request_progress(&self) {
         if let Some(connection) = &self.connection {
             let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-            // One that waits already asks the same.
+            // If the queue is full, it already holds a progress request.
             let _ = connection.call.requests.try_send(framed(&request));
         }
     }
 
-    /// Whether the cluster is being heard.
     pub(super) fn is_connected(&self) -> bool {
         self.connection.is_some()
     }
 
-    /// The next thing that happens; an error is the client's to know. May be dropped and called again while connected.
-    pub(super) async fn hear(&mut self, watchers: usize) -> Result<Heard, Status> {
+    /// Waits for the next response. An error must be passed to the client. This is cancel-safe while the watch is connected.
+    pub(super) async fn receive(&mut self, watchers: usize) -> Result<SourceEvent, Status> {
         let next = match &mut self.connection {
             Some(connection) => connection.next(watchers, &self.client).await,
             None => match self.connect().await {
-                Ok(()) => return Ok(Heard::Nothing),
+                Ok(()) => return Ok(SourceEvent::Nothing),
                 Err(status) => Err(status),
             },
         };
-        let is_refused_again = |Part { response, .. }: &Part, reason: Status| {
+        let is_refused_again = |EncodedResponse { response, .. }: &EncodedResponse, reason: Status| {
             self.is_created && response.created && response.cancel_reason.contains(&*reason.message)
         };
+
         match next {
-            Ok(Next::Large { first }) => Ok(Heard::Large { first }),
+            Ok(NextResponse::Large { first }) => Ok(SourceEvent::Large { first }),
             // The token has expired since the watch began. Only the client can get another, when it opens a new stream.
-            Ok(Next::Whole(part)) if is_refused_again(&part, INVALID_AUTH_TOKEN) => {
+            Ok(NextResponse::Buffered(encoded)) if is_refused_again(&encoded, INVALID_AUTH_TOKEN) => {
                 Err(Status::new(Code::Unavailable, "the proxy needs a new token to continue a watch"))
             }
-            // A member takes no watcher while unread events fill its budget.
-            Ok(Next::Whole(part)) if is_refused_again(&part, TOO_MANY_REQUESTS) => {
-                self.retry(Status::new(Code::Unavailable, part.response.cancel_reason)).await
+            // A member refuses new watchers while unread events fill its budget.
+            Ok(NextResponse::Buffered(encoded)) if is_refused_again(&encoded, TOO_MANY_REQUESTS) => {
+                self.retry(Status::new(Code::Unavailable, encoded.response.cancel_reason)).await
             }
-            Ok(Next::Whole(part)) => {
-                self.pause = RETRY_PAUSE;
-                Ok(self.take(part.body, part.response))
+            Ok(NextResponse::Buffered(encoded)) => {
+                self.backoff = BACKOFF_MIN;
+                Ok(self.process(encoded.body, encoded.response))
             }
             Err(status) => self.retry(status).await,
         }
     }
 
-    /// Passes on the events for which [`Self::hear`] returned [`Heard::Large`], as fast as the watcher `id` takes them. No
-    /// other member can continue a message, so after an error the client has to resume.
-    pub(super) async fn relay(&mut self, id: i64, pieces: &mpsc::Sender<Piece>) -> Result<(), Status> {
+    /// Forwards the events for which [`Self::receive`] returned [`SourceEvent::Large`], as fast as the watcher `id` reads them.
+    /// No other member can continue a partly sent message, so after an error the client has to resume.
+    pub(super) async fn relay(&mut self, id: i64, chunks: &mpsc::Sender<RelayChunk>) -> Result<(), Status> {
         let connection = self.connection.as_mut().expect("something was heard");
         let namespace = self.proxy.settings.namespace.as_ref().map_or(&[][..], |namespace| namespace.prefix());
         loop {
             let length = connection.next_length(&self.client).await?;
-            connection.arrived.advance(FRAME_HEAD_BYTES);
-            let (mut passage, mut out) = (Passage::new(length, namespace), response_head(id, length));
+            connection.buffer.advance(FRAME_HEAD_BYTES);
+            let (mut passthrough, mut out) = (Passthrough::new(length, namespace), response_head(id, length));
             loop {
                 turns::next(&self.client).await;
-                out.reserve_exact(connection.arrived.len());
-                passage.pass(&mut connection.arrived, &mut out).ok_or_else(no_watch)?;
+                out.reserve_exact(connection.buffer.len());
+                passthrough.forward(&mut connection.buffer, &mut out).ok_or_else(malformed_response)?;
                 turns::made(out.len() as u64);
 
-                let chunk = Chunk { bytes: std::mem::take(&mut out).into(), messages: u64::from(passage.is_over()) };
+                let chunk =
+                    Chunk { bytes: std::mem::take(&mut out).into(), messages: u64::from(passthrough.is_complete()) };
                 // The caller notices if the client has gone.
-                let _ = pieces.send(Ok(Some(chunk))).await;
-                if passage.is_over() {
+                let _ = chunks.send(Ok(Some(chunk))).await;
+                if passthrough.is_complete() {
                     break;
                 }
-                connection.fill(connection.arrived.len() + 1, &self.client).await?;
+                connection.fill(connection.buffer.len() + 1, &self.client).await?;
             }
 
-            if !passage.is_fragment {
-                self.cursor.record_delivered(passage.last_event_revision);
-                self.is_in_sync = passage.last_event_revision == passage.header_revision;
+            if !passthrough.is_fragment {
+                self.cursor.record_delivered(passthrough.last_event_revision);
+                self.is_in_sync = passthrough.last_event_revision == passthrough.header_revision;
                 return Ok(());
             }
         }
     }
 
-    /// Ends the call at the member. The next one begins with the revision of the [`Heard::Large`] that was not relayed.
-    pub(super) fn hang_up_before(&mut self, first: i64) {
+    /// Closes the call to the member. The next call starts at `first`, the revision of the [`SourceEvent::Large`] that was not
+    /// relayed.
+    pub(super) fn disconnect_before(&mut self, first: i64) {
         (self.connection, self.cursor, self.is_in_sync) = (None, WatchCursor::at(first), false);
     }
 
     /// Makes `client` pay for what this watch holds from now on.
-    pub(super) fn hand_to(self, client: &Opened) -> Self {
+    pub(super) fn charge_to(self, client: &Opened) -> Self {
         Self { client: client.clone(), ..self }
     }
 
-    /// Counts what arrives while the client is behind, until this is dropped. The library's buffer of a stream cannot be seen, so a
-    /// little is read ahead. Only a watch that has more than that is charged the whole window.
+    /// Charges the client for the bytes that arrive while it is behind, until the future is dropped. The HTTP/2 library does
+    /// not expose a stream's buffer, so this reads a little ahead. Only a watch with more data than that is charged the whole
+    /// window.
     pub(super) async fn read_ahead(&mut self) -> Infallible {
         tokio::time::sleep(GRACE).await;
         if let Some(connection) = &mut self.connection
-            && connection.fill(AHEAD_BYTES_MAX, &self.client).await.is_ok()
+            && connection.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
             let _window = self.client.waits(WATCH_WINDOW_BYTES as usize);
             return std::future::pending().await;
@@ -350,38 +362,40 @@ impl Source {
     }
 
     async fn connect(&mut self) -> Result<(), Status> {
-        let create = WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.terms.request.clone() };
+        let create = WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.params.request.clone() };
         let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let call = self
             .proxy
             .balancer
-            .open_stream_with(Method::Watch, &self.terms.metadata, request, CallResponse::chunks)
+            .open_stream_with(Method::Watch, &self.params.metadata, request, CallResponse::chunks)
             .await?;
-        self.connection = Some(Upstream { call, arrived: BytesMut::new(), failure: None, held: None });
+        self.connection = Some(UpstreamCall { call, buffer: BytesMut::new(), failure: None, permit: None });
         Ok(())
     }
 
-    /// Takes note of a lost connection; gives back what no other member would say differently.
-    async fn retry(&mut self, status: Status) -> Result<Heard, Status> {
+    /// Drops the connection and backs off. Returns the error if a retry at another member would not help.
+    async fn retry(&mut self, status: Status) -> Result<SourceEvent, Status> {
         self.connection = None;
         self.is_in_sync = false;
-        if !passes(&status, &self.terms.metadata) {
+        if !is_retryable(&status, &self.params.metadata) {
             return Err(status);
         }
         tracing::debug!(reason = &*status.message, "a watch goes on at another endpoint");
-        let pause = self.pause;
-        self.pause = (2 * pause).min(RETRY_PAUSE_MAX);
-        tokio::time::sleep(pause).await;
-        Ok(Heard::Nothing)
+
+        let backoff = self.backoff;
+        self.backoff = (2 * backoff).min(BACKOFF_MAX);
+        tokio::time::sleep(backoff).await;
+        Ok(SourceEvent::Nothing)
     }
 
-    fn take(&mut self, message: Bytes, mut response: WatchResponse) -> Heard {
+    fn process(&mut self, message: Bytes, mut response: WatchResponse) -> SourceEvent {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let is_refused_again = response.created && response.canceled && self.is_created;
         if is_refused_again {
-            // Its client knows it as one that stands, and is told that it ends.
+            // The client knows this watcher as created, so it gets a plain cancellation.
             (response.created, response.watch_id) = (false, 0);
         }
+
         let body = match &self.proxy.settings.namespace {
             Some(namespace) if !response.events.is_empty() => {
                 namespace.strip_events(&mut response);
@@ -390,36 +404,39 @@ impl Source {
             _ if is_refused_again => response.encode_to_vec().into(),
             _ => message,
         };
-        let part = Part { body, response };
-        let response = &part.response;
+
+        let encoded = EncodedResponse { body, response };
+        let response = &encoded.response;
         self.cursor.record(response);
 
         if response.canceled {
-            return Heard::Over(part);
+            return SourceEvent::Canceled(encoded);
         }
         if response.created {
-            // Where nothing is left to catch up with, the store's revision is where the watch is.
+            // A watch that has no older events to catch up with is at the store's revision.
             self.is_in_sync = self.position() == revision;
-            return if std::mem::replace(&mut self.is_created, true) { Heard::Nothing } else { Heard::Created(part) };
+            return if std::mem::replace(&mut self.is_created, true) {
+                SourceEvent::Nothing
+            } else {
+                SourceEvent::Created(encoded)
+            };
         }
         if response.events.is_empty() {
             self.is_in_sync = true;
-            let was_asked_for = response.watch_id == ALL_WATCHERS;
-            return Heard::Progress { part, was_asked_for };
+            let was_requested = response.watch_id == ALL_WATCHERS;
+            return SourceEvent::Progress { encoded, was_requested };
         }
         let revisions = || response.events.iter().filter_map(event_revision);
         let (first, last) = (revisions().min().unwrap_or(0), revisions().max().unwrap_or(0));
         self.is_in_sync = last == revision;
-        Heard::Events { part, first, last }
+        SourceEvent::Events { encoded, first, last }
     }
 }
 
-/// When an event happened.
 pub(super) fn event_revision(event: &quorate_proto::mvccpb::Event) -> Option<i64> {
     event.kv.as_ref().map(|kv| kv.mod_revision)
 }
 
-/// The header of a part.
-pub(super) fn header_of(part: &Part) -> ResponseHeader {
-    part.response.header.unwrap_or_default()
+pub(super) fn header_of(encoded: &EncodedResponse) -> ResponseHeader {
+    encoded.response.header.unwrap_or_default()
 }

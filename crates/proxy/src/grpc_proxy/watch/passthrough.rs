@@ -1,12 +1,12 @@
-//! Passes a large `WatchResponse` on as its bytes arrive, and reads from them how far the watch is.
+//! Forwards a large `WatchResponse` as its bytes arrive, and reads the watch's revisions from them.
 //!
-//! The length of a message is sent before its keys are seen. So where a namespace is taken from a key, fields without a
-//! meaning take its place, and all lengths stay as they are.
+//! The length of a message is sent before its keys are seen. So a namespace prefix that is stripped from a key is replaced with
+//! padding fields, and all lengths stay the same.
 
 use bytes::{Buf, BytesMut};
 use prost::encoding::decode_varint;
 
-/// The tags of `WatchResponse`, of `Event`, and of `KeyValue`. A header has its revision where a key has its last change.
+/// The tags of `WatchResponse`, `Event` and `KeyValue`. A header's `revision` and a key's `mod_revision` have the same tag.
 const HEADER: u64 = 0x0a;
 const FRAGMENT: u64 = 0x38;
 const EVENT: u64 = 0x5a;
@@ -16,18 +16,18 @@ const KEY: u64 = 0x0a;
 const REVISION: u64 = 0x18;
 
 /// A `create_revision` of 0. The true one comes later, and protobuf keeps the last.
-const FILLER: [u8; 2] = [0x10, 0];
+const PADDING: [u8; 2] = [0x10, 0];
 /// The longest tag with its number or length.
 const FIELD_HEAD_BYTES_MAX: usize = 20;
 
-/// One message on its way.
+/// The state of one message that is being forwarded.
 #[derive(Default)]
-pub(super) struct Passage<'a> {
+pub(super) struct Passthrough<'a> {
     namespace: &'a [u8],
-    /// The bytes of the message that have not passed, and how many of the next ones need no look.
-    left: usize,
-    plain: usize,
-    /// The tags of the nested messages that have begun, each with the value of `left` at its end.
+    /// The bytes of the message that are not forwarded yet, and how many of the next ones are copied without parsing.
+    remaining: usize,
+    verbatim_bytes: usize,
+    /// The tags of the enclosing nested messages, each with the value of `remaining` at its end.
     path: Vec<(u64, usize)>,
     pub(super) header_revision: i64,
     pub(super) first_event_revision: Option<i64>,
@@ -35,37 +35,37 @@ pub(super) struct Passage<'a> {
     pub(super) is_fragment: bool,
 }
 
-impl<'a> Passage<'a> {
+impl<'a> Passthrough<'a> {
     pub(super) fn new(length: usize, namespace: &'a [u8]) -> Self {
-        Self { namespace, left: length, ..Self::default() }
+        Self { namespace, remaining: length, ..Self::default() }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.left == 0
+    pub(super) fn is_complete(&self) -> bool {
+        self.remaining == 0
     }
 
-    /// Moves as much of the message as it can from `input` to `out`. Returns `None` if the bytes are no such message.
-    pub(super) fn pass(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> Option<()> {
-        while self.left > 0 {
-            let bytes = &input[..self.left.min(input.len())];
-            let passed = if self.plain > 0 && !bytes.is_empty() {
-                let passed = self.plain.min(bytes.len());
-                out.extend_from_slice(&bytes[..passed]);
-                self.plain -= passed;
-                passed
-            } else if bytes.len() >= self.left.min(FIELD_HEAD_BYTES_MAX + self.namespace.len()) {
-                self.pass_field_head(bytes, out)?
+    /// Moves as much of the message as it can from `input` to `out`. Returns `None` if the message is malformed.
+    pub(super) fn forward(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> Option<()> {
+        while self.remaining > 0 {
+            let bytes = &input[..self.remaining.min(input.len())];
+            let consumed = if self.verbatim_bytes > 0 && !bytes.is_empty() {
+                let consumed = self.verbatim_bytes.min(bytes.len());
+                out.extend_from_slice(&bytes[..consumed]);
+                self.verbatim_bytes -= consumed;
+                consumed
+            } else if bytes.len() >= self.remaining.min(FIELD_HEAD_BYTES_MAX + self.namespace.len()) {
+                self.forward_field_head(bytes, out)?
             } else {
                 break;
             };
-            input.advance(passed);
-            self.left -= passed;
+            input.advance(consumed);
+            self.remaining -= consumed;
         }
         Some(())
     }
 
-    fn pass_field_head(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
-        self.path.retain(|&(_, end)| end < self.left);
+    fn forward_field_head(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+        self.path.retain(|&(_, end)| end < self.remaining);
         let mut rest = bytes;
         let (tag, value) = (decode_varint(&mut rest).ok()?, decode_varint(&mut rest).ok()?);
         let head = &bytes[..bytes.len() - rest.len()];
@@ -74,7 +74,7 @@ impl<'a> Passage<'a> {
             2 => usize::try_from(value).ok()?,
             _ => return None,
         };
-        let end = (self.left - head.len()).checked_sub(length)?;
+        let end = (self.remaining - head.len()).checked_sub(length)?;
 
         match (&self.path[..], tag) {
             ([], HEADER | EVENT) | ([(EVENT, _)], KV | PREV_KV) => self.path.push((tag, end)),
@@ -85,13 +85,13 @@ impl<'a> Passage<'a> {
                 self.first_event_revision.get_or_insert(self.last_event_revision);
             }
             ([_, _], KEY) if rest[..length.min(rest.len())].starts_with(self.namespace) => {
-                self.plain = length - self.namespace.len();
-                out.extend(FILLER.iter().cycle().take(self.namespace.len() / 2 * 2));
+                self.verbatim_bytes = length - self.namespace.len();
+                out.extend(PADDING.iter().cycle().take(self.namespace.len() / 2 * 2));
                 out.push(KEY as u8);
-                put_wide_varint(out, self.plain, head.len() - 1 + self.namespace.len() % 2);
+                put_wide_varint(out, self.verbatim_bytes, head.len() - 1 + self.namespace.len() % 2);
                 return Some(head.len() + self.namespace.len());
             }
-            _ => self.plain = length,
+            _ => self.verbatim_bytes = length,
         }
         out.extend_from_slice(head);
         Some(head.len())
@@ -134,17 +134,20 @@ mod tests {
     fn a_response_loses_its_namespace_and_keeps_its_length() {
         for namespace in ["", "/", "a/", &"n".repeat(201)] {
             let message = response(namespace).encode_to_vec();
-            for piece_bytes in [1, 7, 100, 10_000] {
-                let mut passage = Passage::new(message.len(), namespace.as_bytes());
+            for chunk_bytes in [1, 7, 100, 10_000] {
+                let mut passthrough = Passthrough::new(message.len(), namespace.as_bytes());
                 let (mut input, mut out) = (BytesMut::new(), Vec::new());
-                for piece in [&message[..], b"next"].concat().chunks(piece_bytes) {
-                    input.extend_from_slice(piece);
-                    passage.pass(&mut input, &mut out).unwrap();
+                for chunk in [&message[..], b"next"].concat().chunks(chunk_bytes) {
+                    input.extend_from_slice(chunk);
+                    passthrough.forward(&mut input, &mut out).unwrap();
                 }
 
                 assert_eq!((out.len(), &input[..]), (message.len(), &b"next"[..]));
                 assert_eq!(WatchResponse::decode(&out[..]).unwrap(), response(""));
-                assert_eq!((passage.header_revision, passage.last_event_revision, passage.is_fragment), (9, 7, true));
+                assert_eq!(
+                    (passthrough.header_revision, passthrough.last_event_revision, passthrough.is_fragment),
+                    (9, 7, true)
+                );
             }
         }
     }

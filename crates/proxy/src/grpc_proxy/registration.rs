@@ -4,7 +4,7 @@
 //! lease, so it disappears after the proxy has exited.
 
 use super::Proxy;
-use super::upstream::{placed, whole};
+use super::upstream::{apply_namespace, call_buffered};
 use http::HeaderMap;
 use quorate_net::client::balancer::Resend;
 use quorate_net::client::http2::message_body;
@@ -22,44 +22,44 @@ use std::time::Duration;
 
 /// Pause before a registration that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long the cluster may take to say who is registered, or to take note.
+/// The timeout for listing the registered proxies, and for renewing the lease.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub(super) struct Listing {
-    /// `--advertise-client-url`; empty: clients see the members themselves.
+/// The settings with which the proxy advertises and registers itself.
+pub(super) struct RegistrationSettings {
+    /// `--advertise-client-url`. If it is empty, clients see the members themselves.
     pub(super) advertised: String,
-    /// `--resolver-prefix`; empty: no registration.
+    /// `--resolver-prefix`. If it is empty, the proxy does not register.
     pub(super) prefix: String,
     /// `--resolver-ttl`, seconds.
     pub(super) ttl_seconds: i64,
 }
 
-/// This machine's name, which etcd's proxies give as theirs.
+/// Returns the host name, which etcd's proxies use as their member name.
 fn hostname() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// What clients are told of the members: the proxies that serve them.
+/// Returns the member list for clients, which lists the proxies instead of the members.
 pub(super) async fn members(proxy: &Proxy, metadata: &HeaderMap) -> MemberListResponse {
-    let Listing { advertised, prefix, .. } = &proxy.settings.listing;
-    let mut answer = MemberListResponse::default();
+    let RegistrationSettings { advertised, prefix, .. } = &proxy.settings.registration;
+    let mut response = MemberListResponse::default();
     if !prefix.is_empty() {
-        // As the caller, whom the cluster knows; whoever may not look is told of this proxy alone.
+        // The range uses the caller's credentials. A caller without permission sees only this proxy.
         if let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, registered(proxy, metadata)).await {
-            answer.header = found.header;
-            answer.members = found.kvs.iter().filter_map(|kv| read_entry(&kv.value)).collect();
+            response.header = found.header;
+            response.members = found.kvs.iter().filter_map(|kv| read_entry(&kv.value)).collect();
         }
     }
-    if answer.members.is_empty() {
+    if response.members.is_empty() {
         let client_ur_ls = vec![advertised.clone()];
-        answer.members.push(Member { name: hostname(), client_ur_ls, ..Member::default() });
+        response.members.push(Member { name: hostname(), client_ur_ls, ..Member::default() });
     }
-    answer
+    response
 }
 
 async fn registered(proxy: &Proxy, metadata: &HeaderMap) -> Result<RangeResponse, Status> {
-    let prefix = &proxy.settings.listing.prefix;
+    let prefix = &proxy.settings.registration.prefix;
     let request = RangeRequest {
         key: format!("{prefix}/").into(),
         range_end: format!("{prefix}0").into(),
@@ -68,9 +68,9 @@ async fn registered(proxy: &Proxy, metadata: &HeaderMap) -> Result<RangeResponse
     call(proxy, Method::Range, metadata, &request).await
 }
 
-/// Keeps this proxy registered until it is dropped.
+/// Keeps this proxy registered until the future is dropped.
 pub(super) async fn keep_registered(proxy: Arc<Proxy>) {
-    let Listing { advertised, ttl_seconds, .. } = &proxy.settings.listing;
+    let RegistrationSettings { advertised, ttl_seconds, .. } = &proxy.settings.registration;
     loop {
         match register(&proxy).await {
             Ok(lease) => {
@@ -85,7 +85,7 @@ pub(super) async fn keep_registered(proxy: Arc<Proxy>) {
 }
 
 async fn register(proxy: &Proxy) -> Result<i64, Status> {
-    let Listing { advertised, prefix, ttl_seconds } = &proxy.settings.listing;
+    let RegistrationSettings { advertised, prefix, ttl_seconds } = &proxy.settings.registration;
     let anonymous = HeaderMap::new();
     let grant = LeaseGrantRequest { ttl: *ttl_seconds, ..LeaseGrantRequest::default() };
     let granted: LeaseGrantResponse = call(proxy, Method::LeaseGrant, &anonymous, &grant).await?;
@@ -96,26 +96,26 @@ async fn register(proxy: &Proxy) -> Result<i64, Status> {
         ..PutRequest::default()
     };
     let _: quorate_proto::etcdserverpb::PutResponse = call(proxy, Method::Put, &anonymous, &put).await?;
-    *proxy.registration.lock() = Some(granted.id);
+    *proxy.registration_lease.lock() = Some(granted.id);
     Ok(granted.id)
 }
 
 /// Returns when the lease is gone, or cannot be renewed in time.
 async fn renew(proxy: &Proxy, lease: i64) {
-    let lifetime = Duration::from_secs(proxy.settings.listing.ttl_seconds.unsigned_abs());
+    let lifetime = Duration::from_secs(proxy.settings.registration.ttl_seconds.unsigned_abs());
     let mut renewed = tokio::time::Instant::now();
     while renewed.elapsed() < lifetime {
         tokio::time::sleep(lifetime / 3).await;
         let request = framed(&LeaseKeepAliveRequest { id: lease });
-        let asking = async {
-            let repeat = Resend::Harmless(request.clone());
-            let answer =
-                proxy.balancer.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
-            let answer = answer.messages(proxy.settings.answer_bytes_max).next().await?;
-            let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
-            Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))
+        let renewal = async {
+            let resend = Resend::Harmless(request.clone());
+            let response =
+                proxy.balancer.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), resend).await?;
+            let response = response.messages(proxy.settings.response_bytes_max).next().await?;
+            let response = response.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
+            Ok::<i64, Status>(response.map_or(0, |response| response.ttl))
         };
-        match tokio::time::timeout(TIMEOUT, asking).await {
+        match tokio::time::timeout(TIMEOUT, renewal).await {
             Ok(Ok(0)) => return,
             Ok(Ok(_)) => renewed = tokio::time::Instant::now(),
             Ok(Err(_)) | Err(_) => {}
@@ -123,29 +123,29 @@ async fn renew(proxy: &Proxy, lease: i64) {
     }
 }
 
-/// Takes this proxy from the list at once.
-pub(super) async fn leave(proxy: &Proxy) {
-    let Some(id) = proxy.registration.lock().take() else { return };
+/// Revokes the registration's lease, so that this proxy is unlisted at once.
+pub(super) async fn deregister(proxy: &Proxy) {
+    let Some(id) = proxy.registration_lease.lock().take() else { return };
     let (anonymous, revoke) = (HeaderMap::new(), LeaseRevokeRequest { id });
-    let leaving = call::<_, LeaseRevokeResponse>(proxy, Method::LeaseRevoke, &anonymous, &revoke);
-    if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(1), leaving).await {
+    let revocation = call::<_, LeaseRevokeResponse>(proxy, Method::LeaseRevoke, &anonymous, &revoke);
+    if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(1), revocation).await {
         tracing::warn!(error = &*status.message, "this proxy stays registered until its lease ends");
     }
 }
 
-/// A call in the clients' view: with `--namespace`, in it.
+/// Makes a call as a client of the proxy would, so within `--namespace`.
 async fn call<Q: Message, A: Message + Default>(
     proxy: &Proxy,
     method: Method,
     metadata: &HeaderMap,
     request: &Q,
 ) -> Result<A, Status> {
-    let message = placed(proxy, method, request.encode_to_vec().into())?;
-    let answer = whole(proxy, &proxy.unattributed, method, metadata.clone(), message).await?;
-    A::decode(answer).map_err(|_| Status::new(Code::Internal, "the server's answer is no message"))
+    let message = apply_namespace(proxy, method, request.encode_to_vec().into())?;
+    let response = call_buffered(proxy, &proxy.unattributed, method, metadata.clone(), message).await?;
+    A::decode(response).map_err(|_| Status::new(Code::Internal, "the server's answer is no message"))
 }
 
-/// A proxy's entry in the form of etcd's `naming/endpoints`.
+/// Returns a proxy's entry in the format of etcd's `naming/endpoints`.
 fn entry(address: &str, name: &str) -> String {
     json!({ "Op": 0, "Addr": address, "Metadata": json!({ "name": name }).to_string() }).to_string()
 }
@@ -153,8 +153,9 @@ fn entry(address: &str, name: &str) -> String {
 fn read_entry(value: &[u8]) -> Option<Member> {
     let entry: Value = serde_json::from_slice(value).ok()?;
     let address = entry.get("Addr")?.as_str()?.to_owned();
-    let about = entry.get("Metadata").and_then(Value::as_str).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let name = about.as_ref().and_then(|about| about.get("name")?.as_str()).unwrap_or_default().to_owned();
+    let metadata =
+        entry.get("Metadata").and_then(Value::as_str).and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let name = metadata.as_ref().and_then(|metadata| metadata.get("name")?.as_str()).unwrap_or_default().to_owned();
     Some(Member { name, client_ur_ls: vec![address], ..Member::default() })
 }
 
