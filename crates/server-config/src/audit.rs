@@ -1,14 +1,14 @@
 //! The flags of the audit log.
 
-use super::given::Lookup;
+use super::flag_values::FlagValues;
 use quorate_go_compat::{io_text, saved, word};
 use quorate_telemetry::audit::{AuditSettings, Rules};
 use quorate_telemetry::logging::LogRotation;
 
 /// Returns `None` if there is no audit log.
-pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<AuditSettings>, String> {
-    let (path, rules_path) = (given.text("quorate-audit-log"), given.text("quorate-audit-rules"));
-    let refuses_writes = given.text("quorate-audit-on-full") == "refuse";
+pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Option<AuditSettings>, String> {
+    let (path, rules_path) = (flags.text("quorate-audit-log"), flags.text("quorate-audit-rules"));
+    let refuses_writes = flags.text("quorate-audit-on-full") == "refuse";
     if path.is_empty() {
         let is_expected = refuses_writes || !rules_path.is_empty();
         let text = "--quorate-audit-rules and --quorate-audit-on-full need --quorate-audit-log";
@@ -19,10 +19,10 @@ pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<AuditSettings>, Strin
     let rules = if rules_path.is_empty() { Ok(Rules::default()) } else { read().and_then(|text| Rules::parse(&text)) };
     let rules = rules.map_err(|reason| format!("--quorate-audit-rules={rules_path}: {reason}"))?;
 
-    let megabytes = given.unsigned("quorate-audit-max-megabytes");
+    let megabytes = flags.unsigned("quorate-audit-max-megabytes");
     let rotation = LogRotation {
         bytes_max: if megabytes == 0 { u64::MAX } else { megabytes.saturating_mul(1 << 20) },
-        files_max: usize::try_from(given.unsigned("quorate-audit-max-files")).unwrap_or(usize::MAX),
+        files_max: usize::try_from(flags.unsigned("quorate-audit-max-files")).unwrap_or(usize::MAX),
         days_max: 0,
         compress: false,
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// etcd's lifetime of a token that names none.
+/// etcd's default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// `--auth-token`, with `--auth-token-ttl`.
@@ -34,7 +34,7 @@ pub struct JwtOptions {
     pub ttl: Duration,
 }
 
-/// A signature's kind, named as in a token's `alg`.
+/// A signature algorithm, named as in a token's `alg`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignMethod {
     /// HMAC over a hash.
@@ -78,21 +78,21 @@ const METHODS: [(&str, SignMethod); 13] = [
 ];
 
 impl SignMethod {
-    /// The method of a name.
+    /// Finds a method by its name in `alg`.
     pub fn find(name: &str) -> Option<Self> {
         METHODS.iter().find(|(known, _)| *known == name).map(|(_, method)| *method)
     }
 
-    /// The name.
+    /// Returns the method's name in `alg`.
     pub fn name(self) -> &'static str {
         METHODS.iter().find(|(_, method)| *method == self).map(|(name, _)| *name).expect("every method is listed")
     }
 }
 
-/// Why `--auth-token` can't be followed, in etcd's words.
+/// etcd's error for an invalid `--auth-token`.
 pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// Reads the flag. `ttl_s` is `--auth-token-ttl`; 0 means etcd's default. Settings that nobody knows go into `unknown`.
+/// Parses the flag. `ttl_s` is `--auth-token-ttl`, where 0 means etcd's default. Unknown JWT options are added to `unknown`.
 pub fn parse(text: &str, ttl_s: u64, unknown: &mut Vec<String>) -> Result<TokenOptions, &'static str> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
@@ -115,21 +115,21 @@ pub fn parse(text: &str, ttl_s: u64, unknown: &mut Vec<String>) -> Result<TokenO
 }
 
 fn jwt(settings: &BTreeMap<&str, &str>, unknown: &mut Vec<String>) -> Result<JwtOptions, &'static str> {
-    let given = |name: &str| settings.get(name).copied().filter(|value| !value.is_empty());
-    let ttl = match given("ttl") {
+    let option = |name: &str| settings.get(name).copied().filter(|value| !value.is_empty());
+    let ttl = match option("ttl") {
         None => TTL_DEFAULT,
         Some(text) => {
             let nanoseconds = quorate_go_compat::parse_nanoseconds(text).map_err(|_| INVALID_OPTIONS)?;
             Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
         }
     };
-    let method = given("sign-method").and_then(SignMethod::find).ok_or(INVALID_OPTIONS)?;
+    let method = option("sign-method").and_then(SignMethod::find).ok_or(INVALID_OPTIONS)?;
     let known = ["sign-method", "pub-key", "priv-key", "ttl"];
     unknown.extend(settings.keys().filter(|name| !known.contains(name)).map(|name| (*name).to_owned()));
     Ok(JwtOptions {
         method,
-        public_key: given("pub-key").map(PathBuf::from),
-        private_key: given("priv-key").map(PathBuf::from),
+        public_key: option("pub-key").map(PathBuf::from),
+        private_key: option("priv-key").map(PathBuf::from),
         ttl,
     })
 }

@@ -1,4 +1,4 @@
-//! Turns the given values into a consistent [`Config`]: fills in defaults, derives values, and checks the rules between
+//! Turns the flag values into a consistent [`Config`]: fills in defaults, derives values, and checks the rules between
 //! settings.
 
 use super::auth_token::{self, TokenOptions};
@@ -6,13 +6,13 @@ use super::backup::BackupSettings;
 use super::cluster::{ClusterSettings, InitialClusterState, member_text, parse_cluster};
 use super::discovery;
 use super::dns::DnsSettings;
-use super::given::{Lookup, Note, Values};
+use super::flag_values::{FlagValues, Note, Values};
 use super::integrity::{self, IntegritySettings};
 use super::operability::{self, Operability};
-use super::parts::{
+use super::sections::{
     ClientSettings, ConsensusSettings, LimitSettings, LogSettings, PeerSettings, connection_settings, http_settings,
 };
-use super::security::{self, Listening};
+use super::security::{self, ListenAddresses};
 use super::{audit, dns};
 use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::urls::{self, Address};
@@ -27,7 +27,7 @@ pub struct Config {
     pub cluster: ClusterSettings,
     /// `--data-dir`, resolved, and `--wal-dir`.
     pub directories: DataDirectories,
-    /// The pace of elections and checkpoints.
+    /// The timing of elections and checkpoints.
     pub consensus: ConsensusSettings,
     /// The bounds of requests and of the store.
     pub limits: LimitSettings,
@@ -35,9 +35,9 @@ pub struct Config {
     pub clients: ClientSettings,
     /// The port for other members.
     pub peers: PeerSettings,
-    /// The form and the destinations of the process's log.
+    /// The format and the destinations of the server's log.
     pub log: LogSettings,
-    /// What is done for the data.
+    /// Corruption checks and the NOSPACE alarm.
     pub integrity: IntegritySettings,
     /// The DNS server, if it is on.
     pub dns: Option<DnsSettings>,
@@ -51,22 +51,22 @@ pub struct Config {
     pub bcrypt_cost: u64,
     /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
-    /// How it is watched over.
+    /// Compaction, metrics, log rotation and tracing.
     pub operability: Operability,
-    /// What is to be logged about the settings themselves.
+    /// The messages about these settings, which are logged once the log is open.
     pub notes: Vec<Note>,
 }
 
-/// Applies defaults and rules; the error is in etcd's words where etcd has the rule.
+/// Applies the defaults and validates the result. An error has etcd's text if etcd has the same rule.
 pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, String> {
-    let given = Lookup(values);
-    let name = given.text("name").to_owned();
-    let data_dir: PathBuf = given.optional("data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
-    let consensus = ConsensusSettings::resolve(&given)?;
-    let limits = LimitSettings::resolve(&given, &mut notes);
+    let flags = FlagValues(values);
+    let name = flags.text("name").to_owned();
+    let data_dir: PathBuf = flags.optional("data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
+    let consensus = ConsensusSettings::resolve(&flags)?;
+    let limits = LimitSettings::resolve(&flags, &mut notes);
 
-    let listen_client_urls = given.listening("listen-client-urls")?;
-    let listen_client_http_urls = given.listening("listen-client-http-urls")?;
+    let listen_client_urls = flags.listen_addresses("listen-client-urls")?;
+    let listen_client_http_urls = flags.listen_addresses("listen-client-http-urls")?;
     if let Some(url) =
         listen_client_http_urls.iter().find(|url| listen_client_urls.iter().any(|it| it.is_same_place(url)))
     {
@@ -74,36 +74,36 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         ));
     }
-    let listen_peer_urls = given.listening("listen-peer-urls")?;
+    let listen_peer_urls = flags.listen_addresses("listen-peer-urls")?;
     if listen_client_urls.is_empty() || listen_peer_urls.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
-    if given.0.contains_key("listen-client-urls") && !given.0.contains_key("advertise-client-urls") {
+    if flags.0.contains_key("listen-client-urls") && !flags.0.contains_key("advertise-client-urls") {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned());
     }
-    let initial_advertise_peer_urls = given.advertised("initial-advertise-peer-urls", &listen_peer_urls);
-    let advertise_client_urls = given.advertised("advertise-client-urls", &listen_client_urls);
+    let initial_advertise_peer_urls = flags.advertised("initial-advertise-peer-urls", &listen_peer_urls);
+    let advertise_client_urls = flags.advertised("advertise-client-urls", &listen_client_urls);
     check_hosts("initial-advertise-peer-urls", "must be \"host:port\"", &initial_advertise_peer_urls)?;
     let expected = "must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\"";
     check_hosts("advertise-client-urls", expected, &advertise_client_urls)?;
-    let initial_cluster_text = match given.is_given("initial-cluster") {
-        true => given.text("initial-cluster").to_owned(),
+    let initial_cluster_text = match flags.is_set("initial-cluster") {
+        true => flags.text("initial-cluster").to_owned(),
         false => member_text(&name, &initial_advertise_peer_urls),
     };
-    if given.text("discovery-fallback") == "proxy" {
+    if flags.text("discovery-fallback") == "proxy" {
         return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned());
     }
-    given.check_above_zero("compact-hash-check-time")?;
+    flags.check_positive_duration("compact-hash-check-time")?;
 
-    let operability = operability::resolve(&given, &mut notes)?;
+    let operability = operability::resolve(&flags, &mut notes)?;
     let for_clients: Vec<Address> = listen_client_urls.iter().chain(&listen_client_http_urls).cloned().collect();
     let listening =
-        Listening { client: &for_clients, peer: &listen_peer_urls, metrics: &operability.listen_metrics_urls };
-    let (client_tls, peer_tls) = security::resolve(&given, &data_dir, &listening, &mut notes)?;
+        ListenAddresses { client: &for_clients, peer: &listen_peer_urls, metrics: &operability.listen_metrics_urls };
+    let (client_tls, peer_tls) = security::resolve(&flags, &data_dir, &listening, &mut notes)?;
 
-    let directories = DataDirectories { data: data_dir, wal: given.optional("wal-dir") };
+    let directories = DataDirectories { data: data_dir, wal: flags.optional("wal-dir") };
     let initial_cluster = match parse_cluster(&initial_cluster_text) {
-        // Units and scripts outlive the clusters that they began.
+        // A member with data ignores this flag, so a stale value in a unit file or script must not stop it.
         Err(reason) if directories.has_store() => {
             notes.push(Note::warning("ignored: this member's data says who the members are", reason));
             BTreeMap::new()
@@ -111,34 +111,34 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         parsed => parsed?,
     };
     let mut unknown = Vec::new();
-    let tokens = auth_token::parse(given.text("auth-token"), given.unsigned("auth-token-ttl"), &mut unknown)?;
+    let tokens = auth_token::parse(flags.text("auth-token"), flags.unsigned("auth-token-ttl"), &mut unknown)?;
     notes.extend(unknown.into_iter().map(|setting| Note::warning("unknown JWT option", setting)));
 
     Ok(Config {
         cluster: ClusterSettings {
             name,
-            given_peer_urls: if given.is_given("initial-advertise-peer-urls") {
+            given_peer_urls: if flags.is_set("initial-advertise-peer-urls") {
                 initial_advertise_peer_urls.clone()
             } else {
                 Vec::new()
             },
             initial_advertise_peer_urls,
             initial_cluster,
-            initial_replicas: match given.text("quorate-initial-replicas") {
+            initial_replicas: match flags.text("quorate-initial-replicas") {
                 "" => BTreeMap::new(),
                 text => parse_cluster(text)?,
             },
-            finding: discovery::finding(&given)?,
-            initial_cluster_state: match given.text("initial-cluster-state") {
+            finding: discovery::finding(&flags)?,
+            initial_cluster_state: match flags.text("initial-cluster-state") {
                 "existing" => InitialClusterState::Existing,
                 "auto" => InitialClusterState::Auto,
                 _ => InitialClusterState::New,
             },
-            initial_cluster_token: given.text("initial-cluster-token").to_owned(),
-            is_replica: given.switch("quorate-replica"),
-            strict_reconfig_check: given.switch("strict-reconfig-check"),
-            max_learners: usize::try_from(given.number("max-learners")).unwrap_or(0),
-            force_new_cluster: given.switch("force-new-cluster"),
+            initial_cluster_token: flags.text("initial-cluster-token").to_owned(),
+            is_replica: flags.boolean("quorate-replica"),
+            strict_reconfig_check: flags.boolean("strict-reconfig-check"),
+            max_learners: usize::try_from(flags.number("max-learners")).unwrap_or(0),
+            force_new_cluster: flags.boolean("force-new-cluster"),
         },
         directories,
         consensus,
@@ -148,36 +148,36 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             listen_http_urls: listen_client_http_urls,
             advertise_urls: advertise_client_urls,
             tls: client_tls,
-            http: http_settings(&given),
-            connection: connection_settings(&given),
-            connections_max: given.unsigned("quorate-max-connections"),
-            memory_bytes: given.unsigned("quorate-client-memory-bytes"),
-            threads: usize::try_from(given.unsigned("quorate-client-threads")).unwrap_or(usize::MAX),
+            http: http_settings(&flags),
+            connection: connection_settings(&flags),
+            connections_max: flags.unsigned("quorate-max-connections"),
+            memory_bytes: flags.unsigned("quorate-client-memory-bytes"),
+            threads: usize::try_from(flags.unsigned("quorate-client-threads")).unwrap_or(usize::MAX),
         },
         peers: PeerSettings { listen_urls: listen_peer_urls, tls: peer_tls },
-        integrity: integrity::resolve(&given, &operability.features),
-        dns: dns::resolve(&given)?,
-        audit: audit::resolve(&given)?,
+        integrity: integrity::resolve(&flags, &operability.features),
+        dns: dns::resolve(&flags)?,
+        audit: audit::resolve(&flags)?,
         backup: BackupSettings {
-            can_rejoin: given.text("initial-cluster-state") == "auto",
-            to: given.text("quorate-backup-to").to_owned(),
-            key_file: given.optional("quorate-backup-key-file"),
-            hold_bytes: given.unsigned("quorate-backup-hold-bytes"),
+            can_rejoin: flags.text("initial-cluster-state") == "auto",
+            to: flags.text("quorate-backup-to").to_owned(),
+            key_file: flags.optional("quorate-backup-key-file"),
+            hold_bytes: flags.unsigned("quorate-backup-hold-bytes"),
         },
         tokens,
-        bcrypt_cost: given.unsigned("bcrypt-cost"),
-        unsafe_no_fsync: given.switch("unsafe-no-fsync"),
+        bcrypt_cost: flags.unsigned("bcrypt-cost"),
+        unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
         operability,
-        log: LogSettings::resolve(&given)?,
+        log: LogSettings::resolve(&flags)?,
         notes,
     })
 }
 
-/// Others are told these URLs, so each must name a host.
+/// Checks that each advertised URL has a host, since other machines connect to it.
 fn check_hosts(flag: &str, expected: &str, urls: &[String]) -> Result<(), String> {
-    let is_nowhere =
+    let lacks_host =
         |url: &&String| urls::parse(url).is_ok_and(|address| !address.is_unix() && address.host.is_empty());
-    match urls.iter().find(is_nowhere) {
+    match urls.iter().find(lacks_host) {
         Some(url) => Err(format!("--{flag} {:?} {expected} (unexpected empty host ({url}))", urls.join(","))),
         None => Ok(()),
     }

@@ -11,16 +11,17 @@ use std::collections::BTreeMap;
 pub struct ClusterSettings {
     /// `--name`.
     pub name: String,
-    /// Where members are told to connect.
+    /// `--initial-advertise-peer-urls`, or its default.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// The same if the operator gave them. They are right at every start, while the cluster's table may still name the place from
-    /// which the member was moved.
+    /// The same URLs if the operator set the flag, and otherwise none. They are right at every start, while the member table
+    /// may still have the address from which the member was moved.
     pub given_peer_urls: Vec<String>,
-    /// Names and peer URLs (sorted) of the first members.
+    /// The names and sorted peer URLs of the initial members.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
-    /// `--quorate-initial-replicas`: names and peer URLs of the replicas, which may have data when no first member has any.
+    /// `--quorate-initial-replicas`: the names and peer URLs of the replicas, which may have data when no initial member has
+    /// any.
     pub initial_replicas: BTreeMap<String, Vec<String>>,
-    /// How a member without data learns of the first members.
+    /// How a member without data finds the initial members.
     pub finding: Finding,
     /// Whether the cluster is new.
     pub initial_cluster_state: InitialClusterState,
@@ -39,11 +40,11 @@ pub struct ClusterSettings {
 /// `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InitialClusterState {
-    /// The members of `--initial-cluster` make it together.
+    /// The members of `--initial-cluster` bootstrap the cluster together.
     New,
-    /// This member was added to it.
+    /// This member was added to a running cluster.
     Existing,
-    /// The member finds out by asking the others.
+    /// The member polls the other members to decide.
     Auto,
 }
 
@@ -61,12 +62,12 @@ impl ClusterSettings {
         (members, cluster_id)
     }
 
-    /// The first members in the form of `--initial-cluster`.
+    /// Returns the initial members in the format of `--initial-cluster`.
     pub fn initial_cluster_text(&self) -> String {
         self.initial_cluster.iter().map(|(name, urls)| member_text(name, urls)).collect::<Vec<_>>().join(",")
     }
 
-    /// What a member without data must fulfil to help make a new cluster; etcd's words.
+    /// Checks the settings of a member without data that bootstraps a cluster. Errors have etcd's texts.
     pub fn verify_bootstrap(&self) -> Result<(), String> {
         if self.initial_cluster.is_empty() {
             return Err("initial cluster unset and no discovery URL found".to_owned());
@@ -97,7 +98,7 @@ impl ClusterSettings {
 
     /// Checks the settings of a replica without data. It can only join, so it must know of another member.
     pub fn verify_replica(&self) -> Result<(), &'static str> {
-        let knows_nobody = self.initial_cluster.keys().all(|name| *name == self.name);
+        let has_no_peers = self.initial_cluster.keys().all(|name| *name == self.name);
         match self.finding {
             _ if self.initial_cluster_state != InitialClusterState::Auto => {
                 Err("--quorate-replica needs --initial-cluster-state=auto")
@@ -105,14 +106,14 @@ impl ClusterSettings {
             Finding::Service(_) | Finding::Registry(_) => Err(
                 "--quorate-replica needs --initial-cluster or --discovery-srv: a discovery service would count it as a voter",
             ),
-            Finding::Listed if knows_nobody => {
+            Finding::Listed if has_no_peers => {
                 Err("--quorate-replica needs the voters of a cluster in --initial-cluster")
             }
             Finding::Listed | Finding::Dns { .. } => Ok(()),
         }
     }
 
-    /// What a member without data must fulfil to join a running cluster; etcd's words.
+    /// Checks the settings of a member without data that joins a running cluster. Errors have etcd's texts.
     pub fn verify_join(&self) -> Result<(), String> {
         self.own_initial_urls()?;
         self.verify_distinct_urls()
@@ -132,7 +133,7 @@ impl ClusterSettings {
     }
 }
 
-/// `a=http://x:1,a=http://x:2,b=http://y:1` to names with sorted URLs.
+/// Parses `a=http://x:1,a=http://x:2,b=http://y:1` into names with sorted URLs.
 pub fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {

@@ -1,33 +1,33 @@
-//! How the first members find each other: the flags about discovery, and every rule between them.
+//! The discovery flags, with which the initial members find each other, and the rules between these flags.
 
-use super::given::Lookup;
+use super::flag_values::FlagValues;
 use quorate_go_compat::urls::{Address, parse_endpoint};
 use quorate_net::tls::TlsSettings;
 use std::fmt;
 use std::time::Duration;
 
-/// How a member without data learns of the first members.
+/// How a member without data finds the initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// By `--initial-cluster`.
+    /// `--initial-cluster` lists the members.
     Listed,
-    /// `--discovery`: they tell each other at this URL of a v2 store.
+    /// `--discovery`: the members register at this URL of a v2 store.
     Service(String),
-    /// `--discovery-token` and `--discovery-endpoints`: they tell each other in a v3 store.
+    /// `--discovery-token` and `--discovery-endpoints`: the members register in a v3 store.
     Registry(Box<RegistrySettings>),
     /// `--discovery-srv` and `--discovery-srv-name`.
     Dns {
-        /// Whose records count.
+        /// The domain of the SRV records.
         domain: String,
-        /// What follows the service's usual name; empty: nothing.
+        /// The suffix of the SRV service name, which may be empty.
         service_name: String,
     },
 }
 
-/// A store with the v3 API at which the first members meet.
+/// The settings for a discovery service with the v3 API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistrySettings {
-    /// `--discovery-token`: what tells this cluster from others there.
+    /// `--discovery-token`, which distinguishes this cluster from others at the service.
     pub token: String,
     /// `--discovery-endpoints`.
     pub endpoints: Vec<Address>,
@@ -35,13 +35,13 @@ pub struct RegistrySettings {
     pub dial_timeout: Duration,
     /// `--discovery-request-timeout`.
     pub request_timeout: Duration,
-    /// `--discovery-keepalive-time` and `-timeout`; none: no pings.
+    /// `--discovery-keepalive-time` and `--discovery-keepalive-timeout`. `None` disables pings.
     pub keep_alive: Option<(Duration, Duration)>,
     /// Certificates and CAs.
     pub tls: TlsSettings,
-    /// Who this member is there.
+    /// The user name and password for the service.
     pub user: Option<(String, Password)>,
-    /// The token of such a user, where nobody has to log in.
+    /// An auth token for the service, which makes a login unnecessary.
     pub auth_token: Option<Password>,
 }
 
@@ -55,12 +55,12 @@ impl fmt::Debug for Password {
     }
 }
 
-/// There is one way to find the others.
-pub(super) fn finding(given: &Lookup<'_>) -> Result<Finding, String> {
-    let (service, domain) = (given.text("discovery"), given.text("discovery-srv"));
-    let (token, endpoints) = (given.text("discovery-token"), given.text("discovery-endpoints"));
-    let ways = [given.is_given("initial-cluster"), !service.is_empty(), !domain.is_empty(), !endpoints.is_empty()];
-    if ways.into_iter().filter(|way| *way).count() > 1 {
+/// Returns the discovery method. Fails if the flags select more than one.
+pub(super) fn finding(flags: &FlagValues<'_>) -> Result<Finding, String> {
+    let (service, domain) = (flags.text("discovery"), flags.text("discovery-srv"));
+    let (token, endpoints) = (flags.text("discovery-token"), flags.text("discovery-endpoints"));
+    let methods = [flags.is_set("initial-cluster"), !service.is_empty(), !domain.is_empty(), !endpoints.is_empty()];
+    if methods.into_iter().filter(|is_selected| *is_selected).count() > 1 {
         let other = if service.is_empty() { "discovery-endpoints" } else { "discovery" };
         return Err(format!(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"{other}\" or \
@@ -72,25 +72,26 @@ pub(super) fn finding(given: &Lookup<'_>) -> Result<Finding, String> {
     }
     Ok(match (service, domain, endpoints) {
         ("", "", "") => Finding::Listed,
-        ("", "", endpoints) => Finding::Registry(Box::new(registry(given, token, endpoints)?)),
+        ("", "", endpoints) => Finding::Registry(Box::new(registry(flags, token, endpoints)?)),
         ("", domain, _) => {
-            Finding::Dns { domain: domain.to_owned(), service_name: given.text("discovery-srv-name").to_owned() }
+            Finding::Dns { domain: domain.to_owned(), service_name: flags.text("discovery-srv-name").to_owned() }
         }
         (service, ..) => Finding::Service(service.to_owned()),
     })
 }
 
-fn registry(given: &Lookup<'_>, token: &str, endpoints: &str) -> Result<RegistrySettings, String> {
+fn registry(flags: &FlagValues<'_>, token: &str, endpoints: &str) -> Result<RegistrySettings, String> {
     let tls = TlsSettings {
-        cert_file: given.optional("discovery-cert"),
-        key_file: given.optional("discovery-key"),
-        trusted_ca_file: given.optional("discovery-cacert"),
-        trusts_everybody: given.switch("discovery-insecure-skip-tls-verify"),
-        server_name: given.optional("discovery-server-name"),
+        cert_file: flags.optional("discovery-cert"),
+        key_file: flags.optional("discovery-key"),
+        trusted_ca_file: flags.optional("discovery-cacert"),
+        trusts_everybody: flags.boolean("discovery-insecure-skip-tls-verify"),
+        server_name: flags.optional("discovery-server-name"),
         ..TlsSettings::default()
     };
-    // As in etcd's clients: whatever is said about TLS asks for it, where an endpoint itself leaves it open.
-    let is_encrypted = tls != TlsSettings::default() || !given.switch("discovery-insecure-transport");
+    // As in etcd's clients, any TLS setting enables TLS for the endpoints that have no scheme.
+    let is_encrypted = tls != TlsSettings::default() || !flags.boolean("discovery-insecure-transport");
+
     let mut addresses = Vec::new();
     for endpoint in endpoints.split(',') {
         if endpoint.trim().is_empty() {
@@ -102,11 +103,12 @@ fn registry(given: &Lookup<'_>, token: &str, endpoints: &str) -> Result<Registry
             addresses.push(address);
         }
     }
+
     if token.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return Err(format!("--discovery-token: {token:?} is no part of a key's path"));
     }
-    let or_seconds = |name, seconds| given.above_zero(name).unwrap_or(Duration::from_secs(seconds));
-    let keep_alive = given.above_zero("discovery-keepalive-time");
+    let or_seconds = |name, seconds| flags.positive_duration(name).unwrap_or(Duration::from_secs(seconds));
+    let keep_alive = flags.positive_duration("discovery-keepalive-time");
     Ok(RegistrySettings {
         token: token.to_owned(),
         endpoints: addresses,
@@ -115,12 +117,13 @@ fn registry(given: &Lookup<'_>, token: &str, endpoints: &str) -> Result<Registry
         keep_alive: keep_alive
             .map(|interval| (interval.max(Duration::from_secs(1)), or_seconds("discovery-keepalive-timeout", 6))),
         tls,
-        user: user(given.text("discovery-user"), given.text("discovery-password"))?,
-        auth_token: given.optional("discovery-auth-token").map(Password),
+        user: user(flags.text("discovery-user"), flags.text("discovery-password"))?,
+        auth_token: flags.optional("discovery-auth-token").map(Password),
     })
 }
 
-/// The password stands in one of two places. Half of what proves who one is would be taken for nobody.
+/// The password is either in `NAME:PASSWORD` or in its own flag. A name or a password alone is refused, because the member
+/// would silently connect as anonymous.
 fn user(name: &str, password: &str) -> Result<Option<(String, Password)>, String> {
     let (name, password) = match (name.split_once(':'), password) {
         (Some((name, password)), "") => (name, password),
@@ -150,8 +153,8 @@ mod tests {
 
     #[test]
     fn a_registry_is_described_as_to_etcds_clients() {
-        let given = ["--discovery-token=t", "--discovery-endpoints=a:1,http://b:2,a:1"];
-        let Ok(Finding::Registry(plain)) = read(&given) else { panic!("good settings") };
+        let flags = ["--discovery-token=t", "--discovery-endpoints=a:1,http://b:2,a:1"];
+        let Ok(Finding::Registry(plain)) = read(&flags) else { panic!("good settings") };
         let urls = |registry: &RegistrySettings| -> Vec<String> {
             registry.endpoints.iter().map(Address::to_string).collect()
         };
@@ -161,10 +164,10 @@ mod tests {
         for flag in
             ["--discovery-insecure-skip-tls-verify", "--discovery-cacert=x", "--discovery-insecure-transport=false"]
         {
-            let Ok(Finding::Registry(encrypted)) = read(&[&given[..], &[flag]].concat()) else { panic!("{flag}") };
+            let Ok(Finding::Registry(encrypted)) = read(&[&flags[..], &[flag]].concat()) else { panic!("{flag}") };
             assert_eq!(urls(&encrypted), ["https://a:1", "http://b:2"], "{flag}");
         }
-        let user = |flags: &[&str]| match read(&[&given[..], flags].concat()) {
+        let user = |extra: &[&str]| match read(&[&flags[..], extra].concat()) {
             Ok(Finding::Registry(registry)) => Ok(registry.user.map(|(name, password)| (name, password.0))),
             other => Err(other),
         };
@@ -175,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_lead_nowhere_are_explained() {
-        for (arguments, said) in [
+    fn invalid_discovery_flags_are_explained() {
+        for (arguments, expected) in [
             (&["--discovery-token=t"][..], "both --discovery-token and --discovery-endpoints must be set"),
             (&["--discovery-endpoints=a:1"], "both --discovery-token and --discovery-endpoints must be set"),
             (&["--discovery-token=t", "--discovery-endpoints=a:1,"], "must not contain empty endpoints"),
@@ -190,7 +193,7 @@ mod tests {
             (&["--discovery-token=t", "--discovery-endpoints=a:1", "--discovery-srv=b"], "multiple discovery"),
         ] {
             let reason = read(arguments).expect_err("refused");
-            assert!(reason.contains(said), "{arguments:?}: {reason}");
+            assert!(reason.contains(expected), "{arguments:?}: {reason}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The flags of the DNS server.
 
-use super::given::Lookup;
+use super::flag_values::FlagValues;
 use quorate_dns::Origin;
 use quorate_go_compat::urls::host_and_port;
 use quorate_go_compat::word;
@@ -22,13 +22,13 @@ pub struct DnsSettings {
 }
 
 /// Returns `None` if the server is off.
-pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<DnsSettings>, String> {
-    let zone = given.text("quorate-dns-zone");
+pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Option<DnsSettings>, String> {
+    let zone = flags.text("quorate-dns-zone");
     let origin = Origin::parse(zone)
         .ok_or_else(|| format!("--quorate-dns-zone: {zone:?} is no domain name; write one like quorate.internal"))?;
 
     // An empty prefix would publish every key that looks like a record.
-    let mut prefix = word::bytes(given.text("quorate-dns-prefix"));
+    let mut prefix = word::bytes(flags.text("quorate-dns-prefix"));
     if prefix.is_empty() {
         return Err("--quorate-dns-prefix is empty; name the keys that are published, like services/".to_owned());
     }
@@ -37,12 +37,12 @@ pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<DnsSettings>, String>
     }
 
     // A shorter bound would fail queries during every election.
-    let max_age = given.above_zero("quorate-dns-max-age");
-    if max_age.is_some_and(|age| age.as_secs() == 0) || given.text("quorate-dns-max-age").starts_with('-') {
+    let max_age = flags.positive_duration("quorate-dns-max-age");
+    if max_age.is_some_and(|age| age.as_secs() == 0) || flags.text("quorate-dns-max-age").starts_with('-') {
         return Err("--quorate-dns-max-age must be at least 1s, or 0 for no bound".to_owned());
     }
 
-    let address = given.text("quorate-dns-listen");
+    let address = flags.text("quorate-dns-listen");
     if address.is_empty() {
         return Ok(None);
     }

@@ -7,9 +7,9 @@ use quorate_go_compat::parse_bool;
 /// The maturity of a feature gate in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Off unless asked for.
+    /// Off by default.
     Alpha,
-    /// On unless switched off.
+    /// On by default.
     Beta,
 }
 
@@ -23,14 +23,11 @@ impl Stage {
     }
 }
 
-/// A switch of `--feature-gates`.
+/// A gate of `--feature-gates`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeatureGate {
-    /// As it is written.
     pub name: &'static str,
-    /// Its stage.
     pub stage: Stage,
-    /// Without the flag.
     pub default: bool,
 }
 
@@ -41,7 +38,7 @@ const fn gate(name: &'static str, stage: Stage, default: bool) -> FeatureGate {
 const ALL_ALPHA: usize = 0;
 const ALL_BETA: usize = 1;
 
-/// Every gate, by name. The first two switch all others of their stage that are not named themselves.
+/// All gates, sorted by name. The first two set every gate of their stage that the flag does not name.
 pub(super) const FEATURE_GATES: [FeatureGate; 11] = [
     gate("AllAlpha", Stage::Alpha, false),
     gate("AllBeta", Stage::Beta, false),
@@ -82,7 +79,7 @@ impl Default for Features {
 }
 
 impl Features {
-    /// Reads `NAME=true,NAME=false`; the reason in Go's words if it cannot be read.
+    /// Parses `NAME=true,NAME=false`. An error has etcd's text.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut named: [Option<bool>; FEATURE_GATES.len()] = [None; FEATURE_GATES.len()];
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -104,17 +101,17 @@ impl Features {
         Ok(features)
     }
 
-    /// Whether a gate is open; `name` is one of `FEATURE_GATES`.
+    /// Returns whether a gate is enabled. `name` is one of `FEATURE_GATES`.
     pub fn is_enabled(&self, name: &str) -> bool {
         self.all().any(|(gate, enabled)| gate.name == name && enabled)
     }
 
-    /// Every gate and what it is set to.
+    /// Returns every gate with its value.
     pub fn all(&self) -> impl Iterator<Item = (FeatureGate, bool)> {
         FEATURE_GATES.into_iter().zip(self.enabled)
     }
 
-    /// Gates that were moved away from their defaults.
+    /// Returns the names of the gates that differ from their defaults.
     pub fn changed(&self) -> impl Iterator<Item = &'static str> {
         let enabled = self.enabled;
         FEATURE_GATES.iter().zip(enabled).filter(|(gate, on)| gate.default != *on).map(|(gate, _)| gate.name)
@@ -137,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_gos_words() {
+    fn errors_have_gos_texts() {
         for (text, reason) in [
             ("Nonsense=true", "unrecognized feature gate: Nonsense"),
             ("CompactHashCheck", "missing bool value for CompactHashCheck"),

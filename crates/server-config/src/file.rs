@@ -1,10 +1,10 @@
 //! The configuration file: YAML or JSON with etcd's key names; durations are whole nanoseconds, empty values count as
 //! not given.
 
-use super::given::Note;
+use super::flag_values::Note;
 use super::table::{Flag, Kind, Section, find, find_setting};
 use super::value::check;
-use super::yaml::{self, Flaw, Map, Node, Value};
+use super::yaml::{self, FileError, Map, Node, Value};
 
 /// Keys of the maps within the map, and the flags that they stand for.
 const NESTED: &[(&str, &str)] = &[
@@ -20,7 +20,7 @@ const NESTED: &[(&str, &str)] = &[
     ("client-transport-security.allowed-hostname", "client-cert-allowed-hostname"),
     ("client-transport-security.skip-client-san-verification", "client-skip-client-san-verification"),
     ("client-transport-security.auto-tls", "auto-tls"),
-    // How the fields of etcd's settings are called that have no key of their own.
+    // The names of etcd's Go fields that have no key of their own.
     ("clienttlsinfo.crlfile", "client-crl-file"),
     ("peertlsinfo.crlfile", "peer-crl-file"),
     ("discovery-config.token", "discovery-token"),
@@ -55,7 +55,7 @@ const NESTED: &[(&str, &str)] = &[
     ("socket-options.reuse-address", "socket-reuse-address"),
 ];
 
-/// Sections in which a key that nobody reads could leave a door open: there an unknown one ends the start.
+/// The sections in which an unknown key stops the start, because ignoring it could weaken security.
 const SECURITY_SECTIONS: [&str; 6] = [
     "client-transport-security.",
     "clienttlsinfo.",
@@ -65,31 +65,31 @@ const SECURITY_SECTIONS: [&str; 6] = [
     "peertlsinfo.",
 ];
 
-/// Keys of etcd's that bound what it says to the discovery service; here that is always little.
+/// etcd's size limits for messages to and from the discovery service. Quorate ignores them, since these messages are small.
 const WITHOUT_EFFECT: [&str; 2] =
     ["discovery-config.client.max-recv-bytes", "discovery-config.client.max-request-bytes"];
 
-/// Flags whose values etcd does not look at in a file: whatever stands there (etcd's own sample has a value that the flag
-/// refuses) means the default.
-const UNREAD: [&str; 2] = ["discovery-fallback", "v2-deprecation"];
+/// Flags whose values etcd ignores in a file. Any value means the default, since etcd's own sample has one that the flag
+/// refuses.
+const IGNORED_VALUES: [&str; 2] = ["discovery-fallback", "v2-deprecation"];
 
 /// A value of a flag, and where the file gives it.
 struct Setting {
     flag: &'static Flag,
     text: String,
     /// The key with its sections, in lower case.
-    place: String,
+    key_path: String,
     line: usize,
 }
 
 /// Flags and their checked values, as texts of the command line.
 pub(crate) fn read(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<(&'static Flag, String)>, String> {
     let found = read_settings(bytes, notes)
-        .map_err(|Flaw { line, reason }| format!("configuration file: line {line}: {reason}"))?;
+        .map_err(|FileError { line, reason }| format!("configuration file: line {line}: {reason}"))?;
     Ok(found.into_iter().map(|setting| (setting.flag, setting.text)).collect())
 }
 
-fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, Flaw> {
+fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, FileError> {
     let document = yaml::read(bytes)?;
     notes.extend(document.repeats.into_iter().map(|repeat| repeated(repeat.key, repeat.earlier_line, repeat.line)));
 
@@ -97,11 +97,11 @@ fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, Fl
     match &document.root.value {
         Value::Null => {}
         Value::Map(map) => read_map("", map, &mut found, notes)?,
-        _ => return Err(Flaw::new(document.root.line, "expected keys and values")),
+        _ => return Err(FileError::new(document.root.line, "expected keys and values")),
     }
 
-    for Setting { flag, text, place, line } in &found {
-        check(flag, text).map_err(|reason| Flaw::new(*line, format!("{place}: {reason}")))?;
+    for Setting { flag, text, key_path, line } in &found {
+        check(flag, text).map_err(|reason| FileError::new(*line, format!("{key_path}: {reason}")))?;
     }
     Ok(found)
 }
@@ -113,22 +113,22 @@ fn repeated(key: String, ignored_line: usize, line: usize) -> Note {
     Note::warning(&text, key)
 }
 
-/// Reads a map that stands behind `path`, which ends with a dot unless it is the file itself.
-fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Note>) -> Result<(), Flaw> {
+/// Reads the map at `path`, which is empty for the top level and otherwise ends with a dot.
+fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Note>) -> Result<(), FileError> {
     for (key, node) in map {
-        let place = format!("{path}{key}");
-        let wrong = |reason: &str| Flaw::new(node.line, format!("{place}: {reason}"));
-        let section = format!("{}.", place.to_ascii_lowercase());
+        let key_path = format!("{path}{key}");
+        let wrong = |reason: &str| FileError::new(node.line, format!("{key_path}: {reason}"));
+        let section = format!("{}.", key_path.to_ascii_lowercase());
         let name = match path {
-            // Upper and lower case are the same, as for etcd.
+            // Keys are case-insensitive, as in etcd.
             "" => find(&key.to_ascii_lowercase()).map(|flag| flag.name),
-            _ => NESTED.iter().find(|(name, _)| name.eq_ignore_ascii_case(&place)).map(|(_, flag)| *flag),
+            _ => NESTED.iter().find(|(name, _)| name.eq_ignore_ascii_case(&key_path)).map(|(_, flag)| *flag),
         };
 
         if let Some(name) = name {
             let flag = find_setting(name).expect("a setting of the table");
             if let Some(text) = text_of(flag, &node.value).map_err(|kind| wrong(&format!("expected {kind}")))? {
-                add(found, Setting { flag, text, place: place.to_ascii_lowercase(), line: node.line }, notes)?;
+                add(found, Setting { flag, text, key_path: key_path.to_ascii_lowercase(), line: node.line }, notes)?;
             }
         } else if NESTED.iter().any(|(name, _)| name.starts_with(&section)) {
             match &node.value {
@@ -139,36 +139,36 @@ fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Not
         } else if node.is_garbled {
             let reason =
                 format!("the key {key:?} has //, /* or a quote, and may hide a setting. Begin a comment with #");
-            return Err(Flaw::new(node.line, reason));
+            return Err(FileError::new(node.line, reason));
         } else if SECURITY_SECTIONS.contains(&path) {
             let known: Vec<&str> = NESTED.iter().filter_map(|(name, _)| name.strip_prefix(path)).collect();
             return Err(wrong(&format!(
                 "unknown key in a section about security. Correct or remove it; the keys are {}",
                 known.join(", ")
             )));
-        } else if WITHOUT_EFFECT.iter().any(|name| name.eq_ignore_ascii_case(&place)) {
-            notes.push(Note::information("accepted for etcd's sake, without effect", place));
+        } else if WITHOUT_EFFECT.iter().any(|name| name.eq_ignore_ascii_case(&key_path)) {
+            notes.push(Note::information("accepted for etcd's sake, without effect", key_path));
         } else {
-            notes.push(Note::warning("unknown key in the configuration file", place));
+            notes.push(Note::warning("unknown key in the configuration file", key_path));
         }
     }
     Ok(())
 }
 
-fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Result<(), Flaw> {
+fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Result<(), FileError> {
     // Of keys that differ only in case, etcd takes the last in the order of their bytes, which is the order of a `Map`.
-    if let Some(index) = found.iter().position(|known| known.place == setting.place) {
+    if let Some(index) = found.iter().position(|known| known.key_path == setting.key_path) {
         let ignored = found.remove(index);
-        notes.push(repeated(ignored.place, ignored.line, setting.line));
+        notes.push(repeated(ignored.key_path, ignored.line, setting.line));
     }
 
     // Some settings have two keys.
     if let Some(other) = found.iter().find(|known| known.flag.name == setting.flag.name && known.text != setting.text) {
         let reason = format!(
             "{}: this setting is also given elsewhere in the file, in line {}, with another value",
-            setting.place, other.line
+            setting.key_path, other.line
         );
-        return Err(Flaw::new(setting.line, reason));
+        return Err(FileError::new(setting.line, reason));
     }
     found.push(setting);
     Ok(())
@@ -178,7 +178,7 @@ fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Res
 fn text_of(flag: &Flag, value: &Value) -> Result<Option<String>, &'static str> {
     Ok(Some(match value {
         Value::Null => return Ok(None),
-        _ if UNREAD.contains(&flag.name) => flag.default.to_owned(),
+        _ if IGNORED_VALUES.contains(&flag.name) => flag.default.to_owned(),
         Value::Bool(value) => value.to_string(),
         Value::Number(value) if flag.kind == Kind::Duration => {
             format!("{}ns", value.as_i64().ok_or("whole nanoseconds")?)
@@ -190,12 +190,14 @@ fn text_of(flag: &Flag, value: &Value) -> Result<Option<String>, &'static str> {
         },
         Value::Text(text) if text.is_empty() => return Ok(None),
         Value::Text(_) if flag.kind == Kind::Duration => return Err("whole nanoseconds, not a text"),
-        Value::Text(text) if flag.kind == Kind::Bool => switch(text).map_or_else(|| text.clone(), |on| on.to_string()),
+        Value::Text(text) if flag.kind == Kind::Bool => {
+            parse_yaml_bool(text).map_or_else(|| text.clone(), |on| on.to_string())
+        }
         Value::Text(text) => text.clone(),
         Value::List(items) if items.is_empty() => return Ok(None),
         Value::List(items) => {
             let texts: Vec<&str> = items.iter().map(Node::text).collect::<Option<_>>().ok_or("a list of texts")?;
-            // Its parts would be taken for names of their own.
+            // The list is joined with commas, so an item with a comma would become several names.
             if flag.section == Section::Security && texts.iter().any(|text| text.contains(',')) {
                 return Err("a list of texts without commas");
             }
@@ -212,8 +214,8 @@ fn text_of(flag: &Flag, value: &Value) -> Result<Option<String>, &'static str> {
     }))
 }
 
-/// The words for true and false that YAML 1.1 has beside these two, and etcd reads.
-fn switch(word: &str) -> Option<bool> {
+/// Parses the additional words for true and false that YAML 1.1 has and etcd accepts.
+fn parse_yaml_bool(word: &str) -> Option<bool> {
     let is_one_of = |words: &[&str]| {
         let capitalized = |known: &str| known[..1].to_uppercase() + &known[1..];
         words.iter().any(|known| word == *known || word == capitalized(known) || word == known.to_uppercase())

@@ -3,7 +3,7 @@
 use super::table::{FLAGS, Flag, Kind, Support};
 use std::fmt::Write;
 
-/// The short text behind an error, as etcd prints it.
+/// Returns the short usage that etcd prints after an error.
 pub fn usage_text() -> String {
     "Usage:
 
@@ -76,7 +76,7 @@ pub fn expectation_text(flag: &Flag) -> String {
     format!("--{} takes {values}: {}", flag.name, flag.help)
 }
 
-/// Every flag with its default, by section; it follows the usage.
+/// Returns every flag with its default, by section. The help prints this after the usage.
 pub fn flags_text() -> String {
     list_flags(|flag| flag.help)
 }

@@ -3,7 +3,7 @@
 //! They are validated with etcd's error texts, and become part of [`super::Config`].
 
 use super::features::Features;
-use super::given::{Lookup, Note};
+use super::flag_values::{FlagValues, Note};
 use quorate_go_compat::parse_nanoseconds;
 use quorate_go_compat::urls::{self, Address};
 use quorate_net::access::DebugPages;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Samples per million that mean every request.
 const SAMPLING_RATE_MAX: i64 = 1_000_000;
-/// Bytes of a log file before it is set aside, when the configuration says 0 (as in etcd).
+/// The size at which a log file is rotated if the configuration says 0, as in etcd.
 const ROTATION_MEGABYTES_DEFAULT: u64 = 100;
 
 /// The settings for compaction, metrics, logging and tracing.
@@ -23,7 +23,7 @@ const ROTATION_MEGABYTES_DEFAULT: u64 = 100;
 pub struct Operability {
     /// `--feature-gates`.
     pub features: Features,
-    /// `--auto-compaction-mode` and `--auto-compaction-retention`; `None`: history is kept until somebody compacts.
+    /// `--auto-compaction-mode` and `--auto-compaction-retention`. With `None`, the history is kept until a client compacts it.
     pub auto_compaction: Option<AutoCompaction>,
     /// `--warning-apply-duration`.
     pub warning_apply_duration: Duration,
@@ -33,7 +33,7 @@ pub struct Operability {
     pub metrics: MetricsDetail,
     /// `--listen-metrics-urls`.
     pub listen_metrics_urls: Vec<Address>,
-    /// `--enable-pprof`, which `--log-level=debug` implies. That level also serves what etcd shows of requests then.
+    /// `--enable-pprof`, which `--log-level=debug` implies. As in etcd, that level also enables `/debug/requests`.
     pub debug_pages: DebugPages,
     /// `--enable-log-rotation` and `--log-rotation-config-json`.
     pub log_rotation: Option<LogRotation>,
@@ -41,20 +41,20 @@ pub struct Operability {
     pub tracing: Option<TracingConfig>,
     /// `--socket-reuse-port`.
     pub socket_reuse_port: bool,
-    /// `--snapshot-catchup-entries`: told in the log's first line; what followers may need is counted in bytes here.
+    /// `--snapshot-catchup-entries`. It is only logged at startup, because Quorate limits the log for slow followers in bytes.
     pub snapshot_catchup_entries: u64,
-    /// `--bootstrap-defrag-threshold-megabytes`; 0: not asked for.
+    /// `--bootstrap-defrag-threshold-megabytes`, or 0 if it is not set.
     pub bootstrap_defrag_megabytes: u64,
-    /// `--downgrade-check-time`; 0: a downgrade never ends by itself.
+    /// `--downgrade-check-time`. With 0, a downgrade never ends automatically.
     pub downgrade_check: Duration,
     /// `--quorate-etcd-version=3.8`.
     pub reports_next_release: bool,
 }
 
-/// The form of `--log-rotation-config-json`.
+/// The JSON object of `--log-rotation-config-json`.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct RotationText {
+struct RotationJson {
     maxsize: i64,
     maxage: i64,
     maxbackups: i64,
@@ -62,43 +62,45 @@ struct RotationText {
     compress: bool,
 }
 
-pub(super) fn resolve(given: &Lookup<'_>, notes: &mut Vec<Note>) -> Result<Operability, String> {
-    match given.text("logger") {
+pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<Operability, String> {
+    match flags.text("logger") {
         "zap" => {}
         "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_owned()),
         other => return Err(format!("unknown logger option {other:?}")),
     }
-    if !matches!(given.text("log-format"), "" | "json" | "console") {
-        return Err(format!("unknown log format: {}, supported values json, console", given.text("log-format")));
+    if !matches!(flags.text("log-format"), "" | "json" | "console") {
+        return Err(format!("unknown log format: {}, supported values json, console", flags.text("log-format")));
     }
-    let features = Features::parse(given.text("feature-gates")).expect("checked by the flag's kind");
+
+    let features = Features::parse(flags.text("feature-gates")).expect("checked by the flag's kind");
     check_features(&features, notes)?;
-    let outputs = log_outputs(given.text("log-outputs"))?;
-    let log_rotation = match given.switch("enable-log-rotation") {
+    let outputs = log_outputs(flags.text("log-outputs"))?;
+    let log_rotation = match flags.boolean("enable-log-rotation") {
         false => None,
-        true => Some(log_rotation(&outputs, given.text("log-rotation-config-json"), notes)?),
+        true => Some(log_rotation(&outputs, flags.text("log-rotation-config-json"), notes)?),
     };
-    let debug = given.text("log-level") == "debug";
+
+    let debug = flags.text("log-level") == "debug";
     Ok(Operability {
         features,
-        auto_compaction: auto_compaction(given.text("auto-compaction-mode"), given.text("auto-compaction-retention"))?,
-        warning_apply_duration: given.duration("warning-apply-duration"),
-        warning_unary_request_duration: given
-            .above_zero("warning-unary-request-duration")
+        auto_compaction: auto_compaction(flags.text("auto-compaction-mode"), flags.text("auto-compaction-retention"))?,
+        warning_apply_duration: flags.duration("warning-apply-duration"),
+        warning_unary_request_duration: flags
+            .positive_duration("warning-unary-request-duration")
             .unwrap_or(WARNING_UNARY_DEFAULT),
-        metrics: match given.text("metrics") {
+        metrics: match flags.text("metrics") {
             "extensive" => MetricsDetail::Extensive,
             _ => MetricsDetail::Basic,
         },
-        listen_metrics_urls: given.listening("listen-metrics-urls")?,
-        debug_pages: DebugPages { profiling: given.switch("enable-pprof") || debug, requests: debug },
+        listen_metrics_urls: flags.listen_addresses("listen-metrics-urls")?,
+        debug_pages: DebugPages { profiling: flags.boolean("enable-pprof") || debug, requests: debug },
         log_rotation,
-        tracing: tracing(given)?,
-        socket_reuse_port: given.switch("socket-reuse-port"),
-        snapshot_catchup_entries: given.unsigned("snapshot-catchup-entries"),
-        bootstrap_defrag_megabytes: given.unsigned("bootstrap-defrag-threshold-megabytes"),
-        downgrade_check: given.duration("downgrade-check-time"),
-        reports_next_release: given.text("quorate-etcd-version") == "3.8",
+        tracing: tracing(flags)?,
+        socket_reuse_port: flags.boolean("socket-reuse-port"),
+        snapshot_catchup_entries: flags.unsigned("snapshot-catchup-entries"),
+        bootstrap_defrag_megabytes: flags.unsigned("bootstrap-defrag-threshold-megabytes"),
+        downgrade_check: flags.duration("downgrade-check-time"),
+        reports_next_release: flags.text("quorate-etcd-version") == "3.8",
     })
 }
 
@@ -120,13 +122,13 @@ fn check_features(features: &Features, notes: &mut Vec<Note>) -> Result<(), Stri
         ));
     }
     for gate in features.changed() {
-        notes.push(Note::information(why_gate_changes_nothing(gate), format!("--feature-gates {gate}")));
+        notes.push(Note::information(gate_effect_text(gate), format!("--feature-gates {gate}")));
     }
     Ok(())
 }
 
-/// No gate of etcd's chooses between two ways of doing anything here.
-fn why_gate_changes_nothing(gate: &str) -> &'static str {
+/// Returns the log message that explains the effect of a changed gate in Quorate. Most gates have none.
+fn gate_effect_text(gate: &str) -> &'static str {
     match gate {
         "LeaseCheckpoint" | "LeaseCheckpointPersist" => {
             "accepted for etcd's sake, without effect: what remains of a lease always survives a change of leader"
@@ -142,7 +144,7 @@ fn why_gate_changes_nothing(gate: &str) -> &'static str {
     }
 }
 
-/// The outputs, each once and sorted, as etcd reads them.
+/// Returns the sorted outputs without duplicates, as etcd does.
 pub(super) fn log_outputs(text: &str) -> Result<Vec<String>, String> {
     let mut outputs: Vec<String> =
         text.split(',').map(|output| output.trim().to_owned()).filter(|output| !output.is_empty()).collect();
@@ -169,31 +171,33 @@ fn log_rotation(outputs: &[String], text: &str, notes: &mut Vec<Note>) -> Result
     if (outputs.len() == 1 && files == 0) || files > 1 {
         return Err("--log-outputs requires a single file path when --log-rotate-config-json is defined".to_owned());
     }
-    let given: RotationText = serde_json::from_str(text).map_err(|error| {
+
+    let json: RotationJson = serde_json::from_str(text).map_err(|error| {
         let what = if error.is_data() { "invalid" } else { "improperly formatted" };
         format!("{what} log rotation config: {error}")
     })?;
-    if given.localtime {
+    if json.localtime {
         notes.push(Note::information(
             "accepted for etcd's sake, without effect: the names of log files set aside are in UTC, as the lines are",
             "--log-rotation-config-json localtime".to_owned(),
         ));
     }
+
     let from_zero = |number: i64| u64::try_from(number).unwrap_or(0);
-    let megabytes = match from_zero(given.maxsize) {
+    let megabytes = match from_zero(json.maxsize) {
         0 => ROTATION_MEGABYTES_DEFAULT,
         megabytes => megabytes,
     };
     Ok(LogRotation {
         bytes_max: megabytes.saturating_mul(1 << 20),
-        days_max: from_zero(given.maxage),
-        files_max: usize::try_from(given.maxbackups).unwrap_or(0),
-        compress: given.compress,
+        days_max: from_zero(json.maxage),
+        files_max: usize::try_from(json.maxbackups).unwrap_or(0),
+        compress: json.compress,
     })
 }
 
-/// A number alone means hours or revisions; else it is a duration, which etcd takes in nanoseconds for a number of
-/// revisions, too.
+/// Parses the retention. A plain number means hours or revisions, and any other value is a duration. As in etcd, the revision
+/// mode takes a duration's nanoseconds as the number of revisions.
 pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
     let by_revision = match mode {
         "periodic" => false,
@@ -219,11 +223,11 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<Auto
     })
 }
 
-fn tracing(given: &Lookup<'_>) -> Result<Option<TracingConfig>, String> {
-    if !given.switch("enable-distributed-tracing") {
+fn tracing(flags: &FlagValues<'_>) -> Result<Option<TracingConfig>, String> {
+    if !flags.boolean("enable-distributed-tracing") {
         return Ok(None);
     }
-    let rate = given.number("distributed-tracing-sampling-rate");
+    let rate = flags.number("distributed-tracing-sampling-rate");
     if rate < 0 {
         return Err(TRACING_INVALID.to_owned() + "(tracing sampling rate must be positive)");
     }
@@ -231,11 +235,11 @@ fn tracing(given: &Lookup<'_>) -> Result<Option<TracingConfig>, String> {
         return Err(format!("{TRACING_INVALID}(tracing sampling rate must be less than {SAMPLING_RATE_MAX})"));
     }
     Ok(Some(TracingConfig {
-        address: given.text("distributed-tracing-address").to_owned(),
-        service_name: given.text("distributed-tracing-service-name").to_owned(),
-        instance_id: given.text("distributed-tracing-instance-id").to_owned(),
+        address: flags.text("distributed-tracing-address").to_owned(),
+        service_name: flags.text("distributed-tracing-service-name").to_owned(),
+        instance_id: flags.text("distributed-tracing-instance-id").to_owned(),
         sampling_rate_per_million: u32::try_from(rate).expect("at most a million"),
-        server: given
+        server: flags
             .urls("advertise-client-urls")
             .iter()
             .find_map(|url| urls::parse(url).ok())
@@ -244,7 +248,7 @@ fn tracing(given: &Lookup<'_>) -> Result<Option<TracingConfig>, String> {
     }))
 }
 
-/// In etcd's spelling, which tools may look for.
+/// The misspelling is etcd's, and tools may match on it.
 const TRACING_INVALID: &str = "distributed tracing configurition is not valid: ";
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::checks::{self, Config};
 use super::features;
 use super::file;
-use super::given::{Note, Values};
+use super::flag_values::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use super::value::{check, quoted};
 use quorate_go_compat::go_flags::{Reader, brief};
@@ -20,18 +20,18 @@ pub enum Parsed {
     Version,
 }
 
-/// Why there is no configuration.
+/// The reason why the configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The command line cannot be read: print this and the usage, exit with 2.
+    /// The command line cannot be parsed. The caller prints the message and the usage, and exits with 2.
     #[error("{message}")]
     Usage {
-        /// In etcd's words.
+        /// The error in etcd's words.
         message: String,
-        /// Whose value is wrong, if it is one.
+        /// The flag whose value is invalid, if that is the error.
         flag: Option<&'static Flag>,
     },
-    /// The settings make no sense together, or a file or variable is wrong: log this, exit with 1.
+    /// The settings conflict, or a file or variable is invalid. The caller logs the message and exits with 1.
     #[error("{0}")]
     Settings(String),
 }
@@ -53,7 +53,7 @@ const IGNORED: [&str; 13] = [
     "vv",
 ];
 
-/// The beginning of the names that flags had before they were stable.
+/// The prefix that flags had before they became stable.
 const EXPERIMENTAL: &str = "experimental-";
 
 /// Reads the arguments (without the program's name), then the environment or the configuration file.
@@ -75,35 +75,35 @@ pub fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
-/// The settings of a command line that asks for a server.
+/// Builds the configuration from the file if there is one, and otherwise from the flags and the environment.
 fn configure(
-    mut given: Values,
+    mut values: Values,
     config_file: Option<String>,
     environment: &[(String, String)],
 ) -> Result<Config, String> {
     let mut notes = Vec::new();
     match config_file.or_else(|| config_file_of(environment)) {
         Some(path) => {
-            if !given.is_empty() {
+            if !values.is_empty() {
                 let text = "the configuration file is all that counts: flags and environment variables are ignored";
                 notes.push(Note::warning(text, path.clone()));
             }
-            given = read_file(&path, &mut notes)?;
+            values = read_file(&path, &mut notes)?;
         }
-        None => read_environment(environment, &mut given, &mut notes)?,
+        None => read_environment(environment, &mut values, &mut notes)?,
     }
-    drop_without_effect(&mut given, &mut notes)?;
-    offset_ports(&mut given)?;
-    checks::resolve(&given, notes)
+    drop_without_effect(&mut values, &mut notes)?;
+    offset_ports(&mut values)?;
+    checks::resolve(&values, notes)
 }
 
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
     let bytes = saved::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
     let mut values = Values::new();
     for (flag, text) in file::read(&bytes, notes).map_err(|reason| format!("{path}: {reason}"))? {
-        values.insert(flag.name, settled(flag, text));
+        values.insert(flag.name, normalize(flag, text));
     }
-    // Only where flags and variables say where to listen must they say what to advertise.
+    // Flags and variables that set `listen-client-urls` must also set `advertise-client-urls`, but a file need not.
     values.entry("advertise-client-urls").or_insert_with_key(|name| default_of(name).to_owned());
     Ok(values)
 }
@@ -151,10 +151,11 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
                     Some(earlier) if flag.name == "feature-gates" => format!("{earlier},{text}"),
                     _ => text.to_owned(),
                 };
-                values.insert(flag.name, settled(flag, text));
+                values.insert(flag.name, normalize(flag, text));
             }
         }
     }
+
     if let Some(extra) = reader.rest().first() {
         return Err(ConfigError::Settings(format!("{extra:?} is not a valid flag")));
     }
@@ -178,7 +179,7 @@ fn read_environment(
     values: &mut Values,
     notes: &mut Vec<Note>,
 ) -> Result<(), String> {
-    let given: Vec<&'static str> = values.keys().copied().collect();
+    let on_command_line: Vec<&'static str> = values.keys().copied().collect();
     for (variable, text) in environment.iter().filter(|(name, _)| name.starts_with("ETCD_")) {
         let Some(flag) = FLAGS.iter().find(|flag| variable_name(flag.name) == *variable) else {
             if variable != "ETCD_CONFIG_FILE" {
@@ -186,7 +187,7 @@ fn read_environment(
             }
             continue;
         };
-        if given.contains(&flag.name) {
+        if on_command_line.contains(&flag.name) {
             return Err(format!(
                 "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                  environment variable or disable flag)): {variable}"
@@ -198,12 +199,12 @@ fn read_environment(
         }
         check(flag, text).map_err(|reason| format!("invalid value {} for {variable}: {reason}", quoted(text)))?;
         notes.push(Note::information("recognized and used environment variable", variable.clone()));
-        values.insert(flag.name, settled(flag, text.clone()));
+        values.insert(flag.name, normalize(flag, text.clone()));
     }
     Ok(())
 }
 
-/// `--port-offset`: gives the defaults of another member on the same machine.
+/// Applies `--port-offset`, which changes the default ports and name for a further member on the same machine.
 fn offset_ports(values: &mut Values) -> Result<(), String> {
     let Some(text) = values.remove("port-offset") else { return Ok(()) };
     let offset = parse_uint(&text, 0).expect("checked by the flag's kind");
@@ -211,7 +212,7 @@ fn offset_ports(values: &mut Values) -> Result<(), String> {
         return Ok(());
     }
     let pairs = [("listen-client-urls", "advertise-client-urls"), ("listen-peer-urls", "initial-advertise-peer-urls")];
-    // Who names one of a pair names both, as without an offset.
+    // An explicit listen URL gets no offset, and its advertise URL keeps the usual default.
     for (listen, advertise) in pairs {
         if values.contains_key(listen) {
             continue;
@@ -227,7 +228,7 @@ fn offset_ports(values: &mut Values) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes out what has no effect, with a note, and refuses what must not be ignored.
+/// Adds a note for each flag that has no effect, and refuses flags that are unsafe to ignore.
 fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(), String> {
     for flag in FLAGS {
         let Some(text) = values.get(flag.name) else { continue };
@@ -243,7 +244,7 @@ fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(),
             }
             Support::WithoutEffect if !is_default => {
                 notes.push(Note::information("accepted for etcd's sake, without effect", format!("--{}", flag.name)));
-                // What etcd refuses of it is refused all the same.
+                // The value stays, so that it is still validated as etcd does.
                 continue;
             }
             Support::Deprecated(text) => notes.push(Note::warning(text, format!("--{}", flag.name))),
@@ -254,8 +255,8 @@ fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(),
     Ok(())
 }
 
-/// A value as it is kept: levels of the log may be written in capital letters, and none is the default.
-fn settled(flag: &Flag, text: String) -> String {
+/// Normalizes a value. A log level may be in upper case, and an empty one means the default.
+fn normalize(flag: &Flag, text: String) -> String {
     match flag.name {
         "log-level" if text.is_empty() => flag.default.to_owned(),
         "log-level" => text.to_ascii_lowercase(),

@@ -1,68 +1,71 @@
 //! The flags about TLS, and every rule between them.
 
-use super::given::{Lookup, Note};
+use super::flag_values::{FlagValues, Note};
 use quorate_go_compat::urls::Address;
 use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
 use std::path::Path;
 
-/// Longer validity is refused, years: it would be no date that every client reads.
+/// A longer validity is refused, because some clients could not parse the expiry date.
 const VALIDITY_YEARS_MAX: u64 = 200;
 
-/// Addresses by what they are for.
-pub(super) struct Listening<'a> {
+/// The listen addresses, by their purpose.
+pub(super) struct ListenAddresses<'a> {
     pub(super) client: &'a [Address],
     pub(super) peer: &'a [Address],
     pub(super) metrics: &'a [Address],
 }
 
-/// Settings for clients and for members.
+/// Returns the TLS settings for clients and for peers.
 pub(super) fn resolve(
-    given: &Lookup<'_>,
+    flags: &FlagValues<'_>,
     data_dir: &Path,
-    listening: &Listening<'_>,
+    listening: &ListenAddresses<'_>,
     notes: &mut Vec<Note>,
 ) -> Result<(TlsSettings, TlsSettings), String> {
-    let [min, max, suites] = ["tls-min-version", "tls-max-version", "cipher-suites"].map(|name| given.text(name));
+    let [min, max, suites] = ["tls-min-version", "tls-max-version", "cipher-suites"].map(|name| flags.text(name));
     let common = TlsSettings::of_protocol(min, max, suites)?;
     for name in check_suite_names(&common.cipher_suites)? {
         let text = "this cipher suite has no forward secrecy or no authenticated encryption, and is not offered";
         notes.push(Note::warning(text, format!("--cipher-suites {name}")));
     }
+
     let client = TlsSettings {
-        cert_file: given.optional("cert-file"),
-        key_file: given.optional("key-file"),
-        client_cert_file: given.optional("client-cert-file"),
-        client_key_file: given.optional("client-key-file"),
-        client_cert_auth: given.switch("client-cert-auth"),
-        trusted_ca_file: given.optional("trusted-ca-file"),
-        crl_file: given.optional("client-crl-file"),
-        allowed_common_names: list(given, "client-cert-allowed-cn"),
-        allowed_hostnames: list(given, "client-cert-allowed-hostname"),
-        skip_client_san_verification: given.switch("client-skip-client-san-verification"),
+        cert_file: flags.optional("cert-file"),
+        key_file: flags.optional("key-file"),
+        client_cert_file: flags.optional("client-cert-file"),
+        client_key_file: flags.optional("client-key-file"),
+        client_cert_auth: flags.boolean("client-cert-auth"),
+        trusted_ca_file: flags.optional("trusted-ca-file"),
+        crl_file: flags.optional("client-crl-file"),
+        allowed_common_names: list(flags, "client-cert-allowed-cn"),
+        allowed_hostnames: list(flags, "client-cert-allowed-hostname"),
+        skip_client_san_verification: flags.boolean("client-skip-client-san-verification"),
         ..common.clone()
     };
     let peer = TlsSettings {
-        cert_file: given.optional("peer-cert-file"),
-        key_file: given.optional("peer-key-file"),
-        client_cert_file: given.optional("peer-client-cert-file"),
-        client_key_file: given.optional("peer-client-key-file"),
-        client_cert_auth: given.switch("peer-client-cert-auth"),
-        trusted_ca_file: given.optional("peer-trusted-ca-file"),
-        crl_file: given.optional("peer-crl-file"),
-        allowed_common_names: list(given, "peer-cert-allowed-cn"),
-        allowed_hostnames: list(given, "peer-cert-allowed-hostname"),
-        skip_client_san_verification: given.switch("peer-skip-client-san-verification"),
+        cert_file: flags.optional("peer-cert-file"),
+        key_file: flags.optional("peer-key-file"),
+        client_cert_file: flags.optional("peer-client-cert-file"),
+        client_key_file: flags.optional("peer-client-key-file"),
+        client_cert_auth: flags.boolean("peer-client-cert-auth"),
+        trusted_ca_file: flags.optional("peer-trusted-ca-file"),
+        crl_file: flags.optional("peer-crl-file"),
+        allowed_common_names: list(flags, "peer-cert-allowed-cn"),
+        allowed_hostnames: list(flags, "peer-cert-allowed-hostname"),
+        skip_client_san_verification: flags.boolean("peer-skip-client-san-verification"),
         ..common.clone()
     };
+
     let has_allowed = !client.allowed_common_names.is_empty() || !client.allowed_hostnames.is_empty();
     if has_allowed && !client.asks_for_certificate() {
         let text = "clients are not asked for a certificate, so every client is let in: set --client-cert-auth or \
                     --trusted-ca-file to have its names checked";
         notes.push(Note::warning(text, "--client-cert-allowed-hostname".to_owned()));
     }
-    let validity_years = given.unsigned("self-signed-cert-validity");
-    let mut make_own = |settings: TlsSettings, side: Side<'_>| -> Result<TlsSettings, String> {
-        if !given.switch(side.auto_flag) {
+
+    let validity_years = flags.unsigned("self-signed-cert-validity");
+    let mut apply_auto_tls = |settings: TlsSettings, side: Side<'_>| -> Result<TlsSettings, String> {
+        if !flags.boolean(side.auto_flag) {
             return Ok(settings);
         }
         if !settings.is_empty() {
@@ -77,8 +80,8 @@ pub(super) fn resolve(
         }
         generated(&common, data_dir, validity_years, &side)
     };
-    let client = make_own(client, Side { name: "client", auto_flag: "auto-tls", listening: listening.client })?;
-    let peer = make_own(peer, Side { name: "peer", auto_flag: "peer-auto-tls", listening: listening.peer })?;
+    let client = apply_auto_tls(client, Side { name: "client", auto_flag: "auto-tls", listening: listening.client })?;
+    let peer = apply_auto_tls(peer, Side { name: "peer", auto_flag: "peer-auto-tls", listening: listening.peer })?;
     check_urls(&client, &peer, listening, notes)?;
     Ok((client, peer))
 }
@@ -89,7 +92,7 @@ struct Side<'a> {
     listening: &'a [Address],
 }
 
-/// As in etcd, a self-made certificate replaces all settings but suites and versions.
+/// As in etcd, a self-signed certificate replaces all settings except the cipher suites and TLS versions.
 fn generated(
     common: &TlsSettings,
     data_dir: &Path,
@@ -116,11 +119,11 @@ fn generated(
     Ok(TlsSettings { generated: Some(generated), ..common.clone() })
 }
 
-/// https needs a certificate; a certificate that no listener uses is worth a warning.
+/// Refuses a TLS URL without a certificate, and warns about a plaintext URL that ignores the TLS settings.
 fn check_urls(
     client: &TlsSettings,
     peer: &TlsSettings,
-    listening: &Listening<'_>,
+    listening: &ListenAddresses<'_>,
     notes: &mut Vec<Note>,
 ) -> Result<(), String> {
     for address in listening.peer {
@@ -131,7 +134,7 @@ fn check_urls(
                     address.to_string().split_once("://").map_or("", |(_, rest)| rest)
                 ));
             }
-            "http" => warn_of_plain(peer, "scheme is HTTP", "--peer-client-cert-auth", address, notes),
+            "http" => warn_about_plaintext(peer, "scheme is HTTP", "--peer-client-cert-auth", address, notes),
             _ => {}
         }
     }
@@ -145,24 +148,26 @@ fn check_urls(
                     "TLS key/cert (--cert-file, --key-file) must be provided for client url {address} with HTTPS scheme"
                 ));
             }
-            "http" | "unix" => warn_of_plain(client, "scheme is http or unix", "--client-cert-auth", address, notes),
+            "http" | "unix" => {
+                warn_about_plaintext(client, "scheme is http or unix", "--client-cert-auth", address, notes)
+            }
             _ => {}
         }
     }
     Ok(())
 }
 
-fn warn_of_plain(settings: &TlsSettings, begin: &str, flag: &str, address: &Address, notes: &mut Vec<Note>) {
+fn warn_about_plaintext(settings: &TlsSettings, prefix: &str, flag: &str, address: &Address, notes: &mut Vec<Note>) {
     if !settings.is_empty() {
-        let text = format!("{begin} while key and cert files are present; ignoring key and cert files");
+        let text = format!("{prefix} while key and cert files are present; ignoring key and cert files");
         notes.push(Note::warning(&text, address.to_string()));
     }
     if settings.client_cert_auth {
-        let text = format!("{begin} while {flag} is enabled; ignoring client cert auth for this URL");
+        let text = format!("{prefix} while {flag} is enabled; ignoring client cert auth for this URL");
         notes.push(Note::warning(&text, address.to_string()));
     }
 }
 
-fn list(given: &Lookup<'_>, name: &'static str) -> Vec<String> {
-    given.text(name).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
+fn list(flags: &FlagValues<'_>, name: &'static str) -> Vec<String> {
+    flags.text(name).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }

@@ -4,17 +4,17 @@
 /// A setting of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flag {
-    /// Without dashes.
+    /// The name without leading dashes.
     pub name: &'static str,
-    /// What values look like.
+    /// The type of the value.
     pub kind: Kind,
-    /// As it would be written on the command line.
+    /// The default, as it would be written on the command line.
     pub default: &'static str,
     /// Where the help lists it.
     pub section: Section,
-    /// What setting it does.
+    /// Whether the flag has an effect.
     pub support: Support,
-    /// One sentence.
+    /// The explanation in the help.
     pub help: &'static str,
 }
 
@@ -42,7 +42,7 @@ pub enum Kind {
 /// Whether a flag has an effect in Quorate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// It works.
+    /// The flag has its documented effect.
     Served,
     /// Accepted because etcd has it; one log line says that it does nothing.
     WithoutEffect,
@@ -57,7 +57,7 @@ pub enum Support {
 pub enum Section {
     /// This member itself.
     Member,
-    /// Making and joining clusters.
+    /// Bootstrapping and joining a cluster.
     Clustering,
     /// Certificates and origins.
     Security,
@@ -71,12 +71,12 @@ pub enum Section {
     Tracing,
     /// Checks and intervals.
     Features,
-    /// What may lose data.
+    /// Flags that may lose data.
     Unsafe,
 }
 
 impl Section {
-    /// Its headline.
+    /// Returns the section's heading.
     pub fn title(self) -> &'static str {
         match self {
             Self::Member => "Member",
@@ -264,7 +264,7 @@ pub(crate) fn find_setting(name: &str) -> Option<&'static Flag> {
     find(name).or_else(|| FILE_SETTINGS.iter().find(|setting| setting.name == name))
 }
 
-/// The default of a setting that the code names.
+/// Returns the default of a setting, which must exist.
 pub(crate) fn default_of(name: &str) -> &'static str {
     find_setting(name).expect("a setting of the table").default
 }

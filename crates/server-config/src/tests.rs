@@ -1,7 +1,7 @@
 //! The settings as a user meets them: every form of a flag, every error, every source.
 
 use super::checks::resolve;
-use super::given::Values;
+use super::flag_values::Values;
 use super::parse::Parsed;
 use super::value::check;
 use super::{
@@ -42,7 +42,7 @@ fn settings(text: &str) -> ConfigError {
 
 /// A machine without a way to others has only `localhost` to tell.
 #[test]
-fn who_listens_on_all_addresses_advertises_one_that_others_can_reach() {
+fn a_wildcard_listener_advertises_a_reachable_address() {
     let told = |arguments: &[&str]| {
         let config = config(arguments, &[]);
         [config.cluster.initial_advertise_peer_urls.join(","), config.clients.advertise_urls.join(",")]
@@ -60,7 +60,7 @@ fn who_listens_on_all_addresses_advertises_one_that_others_can_reach() {
 }
 
 #[test]
-fn another_port_makes_another_member() {
+fn a_port_offset_changes_the_default_member() {
     let config = config(&["--port-offset=10"], &[]);
     assert_eq!(
         (config.cluster.name.as_str(), config.directories.data.as_path()),
@@ -270,7 +270,7 @@ fn errors_are_in_etcds_words() {
 }
 
 #[test]
-fn what_is_dangerous_to_ignore_stops_the_start() {
+fn flags_that_are_unsafe_to_ignore_are_refused() {
     let ConfigError::Settings(text) = error(&["--discovery-proxy=http://x"]) else { panic!("taken") };
     assert!(text.starts_with("--discovery-proxy is not served"), "{text}");
     for flag in FLAGS.iter().filter(|flag| flag.support == Support::Refused) {
@@ -329,7 +329,7 @@ fn certificates_reach_the_settings() {
 }
 
 #[test]
-fn what_has_no_effect_is_said_once() {
+fn a_flag_without_effect_is_logged_once() {
     let config = config(&["--backend-batch-limit=5", "--max-snapshots=3", "--pre-vote=true", "--max-wals=5"], &[]);
     let notes: Vec<(bool, &str)> = config.notes.iter().map(|note| (note.is_warning, note.subject.as_str())).collect();
     assert_eq!(notes, [(true, "--max-snapshots"), (false, "--backend-batch-limit")]);

@@ -5,12 +5,12 @@ use super::table::{Flag, Kind};
 use quorate_go_compat::go_flags::brief;
 use quorate_go_compat::{parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
 
-/// A value within a message.
+/// Quotes a value for an error message, as Go does.
 pub(super) fn quoted(text: &str) -> String {
     quote(text.as_bytes())
 }
 
-/// Whether a text is a value of the flag's kind; the reason in Go's words if not.
+/// Checks that a text is a valid value for the flag's kind. An error has Go's text.
 pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
     match flag.kind {
         Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
@@ -19,7 +19,7 @@ pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
         Kind::Bool => parse_bool(text).map(drop).map_err(brief),
         Kind::Int => parse_int(text, 0).map(drop).map_err(brief),
         Kind::Uint => parse_uint(text, 0).map(drop).map_err(brief),
-        // Its text is that of another part of etcd.
+        // etcd parses this kind itself, so the error has the full text of `strconv`.
         Kind::Uint32 => match parse_uint(text, 0)? {
             0..=0xffff_ffff => Ok(()),
             _ => Err(format!("strconv.ParseUint: parsing {}: value out of range", quoted(text))),

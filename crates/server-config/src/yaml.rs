@@ -17,7 +17,7 @@ const BRACKETS_MAX: usize = 4096;
 
 /// The reason why a file is refused.
 #[derive(Debug)]
-pub(super) struct Flaw {
+pub(super) struct FileError {
     pub(super) line: usize,
     pub(super) reason: String,
 }
@@ -63,15 +63,15 @@ struct Reader<'a> {
     bytes: usize,
     repeats: Vec<Repeat>,
     /// The reader's own reason to stop, which the parser would reword.
-    flaw: Option<Flaw>,
+    error: Option<FileError>,
 }
 
 /// Reads a key, and its offset in the file if the file spells it in one piece.
 struct Key<'a>(&'a str);
 
 /// Reads the first document of a file.
-pub(super) fn read(bytes: &[u8]) -> Result<Document, Flaw> {
-    let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, error.to_string()))?;
+pub(super) fn read(bytes: &[u8]) -> Result<Document, FileError> {
+    let text = saved::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
     let mut reader = Reader::new(&text);
     reader.check_size()?;
     reader.check_properties()?;
@@ -79,11 +79,11 @@ pub(super) fn read(bytes: &[u8]) -> Result<Document, Flaw> {
     let document = serde_yaml_ng::Deserializer::from_str(&text).next();
     match document.map_or(Ok(Value::Null), |document| DeserializeSeed::deserialize(&mut reader, document)) {
         Ok(value) => Ok(Document { root: Node::new(1, value), repeats: reader.repeats }),
-        Err(error) => Err(reader.flaw.take().unwrap_or_else(|| reader.parser_flaw(&error))),
+        Err(error) => Err(reader.error.take().unwrap_or_else(|| reader.parser_error(&error))),
     }
 }
 
-impl Flaw {
+impl FileError {
     pub(super) fn new(line: usize, reason: impl Into<String>) -> Self {
         Self { line, reason: reason.into() }
     }
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
             line: 1,
             bytes: 0,
             repeats: Vec::new(),
-            flaw: None,
+            error: None,
         }
     }
 
@@ -127,25 +127,25 @@ impl<'a> Reader<'a> {
     }
 
     /// Bounds the nesting and the number of values, since the parser loads the whole document before it returns any.
-    fn check_size(&self) -> Result<(), Flaw> {
+    fn check_size(&self) -> Result<(), FileError> {
         for (marks, most, name) in [
             (&['[', '{'][..], BRACKETS_MAX, "opening brackets and braces"),
             (&[',', ':', '-', '?'][..], saved::BYTES_MAX / VALUE_BYTES, "commas, colons, dashes and question marks"),
         ] {
             if let Some((offset, _)) = self.text.match_indices(marks).nth(most) {
-                return Err(Flaw::new(self.line_at(offset), format!("the file has more than {most} {name}")));
+                return Err(FileError::new(self.line_at(offset), format!("the file has more than {most} {name}")));
             }
         }
         Ok(())
     }
 
     /// Refuses the tag and the anchors for which the parser would return a wrong value.
-    fn check_properties(&self) -> Result<(), Flaw> {
+    fn check_properties(&self) -> Result<(), FileError> {
         let lines = self.text.split(['\n', '\r']);
         let words =
             lines.flat_map(|line| line.split([' ', '\t', '[', '{', ',']).take_while(|word| !word.starts_with('#')));
         let refuse = |word: &str, reason: String| {
-            Err(Flaw::new(self.line_at(offset_in(self.text, word).unwrap_or_default()), reason))
+            Err(FileError::new(self.line_at(offset_in(self.text, word).unwrap_or_default()), reason))
         };
 
         let ends_name = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '-');
@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Finds the line of an error. For a token that does not end, and for a control character, only the message has it.
-    fn parser_flaw(&self, error: &serde_yaml_ng::Error) -> Flaw {
+    fn parser_error(&self, error: &serde_yaml_ng::Error) -> FileError {
         let reason = error.to_string();
         let number = |text: &str, label: &str| text.split_once(label)?.1.split(' ').next()?.parse::<usize>().ok();
 
@@ -182,11 +182,11 @@ impl<'a> Reader<'a> {
             .and_then(|(_, token)| number(token, " at line "))
             .or_else(|| number(&reason, " at position ").map(|offset| self.line_at(offset)))
             .or_else(|| error.location().map(|location| location.line()));
-        Flaw::new(line.unwrap_or(self.line), reason)
+        FileError::new(line.unwrap_or(self.line), reason)
     }
 
     fn refuse<E: Error>(&mut self, line: usize, reason: &str) -> E {
-        self.flaw = Some(Flaw::new(line, reason));
+        self.error = Some(FileError::new(line, reason));
         E::custom(reason)
     }
 

@@ -17,24 +17,26 @@ fn operability(arguments: &[&str]) -> Operability {
 }
 
 #[test]
-fn without_flags_it_is_watched_as_etcd_is() {
-    let given = operability(&[]);
-    assert_eq!(given.auto_compaction, None);
-    assert_eq!(given.warning_apply_duration, Duration::from_millis(100));
-    assert_eq!(given.warning_unary_request_duration, Duration::from_millis(300));
-    assert_eq!((given.metrics, given.log_rotation, given.tracing), (MetricsDetail::Basic, None, None));
-    assert!(given.listen_metrics_urls.is_empty() && !given.debug_pages.profiling && !given.debug_pages.requests);
-    assert_eq!(given.downgrade_check, Duration::from_secs(5));
-    assert_eq!((given.snapshot_catchup_entries, given.bootstrap_defrag_megabytes), (5000, 0));
+fn the_defaults_are_etcds() {
+    let settings = operability(&[]);
+    assert_eq!(settings.auto_compaction, None);
+    assert_eq!(settings.warning_apply_duration, Duration::from_millis(100));
+    assert_eq!(settings.warning_unary_request_duration, Duration::from_millis(300));
+    assert_eq!((settings.metrics, settings.log_rotation, settings.tracing), (MetricsDetail::Basic, None, None));
+    assert!(
+        settings.listen_metrics_urls.is_empty() && !settings.debug_pages.profiling && !settings.debug_pages.requests
+    );
+    assert_eq!(settings.downgrade_check, Duration::from_secs(5));
+    assert_eq!((settings.snapshot_catchup_entries, settings.bootstrap_defrag_megabytes), (5000, 0));
 }
 
 #[test]
 fn the_log_level_debug_opens_the_pages_about_the_process() {
-    let given = operability(&["--log-level=debug"]);
-    assert!(given.debug_pages.profiling && given.debug_pages.requests);
-    let given = operability(&["--enable-pprof", "--metrics=extensive"]);
-    assert!(given.debug_pages.profiling && !given.debug_pages.requests);
-    assert_eq!(given.metrics, MetricsDetail::Extensive);
+    let settings = operability(&["--log-level=debug"]);
+    assert!(settings.debug_pages.profiling && settings.debug_pages.requests);
+    let settings = operability(&["--enable-pprof", "--metrics=extensive"]);
+    assert!(settings.debug_pages.profiling && !settings.debug_pages.requests);
+    assert_eq!(settings.metrics, MetricsDetail::Extensive);
 }
 
 #[test]
@@ -57,20 +59,20 @@ fn history_is_kept_by_time_or_by_number() {
 }
 
 #[test]
-fn log_files_are_set_aside_as_etcds() {
+fn log_rotation_is_configured_as_in_etcd() {
     let file = "--log-outputs=/tmp/etcd.log";
-    let given = operability(&[file, "--enable-log-rotation"]).log_rotation.expect("rotation");
-    assert_eq!(given, LogRotation { bytes_max: 100 << 20, days_max: 0, files_max: 0, compress: false });
+    let settings = operability(&[file, "--enable-log-rotation"]).log_rotation.expect("rotation");
+    assert_eq!(settings, LogRotation { bytes_max: 100 << 20, days_max: 0, files_max: 0, compress: false });
     let json = "--log-rotation-config-json={\"maxsize\": 1, \"maxage\": 2, \"maxbackups\": 3, \"compress\": true}";
-    let given = operability(&[file, "--enable-log-rotation", json]).log_rotation.expect("rotation");
-    assert_eq!(given, LogRotation { bytes_max: 1 << 20, days_max: 2, files_max: 3, compress: true });
+    let settings = operability(&[file, "--enable-log-rotation", json]).log_rotation.expect("rotation");
+    assert_eq!(settings, LogRotation { bytes_max: 1 << 20, days_max: 2, files_max: 3, compress: true });
     assert_eq!(operability(&[file, json]).log_rotation, None, "the switch alone turns it on");
 }
 
 #[test]
-fn spans_go_where_they_are_asked_for() {
+fn tracing_flags_reach_the_settings() {
     assert_eq!(operability(&["--distributed-tracing-sampling-rate=-1"]).tracing, None, "off: nothing is judged");
-    let given = operability(&[
+    let settings = operability(&[
         "--enable-distributed-tracing",
         "--distributed-tracing-address=collector:4317",
         "--distributed-tracing-instance-id=m0",
@@ -83,11 +85,11 @@ fn spans_go_where_they_are_asked_for() {
         sampling_rate_per_million: 1_000_000,
         server: ("localhost".to_owned(), 2379),
     };
-    assert_eq!(given.tracing, Some(expected));
+    assert_eq!(settings.tracing, Some(expected));
 }
 
 #[test]
-fn gates_that_change_nothing_are_told() {
+fn gates_without_effect_are_logged() {
     let notes =
         read(&["--feature-gates=LeaseCheckpoint=true", "--feature-gates=FastLeaseKeepAlive=true"]).expect("good").notes;
     let subjects: Vec<(bool, &str)> = notes.iter().map(|note| (note.is_warning, note.subject.as_str())).collect();
@@ -95,7 +97,7 @@ fn gates_that_change_nothing_are_told() {
 }
 
 #[test]
-fn what_is_wrong_is_said_in_etcds_words() {
+fn errors_have_etcds_texts() {
     for (arguments, expected) in [
         (&["--auto-compaction-mode=never"][..], "unknown auto-compaction-mode \"never\""),
         (&["--auto-compaction-mode="], "undefined auto-compaction-mode"),

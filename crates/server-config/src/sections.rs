@@ -1,6 +1,6 @@
-//! The small parts of a member's settings, with the defaults and rules that concern only one part.
+//! The small sections of [`super::Config`], with the defaults and rules that concern only one section.
 
-use super::given::{Lookup, Note};
+use super::flag_values::{FlagValues, Note};
 use super::operability;
 use quorate_go_compat::urls::Address;
 use quorate_net::access::{Allowed, HttpSettings};
@@ -17,7 +17,7 @@ const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// Longer election timeouts are refused, as in etcd.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
-/// The pace of elections and checkpoints.
+/// The timing of elections and checkpoints.
 #[derive(Clone, Debug)]
 pub struct ConsensusSettings {
     /// `--heartbeat-interval`, ms.
@@ -33,9 +33,9 @@ pub struct ConsensusSettings {
 }
 
 impl ConsensusSettings {
-    pub(super) fn resolve(given: &Lookup<'_>) -> Result<Self, String> {
-        let heartbeat_interval_ms = given.unsigned("heartbeat-interval");
-        let election_timeout_ms = given.unsigned("election-timeout");
+    pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Self, String> {
+        let heartbeat_interval_ms = flags.unsigned("heartbeat-interval");
+        let election_timeout_ms = flags.unsigned("election-timeout");
         if heartbeat_interval_ms == 0 {
             return Err("--heartbeat-interval must be >0 (set to 0ms)".to_owned());
         }
@@ -58,9 +58,9 @@ impl ConsensusSettings {
         Ok(Self {
             heartbeat_interval_ms,
             election_timeout_ms,
-            early_election: given.switch("initial-election-tick-advance"),
-            leader_priority: given.number("quorate-leader-priority"),
-            snapshot_count: given.unsigned("snapshot-count"),
+            early_election: flags.boolean("initial-election-tick-advance"),
+            leader_priority: flags.number("quorate-leader-priority"),
+            snapshot_count: flags.unsigned("snapshot-count"),
         })
     }
 }
@@ -72,53 +72,55 @@ pub struct LimitSettings {
     pub max_request_bytes: usize,
     /// `--max-txn-ops`.
     pub max_txn_ops: usize,
-    /// `--quota-backend-bytes`, resolved; 0: no limit.
+    /// `--quota-backend-bytes` with its default applied. 0 means no limit.
     pub quota_bytes: u64,
     /// `--watch-progress-notify-interval`.
     pub progress_interval: Duration,
 }
 
 impl LimitSettings {
-    pub(super) fn resolve(given: &Lookup<'_>, notes: &mut Vec<Note>) -> Self {
-        let max_request_bytes = given.unsigned("max-request-bytes").min(REQUEST_BYTES_MAX);
-        if given.unsigned("max-request-bytes") > max_request_bytes {
+    pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Self {
+        let max_request_bytes = flags.unsigned("max-request-bytes").min(REQUEST_BYTES_MAX);
+        if flags.unsigned("max-request-bytes") > max_request_bytes {
             let text = format!("requests of more than {REQUEST_BYTES_MAX} bytes are refused all the same");
             notes.push(Note::warning(&text, "--max-request-bytes".to_owned()));
         }
-        let quota_bytes = match given.number("quota-backend-bytes") {
+        let quota_bytes = match flags.number("quota-backend-bytes") {
             0 => QUOTA_BYTES_DEFAULT,
             bytes => u64::try_from(bytes).unwrap_or(0),
         };
 
         Self {
             max_request_bytes: usize::try_from(max_request_bytes).expect("bounded above"),
-            max_txn_ops: usize::try_from(given.unsigned("max-txn-ops")).unwrap_or(usize::MAX),
+            max_txn_ops: usize::try_from(flags.unsigned("max-txn-ops")).unwrap_or(usize::MAX),
             quota_bytes,
-            progress_interval: given.above_zero("watch-progress-notify-interval").unwrap_or(PROGRESS_INTERVAL_DEFAULT),
+            progress_interval: flags
+                .positive_duration("watch-progress-notify-interval")
+                .unwrap_or(PROGRESS_INTERVAL_DEFAULT),
         }
     }
 }
 
-/// The form and the destinations of the process's log.
+/// The format and the destinations of the server's log.
 #[derive(Clone, Debug)]
 pub struct LogSettings {
     /// `--log-level`.
     pub level: String,
     /// `--log-format`.
     pub format: LogFormat,
-    /// Whether nobody said how to log.
+    /// Whether none of these three flags was set.
     pub is_default: bool,
     /// `--log-outputs`.
     pub outputs: Vec<String>,
 }
 
 impl LogSettings {
-    pub(super) fn resolve(given: &Lookup<'_>) -> Result<Self, String> {
+    pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Self, String> {
         Ok(Self {
-            level: given.text("log-level").to_owned(),
-            format: if given.text("log-format") == "console" { LogFormat::Console } else { LogFormat::Json },
-            is_default: !["log-level", "log-format", "log-outputs"].iter().any(|name| given.is_given(name)),
-            outputs: operability::log_outputs(given.text("log-outputs"))?,
+            level: flags.text("log-level").to_owned(),
+            format: if flags.text("log-format") == "console" { LogFormat::Console } else { LogFormat::Json },
+            is_default: !["log-level", "log-format", "log-outputs"].iter().any(|name| flags.is_set(name)),
+            outputs: operability::log_outputs(flags.text("log-outputs"))?,
         })
     }
 }
@@ -137,47 +139,48 @@ pub struct PeerSettings {
 pub struct ClientSettings {
     /// Where clients connect.
     pub listen_urls: Vec<Address>,
-    /// Where pages and the JSON gateway are served; empty: where clients connect.
+    /// Where HTTP pages and the JSON gateway are served. If this is empty, they are served at `listen_urls`.
     pub listen_http_urls: Vec<Address>,
-    /// Where clients are told to connect.
+    /// `--advertise-client-urls`.
     pub advertise_urls: Vec<String>,
     /// TLS of the listeners for clients.
     pub tls: TlsSettings,
-    /// What HTTP serves on the client port, and to whom.
+    /// Which HTTP endpoints are served, and which clients may use them.
     pub http: HttpSettings,
-    /// How clients' connections are kept.
+    /// The keepalive and stream limits of client connections.
     pub connection: ConnectionSettings,
     /// `--quorate-max-connections`.
     pub connections_max: u64,
-    /// `--quorate-client-memory-bytes`; 0: as suits the memory limit.
+    /// `--quorate-client-memory-bytes`. 0 derives the budget from the memory limit.
     pub memory_bytes: u64,
-    /// `--quorate-client-threads`; 0: as suits the processors.
+    /// `--quorate-client-threads`. 0 derives the number from the processors.
     pub threads: usize,
 }
 
-pub(super) fn http_settings(given: &Lookup<'_>) -> HttpSettings {
+pub(super) fn http_settings(flags: &FlagValues<'_>) -> HttpSettings {
     HttpSettings {
-        origins: match given.text("cors") {
+        origins: match flags.text("cors") {
             "*" | "" => Allowed::Any,
-            _ => Allowed::parse(&given.urls("cors").join(",")),
+            _ => Allowed::parse(&flags.urls("cors").join(",")),
         },
-        hosts: Allowed::parse(given.text("host-whitelist")),
-        gateway: given.switch("enable-grpc-gateway"),
-        v2: given.switch("enable-v2"),
+        hosts: Allowed::parse(flags.text("host-whitelist")),
+        gateway: flags.boolean("enable-grpc-gateway"),
+        v2: flags.boolean("enable-v2"),
     }
 }
 
-/// As gRPC-Go reads them: what is not above zero leaves its defaults.
-pub(super) fn connection_settings(given: &Lookup<'_>) -> ConnectionSettings {
+/// As in gRPC-Go, a value that is not positive selects the default.
+pub(super) fn connection_settings(flags: &FlagValues<'_>) -> ConnectionSettings {
     let defaults = ConnectionSettings::default();
-    let streams = u32::try_from(given.unsigned("max-concurrent-streams")).expect("checked by the flag's kind");
-    let keep_alive = given.above_zero("grpc-keepalive-interval").zip(given.above_zero("grpc-keepalive-timeout"));
+    let streams = u32::try_from(flags.unsigned("max-concurrent-streams")).expect("checked by the flag's kind");
+    let keep_alive =
+        flags.positive_duration("grpc-keepalive-interval").zip(flags.positive_duration("grpc-keepalive-timeout"));
     let (keep_alive_interval, keep_alive_timeout) =
         keep_alive.unwrap_or((defaults.keep_alive_interval, defaults.keep_alive_timeout));
     ConnectionSettings {
         concurrent_streams_max: if streams == 0 { u32::MAX } else { streams },
         keep_alive_interval: keep_alive_interval.max(Duration::from_secs(1)),
         keep_alive_timeout,
-        ping_interval_min: given.above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
+        ping_interval_min: flags.positive_duration("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
     }
 }

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// Values given by flag name; the text is as on a command line.
+/// The values that the user set, by flag name. Each text is written as on a command line.
 pub(crate) type Values = BTreeMap<&'static str, String>;
 
 /// A remark about the settings, logged once the log is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Whether it is more than information.
+    /// Whether the note is logged as a warning, instead of at the level info.
     pub is_warning: bool,
-    /// What.
+    /// The log message.
     pub text: String,
-    /// Which flag, variable, key or file.
+    /// The flag, variable, key or file that the note is about.
     pub subject: String,
 }
 
@@ -30,11 +30,11 @@ impl Note {
     }
 }
 
-/// Values by the names of their flags, defaults filled in.
-pub(super) struct Lookup<'a>(pub(super) &'a Values);
+/// Typed access to the flag values, with defaults for the flags that are not set.
+pub(super) struct FlagValues<'a>(pub(super) &'a Values);
 
-impl Lookup<'_> {
-    pub(super) fn is_given(&self, name: &str) -> bool {
+impl FlagValues<'_> {
+    pub(super) fn is_set(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|text| !text.is_empty())
     }
     pub(super) fn text(&self, name: &'static str) -> &str {
@@ -50,19 +50,19 @@ impl Lookup<'_> {
     pub(super) fn unsigned(&self, name: &'static str) -> u64 {
         parse_uint(self.text(name), 0).expect("checked by the flag's kind")
     }
-    pub(super) fn switch(&self, name: &'static str) -> bool {
+    pub(super) fn boolean(&self, name: &'static str) -> bool {
         parse_bool(self.text(name)).expect("checked by the flag's kind")
     }
-    /// What is below zero counts as zero.
+    /// A negative duration counts as zero.
     pub(super) fn duration(&self, name: &'static str) -> Duration {
         parse_duration(self.text(name)).expect("checked by the flag's kind")
     }
-    /// `None` for a duration that is not above zero, which mostly means a default.
-    pub(super) fn above_zero(&self, name: &'static str) -> Option<Duration> {
+    /// Returns `None` for a duration that is not positive, which mostly selects a default.
+    pub(super) fn positive_duration(&self, name: &'static str) -> Option<Duration> {
         Some(self.duration(name)).filter(|duration| !duration.is_zero())
     }
-    /// Refuses a duration that is not above zero.
-    pub(super) fn check_above_zero(&self, name: &'static str) -> Result<(), String> {
+    /// Refuses a duration that is not positive.
+    pub(super) fn check_positive_duration(&self, name: &'static str) -> Result<(), String> {
         let nanoseconds = parse_nanoseconds(self.text(name)).expect("checked by the flag's kind");
         if nanoseconds > 0 {
             return Ok(());
@@ -71,23 +71,23 @@ impl Lookup<'_> {
         let amount = duration_text(Duration::from_nanos(nanoseconds.unsigned_abs()));
         Err(format!("--{name} must be >0 (set to {sign}{amount})"))
     }
-    /// No URL at all leaves the default.
+    /// An empty value selects the default.
     pub(super) fn urls(&self, name: &'static str) -> Vec<String> {
         match self.optional(name).unwrap_or(default_of(name)) {
             "" => Vec::new(),
             text => urls::parse_list(text).expect("checked by the flag's kind"),
         }
     }
-    /// The addresses of URLs to listen on.
-    pub(super) fn listening(&self, name: &'static str) -> Result<Vec<Address>, String> {
+    /// Returns the addresses of a flag's listen URLs.
+    pub(super) fn listen_addresses(&self, name: &'static str) -> Result<Vec<Address>, String> {
         let bindable = |url: &String| match urls::parse(url)? {
             address if address.is_bindable() => Ok(address),
             _ => Err(format!("expected IP in URL for binding ({url})")),
         };
         self.urls(name).iter().map(bindable).collect()
     }
-    /// URLs that others are told. Whoever listens on all addresses and left the default tells them this machine's, as etcd does:
-    /// `localhost` would lead them to themselves.
+    /// Returns the URLs to advertise. As in etcd, a member that listens on all addresses and keeps the default advertises this
+    /// machine's address, because `localhost` would lead other machines to themselves.
     pub(super) fn advertised(&self, name: &'static str, listening: &[Address]) -> Vec<String> {
         let urls = self.urls(name);
         if urls == [default_of(name)]
@@ -100,9 +100,10 @@ impl Lookup<'_> {
     }
 }
 
-/// The address by which this machine reaches others. `None`: it reaches none.
+/// Returns this machine's source address on the default route, or `None` if it has no such route.
 fn machine_address() -> Option<Ipv4Addr> {
-    // The system chooses it when a socket is connected; nothing is sent. The other side is an address for documentation.
+    // The kernel chooses the address when a UDP socket connects, and sends nothing. The target is a documentation address (RFC
+    // 5737).
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     match socket.local_addr().ok()? {
