@@ -15,6 +15,6 @@ pub use signals::{StopSignals, ignore_signals};
 pub fn raise_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    // Where it is not allowed, the smaller limit holds.
+    // If this fails, the lower limit stays in force.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
 }

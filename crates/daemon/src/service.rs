@@ -3,8 +3,8 @@
 use quorate_go_compat::io_text;
 use sd_notify::NotifyState;
 
-/// Tells systemd that this process serves, if it wants to know: a unit of `Type=notify` (Debian's for etcd is one) has not started
-/// before, and is killed after a while.
+/// Notifies systemd that this process is ready. A unit of `Type=notify`, such as Debian's for etcd, counts as started only
+/// then, and is otherwise killed after a timeout.
 pub fn notify_ready() {
     match sd_notify::notify(&[NotifyState::Ready]) {
         Ok(()) => tracing::info!("successfully notified init daemon"),

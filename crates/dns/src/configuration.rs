@@ -18,9 +18,9 @@ const DOTS_MIN_MAX: usize = 15;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Configuration {
     pub(super) servers: Vec<SocketAddr>,
-    /// Domains in which a name may be meant, without dots at their ends.
+    /// The search domains, without trailing dots.
     search: Vec<String>,
-    /// A name with as many dots is first taken for a whole one.
+    /// A name with at least this many dots is first tried as an absolute name (`ndots`).
     dots_min: usize,
     /// How long one server is waited for.
     pub(super) timeout: Duration,
@@ -65,8 +65,8 @@ impl Configuration {
         Self { servers, search, dots_min, timeout: Duration::from_secs(timeout), attempts }
     }
 
-    /// The whole names that a name may stand for, in the order to ask.
-    pub(super) fn whole_names(&self, name: &str) -> Vec<String> {
+    /// Returns the fully qualified names to query for `name`, in order.
+    pub(super) fn qualified_names(&self, name: &str) -> Vec<String> {
         if name.ends_with('.') {
             return vec![name.to_owned()];
         }
@@ -88,14 +88,14 @@ mod tests {
         let read = Configuration::read(text);
         assert_eq!(read.servers, ["10.0.0.1:53".parse().expect("an address"), "[::1]:53".parse().expect("an address")]);
         assert_eq!((read.timeout, read.attempts, read.dots_min), (Duration::from_secs(1), ATTEMPTS_MAX, 5));
-        assert_eq!(read.whole_names("_s._tcp.x"), ["_s._tcp.x.a.b.", "_s._tcp.x.c.", "_s._tcp.x."]);
+        assert_eq!(read.qualified_names("_s._tcp.x"), ["_s._tcp.x.a.b.", "_s._tcp.x.c.", "_s._tcp.x."]);
         assert_eq!(
-            read.whole_names("_s._tcp.x.y.z.w"),
+            read.qualified_names("_s._tcp.x.y.z.w"),
             ["_s._tcp.x.y.z.w.", "_s._tcp.x.y.z.w.a.b.", "_s._tcp.x.y.z.w.c."]
         );
-        assert_eq!(read.whole_names("x."), ["x."]);
+        assert_eq!(read.qualified_names("x."), ["x."]);
         let nothing = Configuration::read("");
         assert_eq!(nothing.servers, ["127.0.0.1:53".parse().expect("an address")]);
-        assert_eq!(nothing.whole_names("_s._tcp.x"), ["_s._tcp.x."]);
+        assert_eq!(nothing.qualified_names("_s._tcp.x"), ["_s._tcp.x."]);
     }
 }

@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::time::timeout;
 
-/// Time that an address has to itself before the next one is tried as well, as the RFC recommends.
+/// The delay before the next address is tried in parallel, as the RFC recommends.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Connects to the first address of `place` that accepts.
+/// Connects to the first address of `target` that accepts.
 ///
 /// # Errors
-/// Why no address accepted: if one refused the connection, that; else the first failure.
-pub async fn connect(place: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    first_of(alternating(lookup_host(place).await?), TcpStream::connect).await
+/// No address accepted. The error is a refusal if there was one, and otherwise the first failure.
+pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    first_of(alternating(lookup_host(target).await?), TcpStream::connect).await
 }
 
 /// `host:port` as URLs have it, with brackets around an IPv6 address.
@@ -26,7 +26,7 @@ pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// The resolver's order, but IPv4 and IPv6 addresses take turns, so that a broken family costs one delay.
+/// Interleaves the IPv4 and IPv6 addresses in the resolver's order, so that a broken family costs only one delay.
 fn alternating(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut addresses = addresses.peekable();
     let begins_with_v4 = addresses.peek().is_some_and(SocketAddr::is_ipv4);
@@ -59,7 +59,7 @@ where
         };
         match ended {
             Some(Ok(connection)) => return Ok(connection),
-            // A refusal says most: the host is there, and nobody listens.
+            // A refusal is the most informative error: the host is up, but no process listens.
             Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => failure = Some(error),
             Some(Err(error)) => failure = failure.or(Some(error)),
             None => return Err(failure.unwrap_or_else(|| io::Error::other("the name has no address"))),

@@ -22,7 +22,7 @@ const PROXY_PORT: u16 = 443;
 /// Connects to a server: over the proxy in `HTTPS_PROXY`, unless `NO_PROXY` or a loopback address says otherwise.
 ///
 /// # Errors
-/// Why the server, or the proxy, could not be reached, or what the proxy has against it.
+/// The server or the proxy cannot be reached, or the proxy refuses the tunnel.
 pub async fn connect_by_environment(host: &str, port: u16) -> io::Result<TcpStream> {
     let variable = |names: [&str; 2]| {
         names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
@@ -42,8 +42,8 @@ fn proxy(value: String) -> Option<Intercept> {
 }
 
 async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
-    let place = proxy.uri().authority().map(ToString::to_string).unwrap_or_default();
-    let failed = |reason: String| io::Error::other(format!("proxy {place}: {reason}"));
+    let target = proxy.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let failed = |reason: String| io::Error::other(format!("proxy {target}: {reason}"));
     let server = format!("https://{}", authority(host, port));
     let server = Uri::try_from(server).map_err(|error| failed(error.to_string()))?;
     let reach = |proxy: Uri| async move {
@@ -64,8 +64,8 @@ async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStrea
 fn needs_proxy(exceptions: &str, host: &str, port: u16) -> bool {
     let host = host.to_lowercase();
     let address: Option<IpAddr> = host.parse().ok();
-    let is_here = host == "localhost" || address.is_some_and(|address| address.is_loopback());
-    !is_here && !exceptions.split(',').any(|entry| is_named(&entry.trim().to_lowercase(), &host, address, port))
+    let is_local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
+    !is_local && !exceptions.split(',').any(|entry| is_named(&entry.trim().to_lowercase(), &host, address, port))
 }
 
 /// Whether an entry of `NO_PROXY` names a server: an address, a network, or a domain, with a port or without.
@@ -131,7 +131,7 @@ mod tests {
     /// Answers one request of a proxy's client with `answer`, and returns what it asked.
     async fn asked(answer: &'static str, credentials: &str) -> (io::Result<TcpStream>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
-        let place = listener.local_addr().expect("an address");
+        let target = listener.local_addr().expect("an address");
         let serving = tokio::spawn(async move {
             let (mut client, _) = listener.accept().await.expect("accept");
             let mut request = Vec::new();
@@ -141,7 +141,7 @@ mod tests {
             client.write_all(answer.as_bytes()).await.expect("write");
             String::from_utf8(request).expect("text")
         });
-        let proxy = proxy(format!("http://{credentials}{place}")).expect("a proxy");
+        let proxy = proxy(format!("http://{credentials}{target}")).expect("a proxy");
         let result = tunnel(&proxy, "m1.example.com", 2379).await;
         (result, serving.await.expect("asked"))
     }
@@ -159,9 +159,9 @@ mod tests {
 
     #[test]
     fn proxies_are_named_with_a_scheme_or_without() {
-        let place = |value: &str| proxy(value.to_owned()).map(|proxy| proxy.uri().to_string());
-        assert_eq!(place("http://proxy:3128/"), Some("http://proxy:3128/".to_owned()));
-        assert_eq!(place("proxy:3128"), Some("http://proxy:3128/".to_owned()));
-        assert_eq!(place(""), None);
+        let target = |value: &str| proxy(value.to_owned()).map(|proxy| proxy.uri().to_string());
+        assert_eq!(target("http://proxy:3128/"), Some("http://proxy:3128/".to_owned()));
+        assert_eq!(target("proxy:3128"), Some("http://proxy:3128/".to_owned()));
+        assert_eq!(target(""), None);
     }
 }

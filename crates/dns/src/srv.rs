@@ -55,7 +55,7 @@ pub fn names_of(address: IpAddr) -> Vec<String> {
         return listed;
     }
 
-    match ask_all(&system_configuration(), &Name::from(address).to_ascii(), RecordType::PTR) {
+    match query_servers(&system_configuration(), &Name::from(address).to_ascii(), RecordType::PTR) {
         Ok(Response::Names(names)) => names,
         _ => Vec::new(),
     }
@@ -78,8 +78,8 @@ fn system_configuration() -> Configuration {
 
 fn look_up_by(configuration: &Configuration, name: &str) -> Result<Vec<Srv>, String> {
     let mut failure = None;
-    for whole in configuration.whole_names(name) {
-        match ask_all(configuration, &whole, RecordType::SRV) {
+    for whole in configuration.qualified_names(name) {
+        match query_servers(configuration, &whole, RecordType::SRV) {
             Ok(Response::Records(records)) => return Ok(records),
             Ok(_) => {}
             Err(reason) => failure = failure.or(Some(reason)),
@@ -91,11 +91,11 @@ fn look_up_by(configuration: &Configuration, name: &str) -> Result<Vec<Srv>, Str
 }
 
 /// Asks one server after the other until one gives a valid response.
-fn ask_all(configuration: &Configuration, name: &str, kind: RecordType) -> Result<Response, String> {
+fn query_servers(configuration: &Configuration, name: &str, kind: RecordType) -> Result<Response, String> {
     let mut last = String::new();
     for _ in 0..configuration.attempts {
         for &server in &configuration.servers {
-            let reason = match ask(server, name, kind, configuration.timeout) {
+            let reason = match query_server(server, name, kind, configuration.timeout) {
                 Ok(Response::ServerFailure | Response::Truncated) => "server misbehaving".to_owned(),
                 Ok(response) => return Ok(response),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -109,7 +109,7 @@ fn ask_all(configuration: &Configuration, name: &str, kind: RecordType) -> Resul
     Err(last)
 }
 
-fn ask(server: SocketAddr, name: &str, kind: RecordType, timeout: Duration) -> io::Result<Response> {
+fn query_server(server: SocketAddr, name: &str, kind: RecordType, timeout: Duration) -> io::Result<Response> {
     let query = query(name, kind).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "no such host"))?;
 
     let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
@@ -123,13 +123,13 @@ fn ask(server: SocketAddr, name: &str, kind: RecordType, timeout: Duration) -> i
         let length = socket.recv(&mut bytes)?;
         match read_response(&bytes[..length], &query) {
             None => {}
-            Some(Response::Truncated) => return ask_by_tcp(server, &query, timeout),
+            Some(Response::Truncated) => return query_over_tcp(server, &query, timeout),
             Some(response) => return Ok(response),
         }
     }
 }
 
-fn ask_by_tcp(server: SocketAddr, query: &Message, timeout: Duration) -> io::Result<Response> {
+fn query_over_tcp(server: SocketAddr, query: &Message, timeout: Duration) -> io::Result<Response> {
     let mut stream = TcpStream::connect_timeout(&server, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;

@@ -1,6 +1,6 @@
 //! Alerts of TLS in the words of Go's `crypto/tls`: operators search their logs for these.
 
-/// What a number of RFC 8446, section 6, says.
+/// Returns Go's message for an alert number of RFC 8446, section 6.
 pub fn alert_text(number: u8) -> String {
     let text = match number {
         0 => "close notify",

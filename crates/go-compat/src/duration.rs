@@ -99,7 +99,7 @@ fn added(total: i128, whole: &str, fraction: &str, scale: i128) -> Option<i128> 
     Some(total)
 }
 
-/// The same for spans to wait: none is shorter than no time.
+/// Works like [`parse_nanoseconds`], but a negative duration becomes zero.
 ///
 /// # Errors
 /// The text of Go's error.

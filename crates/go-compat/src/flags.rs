@@ -7,7 +7,7 @@ use crate::{parse_bool, parse_duration, parse_int, parse_list, parse_uint, quote
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a flag's value is made of; also the word that the help text shows for it.
+/// The type of a flag's value. The help text shows it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// `true` or `false`; the bare flag means `true`.
@@ -40,11 +40,10 @@ pub enum Hint {
 /// One flag of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Behind its two dashes.
+    /// The name, without the two dashes.
     pub name: &'static str,
     /// The letter behind a single dash.
     pub shorthand: Option<char>,
-    /// What its value is made of.
     pub kind: Kind,
     /// The value of a flag that was not given, in the form of the command line; empty stands for the kind's zero.
     pub default: &'static str,
@@ -97,7 +96,7 @@ impl Flag {
 /// Every command takes this flag.
 const HELP: &Flag = &Flag::new("help", Kind::Bool, "").short('h');
 
-/// Why words could not be read as flags.
+/// Why a command line could not be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fault {
     /// `--help` or `-h` was given.
@@ -106,20 +105,20 @@ pub enum Fault {
     Message(String),
 }
 
-/// What the words of one command say.
+/// The parsed flags and arguments of one command.
 #[derive(Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, String>,
     /// Every value on the command line, with its flag's name, in order.
     occurrences: Vec<(&'static str, String)>,
     defaults: BTreeMap<&'static str, &'static str>,
-    /// The words that are no flags.
+    /// The positional arguments.
     pub words: Vec<String>,
     /// How many of the words stood before a `--`, if there was one.
     pub words_before_dashes: Option<usize>,
     /// The flags that the command has from those above it.
     pub inherited: Vec<&'static Flag>,
-    /// What the tool was called.
+    /// The name by which the program was invoked.
     pub program: String,
 }
 
@@ -225,7 +224,7 @@ impl Values {
         Ok(())
     }
 
-    /// Takes a value from outside the command line for a flag that was not given; a value of the wrong kind is left.
+    /// Sets a flag from an environment variable. An invalid value is ignored.
     pub fn set_from_environment(&mut self, flag: &'static Flag, value: &str) {
         if flag.check(value).is_ok() {
             self.given.insert(flag.name, value.to_owned());
@@ -294,7 +293,7 @@ impl Values {
         }
     }
 
-    /// What a text lists with commas between; an empty text is an empty list.
+    /// Splits a flag's value at its commas. An empty value is an empty list.
     pub fn texts(&self, name: &str) -> Vec<String> {
         match self.text(name) {
             "" => Vec::new(),

@@ -78,7 +78,7 @@ impl Written<'_> {
     }
 }
 
-/// What the package keeps of the reason why a number, a boolean or a duration cannot be read.
+/// Shortens the error of a number, boolean or duration to the text that Go's `flag` package prints.
 pub fn brief(reason: String) -> String {
     const OUT_OF_RANGE: &str = "value out of range";
     if reason.ends_with(OUT_OF_RANGE) { OUT_OF_RANGE } else { "parse error" }.to_owned()

@@ -2,7 +2,7 @@
 
 use std::io::Error;
 
-/// The operating system's word, as in `no such file or directory`.
+/// Returns the operating system's message, such as `no such file or directory`.
 pub fn reason(error: &Error) -> String {
     let text = error.to_string();
     let Some((reason, _)) = text.split_once(" (os error ") else { return text };

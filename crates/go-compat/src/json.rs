@@ -19,8 +19,8 @@ const fn is_plain(byte: u8) -> bool {
 /// Appends a string. Bytes that are no text become U+FFFD each.
 pub fn put_string(out: &mut Vec<u8>, text: &[u8], escapes: Escapes) {
     out.push(b'"');
-    // Most texts are plain throughout, which is seen many bytes at a time. Else they go in runs: every character that is not
-    // plain consists of such bytes only.
+    // Most texts need no escapes, and this check is vectorized. Other texts are split into runs. That never splits a
+    // character, because no byte of a multi-byte character is plain.
     if text.iter().fold(true, |all, &byte| all & is_plain(byte)) {
         out.extend_from_slice(text);
     } else {

@@ -1,4 +1,4 @@
-//! Text as Go's tools read and write it: flags, durations, numbers, lists, URLs, quoted strings, reasons of failures.
+//! Go's text formats: flags, durations, numbers, lists, URLs, quoted strings and error messages.
 //!
 //! Users and scripts know these forms from etcd, so every program of ours takes and prints them through this crate. It does not know which
 //! flags there are.

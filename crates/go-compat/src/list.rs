@@ -5,18 +5,19 @@
 /// # Errors
 /// The text of Go's error.
 pub fn parse_list(text: &str) -> Result<Vec<String>, String> {
-    let fault = |place: usize, what: &str| Err(format!("parse error on line 1, column {}: {what}-field", place + 1));
-    let (mut items, mut place) = (Vec::new(), 0);
+    let syntax_error =
+        |offset: usize, what: &str| Err(format!("parse error on line 1, column {}: {what}-field", offset + 1));
+    let (mut items, mut offset) = (Vec::new(), 0);
     loop {
-        let rest = &text[place..];
+        let rest = &text[offset..];
         let Some(quoted) = rest.strip_prefix('"') else {
             let length = rest.find(',').unwrap_or(rest.len());
             if let Some(quote) = rest[..length].find('"') {
-                return fault(place + quote, "bare \" in non-quoted");
+                return syntax_error(offset + quote, "bare \" in non-quoted");
             }
             items.push(rest[..length].to_owned());
-            place += length + 1;
-            if place > text.len() {
+            offset += length + 1;
+            if offset > text.len() {
                 return Ok(items);
             }
             continue;
@@ -32,12 +33,12 @@ pub fn parse_list(text: &str) -> Result<Vec<String>, String> {
         }
         let after = quoted.get(end..).and_then(|closed| closed.strip_prefix('"'));
         match after.map(|after| after.is_empty() || after.starts_with(',')) {
-            None => return fault(text.len(), "extraneous or missing \" in quoted"),
-            Some(false) => return fault(place + 1 + end, "extraneous or missing \" in quoted"),
+            None => return syntax_error(text.len(), "extraneous or missing \" in quoted"),
+            Some(false) => return syntax_error(offset + 1 + end, "extraneous or missing \" in quoted"),
             Some(true) => items.push(quoted[..end].replace("\"\"", "\"")),
         }
-        place += end + 3;
-        if place > text.len() {
+        offset += end + 3;
+        if offset > text.len() {
             return Ok(items);
         }
     }

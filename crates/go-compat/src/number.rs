@@ -20,7 +20,7 @@ pub fn parse_int(text: &str, base: u32) -> Result<i64, String> {
     };
     let value = parse_magnitude(magnitude, base).map_err(|fault| number_error("ParseInt", text, fault))?;
     let signed = if negative { -i128::from(value) } else { i128::from(value) };
-    i64::try_from(signed).map_err(|_| number_error("ParseInt", text, NumberFault::Range))
+    i64::try_from(signed).map_err(|_| number_error("ParseInt", text, NumberError::Range))
 }
 
 /// Go's `strconv.ParseUint(text, base, 64)`.
@@ -39,25 +39,25 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => Err(number_error("ParseBool", text, NumberFault::Syntax)),
+        _ => Err(number_error("ParseBool", text, NumberError::Syntax)),
     }
 }
 
 #[derive(Clone, Copy)]
-enum NumberFault {
+enum NumberError {
     Syntax,
     Range,
 }
 
-fn number_error(function: &str, text: &str, fault: NumberFault) -> String {
+fn number_error(function: &str, text: &str, fault: NumberError) -> String {
     let reason = match fault {
-        NumberFault::Syntax => "invalid syntax",
-        NumberFault::Range => "value out of range",
+        NumberError::Syntax => "invalid syntax",
+        NumberError::Range => "value out of range",
     };
     format!("strconv.{function}: parsing {}: {reason}", quote(&word::bytes(text)))
 }
 
-fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberFault> {
+fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberError> {
     let lower = text.to_ascii_lowercase();
     let may_be_grouped = base == 0;
     let (digits, base) = match (base, lower.get(..2)) {
@@ -71,13 +71,13 @@ fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberFault> {
     // Where the prefix names the base, digits may be set apart by single underscores; the prefix counts as a digit.
     let grouped = may_be_grouped && digits.contains('_');
     if grouped && (digits.ends_with('_') || digits.contains("__") || (base == 10 && digits.starts_with('_'))) {
-        return Err(NumberFault::Syntax);
+        return Err(NumberError::Syntax);
     }
     let digits = if grouped { digits.replace('_', "") } else { digits.to_owned() };
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(base)) {
-        return Err(NumberFault::Syntax);
+        return Err(NumberError::Syntax);
     }
-    u64::from_str_radix(&digits, base).map_err(|_| NumberFault::Range)
+    u64::from_str_radix(&digits, base).map_err(|_| NumberError::Range)
 }
 
 /// A whole number with commas between the thousands.
@@ -99,7 +99,7 @@ pub fn counted(number: u64, thing: &str) -> String {
     format!("{} {thing}{plural}", count(number))
 }
 
-/// A size in powers of a thousand with at most two digits that say something: `20 kB`, `2.1 GB`, `7 B`.
+/// Formats a size in powers of a thousand, with a decimal only below 10: `20 kB`, `2.1 GB`, `7 B`.
 pub fn size_text(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

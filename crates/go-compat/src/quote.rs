@@ -70,7 +70,7 @@ pub fn is_printable(character: char) -> bool {
 
 /// Reads a quoted string (`"…"` with escapes, or `` `…` `` without) from the start of `text`.
 ///
-/// Answers the bytes and what follows the closing quote; nothing where the text is not a well-formed quoted string.
+/// Returns the bytes and the text after the closing quote, or `None` if the string is malformed.
 pub fn unquote_prefix(text: &str) -> Option<(Vec<u8>, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         let (inside, rest) = raw.split_once('`')?;
@@ -90,7 +90,7 @@ pub fn unquote_prefix(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Reads what follows a backslash; answers the rest of the text.
+/// Decodes the escape after a backslash into `bytes`, and returns the rest of the text.
 fn unescape<'text>(text: &'text str, bytes: &mut Vec<u8>) -> Option<&'text str> {
     let kind = text.chars().next()?;
     let rest = &text[kind.len_utf8()..];

@@ -7,7 +7,8 @@ use time::format_description::well_known::Rfc3339;
 /// What Go writes for no time at all.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// A time of RFC 3339, ns since 1970; 0 for Go's zero time. `None`: it is none, or too far away.
+/// Parses an RFC 3339 time as nanoseconds since 1970. Go's zero time is 0. Returns `None` if the time is invalid or out of
+/// range.
 pub fn parse_time(text: &str) -> Option<i64> {
     if text == NEVER {
         return Some(0);

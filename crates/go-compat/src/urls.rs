@@ -66,8 +66,8 @@ pub fn parse(text: &str) -> Result<Address, String> {
     }
 }
 
-/// Whether two lists of URLs lead to the same places, as etcd judges it: addresses may be written in several ways, and a name
-/// equals what it resolves to. Names are looked up only if the texts differ.
+/// Returns whether two lists of URLs are equal by etcd's rules: an IP address may have several spellings, and a name equals
+/// the address that it resolves to. Names are resolved only if the texts differ.
 pub fn are_equal(left: &[String], right: &[String]) -> bool {
     are_equal_by(left, right, &|host| {
         let found = (host, 0).to_socket_addrs().ok()?;
@@ -76,18 +76,18 @@ pub fn are_equal(left: &[String], right: &[String]) -> bool {
 }
 
 fn are_equal_by(left: &[String], right: &[String], look_up: &dyn Fn(&str) -> Option<IpAddr>) -> bool {
-    let places = |urls: &[String], resolved: bool| {
-        let mut places: Vec<Address> = urls.iter().filter_map(|url| parse(url).ok()).collect();
-        for place in places.iter_mut().filter(|place| !place.is_unix()) {
-            let address = place.host.parse().ok().or_else(|| look_up(&place.host).filter(|_| resolved));
-            place.host = address.map_or_else(|| place.host.to_ascii_lowercase(), |address| address.to_string());
+    let addresses = |urls: &[String], resolved: bool| {
+        let mut addresses: Vec<Address> = urls.iter().filter_map(|url| parse(url).ok()).collect();
+        for parsed in addresses.iter_mut().filter(|parsed| !parsed.is_unix()) {
+            let address = parsed.host.parse().ok().or_else(|| look_up(&parsed.host).filter(|_| resolved));
+            parsed.host = address.map_or_else(|| parsed.host.to_ascii_lowercase(), |address| address.to_string());
         }
-        places.sort();
-        places
+        addresses.sort();
+        addresses
     };
     left == right
         || left.len() == right.len()
-            && [false, true].iter().any(|&resolved| places(left, resolved) == places(right, resolved))
+            && [false, true].iter().any(|&resolved| addresses(left, resolved) == addresses(right, resolved))
 }
 
 /// Reads an endpoint as etcd's clients do: a scheme says whether there is TLS; without one, `is_encrypted` does.
@@ -101,7 +101,7 @@ pub fn parse_endpoint(text: &str, is_encrypted: bool) -> Result<Address, String>
         false => parse(&format!("{}://{text}", if is_encrypted { "https" } else { "http" }))?,
     };
     if !address.is_unix() {
-        // Of a DNS record: certificates have names without the dot.
+        // A name from a DNS record ends with a dot, which the names in certificates lack.
         address.host.truncate(address.host.trim_end_matches('.').len());
     }
     Ok(address)
@@ -122,7 +122,8 @@ fn check_host(authority: &str) -> Result<(), String> {
     // Only the zone behind an address's `%25` is written with escapes.
     let (host, in_brackets) = host.strip_prefix('[').map_or((host, false), |host| (host.trim_end_matches(']'), true));
     let host = host.split("%25").next().unwrap_or_default();
-    let is_wrong = |letter: char| letter.is_ascii() && !letter.is_ascii_alphanumeric() && !HOST_SIGNS.contains(letter);
+    let is_wrong =
+        |letter: char| letter.is_ascii() && !letter.is_ascii_alphanumeric() && !HOST_PUNCTUATION.contains(letter);
     if let Some(at) = host.find(is_wrong) {
         return Err(match host[at..].starts_with('%') {
             true => format!("invalid URL escape {:?}", host.get(at..at + 3).unwrap_or(&host[at..])),
@@ -135,8 +136,8 @@ fn check_host(authority: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// What stands in hosts beside letters and digits.
-const HOST_SIGNS: &str = "-_.~!$&'()*+,;=:[]<>\"";
+/// The characters that a host may contain besides letters and digits.
+const HOST_PUNCTUATION: &str = "-_.~!$&'()*+,;=:[]<>\"";
 
 fn split_host_port(authority: &str) -> Option<(&str, &str)> {
     if let Some(rest) = authority.strip_prefix('[') {

@@ -1,7 +1,6 @@
 //! Words of the command line that need not be UTF-8, as Rust strings.
 //!
-//! Not here: what words mean. The invariant: `bytes(from_bytes(x)) == x` for every byte string, and a word that is
-//! plain UTF-8 is itself.
+//! Invariant: `bytes(from_bytes(x)) == x` for every byte string, and plain UTF-8 stays unchanged.
 //!
 //! Keys and values are bytes, and a shell passes bytes. A byte that is no UTF-8 becomes a character of a block at the
 //! end of Unicode's last private plane; the characters of that block, should anyone ever send them, become the bytes

@@ -27,7 +27,7 @@ impl Allowed {
         if names.contains("*") { Self::Any } else { Self::Only(names) }
     }
 
-    fn lets_in(&self, name: &str) -> bool {
+    fn contains(&self, name: &str) -> bool {
         match self {
             Self::Any => true,
             Self::Only(names) => names.contains(name),
@@ -47,9 +47,9 @@ pub struct DebugPages {
 /// The HTTP APIs that the client port serves, and the hosts and origins that may use them.
 #[derive(Clone, Debug)]
 pub struct HttpSettings {
-    /// Origins of pages that may read answers.
+    /// The origins whose pages may read responses.
     pub origins: Allowed,
-    /// Hosts by which this server may be called.
+    /// The host names that a request may use for this server.
     pub hosts: Allowed,
     /// Whether the JSON gateway is served.
     pub gateway: bool,
@@ -61,7 +61,7 @@ impl HttpSettings {
     /// Returns the refusal for a request whose host name is not allowed. This prevents DNS rebinding.
     pub fn refuse_host<B>(&self, request: &Request<B>) -> Option<Response<ReplyBody>> {
         let host = host_name(request);
-        if self.hosts.lets_in(host) {
+        if self.hosts.contains(host) {
             return None;
         }
         tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
@@ -75,7 +75,7 @@ impl HttpSettings {
             return Some(any);
         }
         let origin = headers.get(ORIGIN).cloned().unwrap_or_else(|| HeaderValue::from_static(""));
-        origin.to_str().is_ok_and(|name| self.origins.lets_in(name)).then_some(origin)
+        origin.to_str().is_ok_and(|name| self.origins.contains(name)).then_some(origin)
     }
 }
 
@@ -86,7 +86,8 @@ pub fn open(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
 }
 
-/// The host without its port; brackets of an address go with the port, as in Go's `net.SplitHostPort`.
+/// Returns the request's host without its port. As in Go's `net.SplitHostPort`, an IPv6 address loses its brackets only if it
+/// has a port.
 fn host_name<B>(request: &Request<B>) -> &str {
     let named = request.uri().authority().map(|authority| authority.as_str());
     let named = named.or_else(|| request.headers().get(HOST).and_then(|host| host.to_str().ok())).unwrap_or("");
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_hosts_are_answered() {
+    fn only_listed_hosts_are_served() {
         let request = Request::builder().header(HOST, "evil.example:80").body(()).unwrap();
         assert!(settings("*", "*").refuse_host(&request).is_none());
         assert!(settings("*", "good,evil.example").refuse_host(&request).is_none());
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_opened_to_listed_origins() {
+    fn cors_allows_listed_origins() {
         let mut headers = HeaderMap::new();
         assert_eq!(settings("*", "*").opened_to(&headers).unwrap(), "*");
         assert_eq!(settings("http://a:1", "*").opened_to(&headers), None);

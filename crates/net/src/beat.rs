@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// The instant from which all intervals are counted.
-static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Sleeps until the next multiple of `interval`, counted from an origin that the whole process shares.
 pub async fn next(interval: Duration) {
-    sleep_until(*BEGUN + beat_after(BEGUN.elapsed(), interval)).await;
+    sleep_until(*ORIGIN + next_multiple(ORIGIN.elapsed(), interval)).await;
 }
 
-/// Returns the first multiple of `interval` that is greater than `passed`.
-fn beat_after(passed: Duration, interval: Duration) -> Duration {
-    let beats = passed.as_nanos() / interval.as_nanos() + 1;
+/// Returns the first multiple of `interval` that is greater than `elapsed`.
+fn next_multiple(elapsed: Duration, interval: Duration) -> Duration {
+    let ticks = elapsed.as_nanos() / interval.as_nanos() + 1;
     // A `u64` of nanoseconds holds more than 500 years.
-    Duration::from_nanos(u64::try_from(beats * interval.as_nanos()).unwrap_or(u64::MAX))
+    Duration::from_nanos(u64::try_from(ticks * interval.as_nanos()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -27,7 +27,7 @@ mod tests {
     #[test]
     fn different_tasks_wake_together() {
         let after = |passed_ms, interval_ms| {
-            beat_after(Duration::from_millis(passed_ms), Duration::from_millis(interval_ms)).as_millis()
+            next_multiple(Duration::from_millis(passed_ms), Duration::from_millis(interval_ms)).as_millis()
         };
         assert_eq!([0, 1, 499, 500, 501].map(|passed_ms| after(passed_ms, 500)), [500, 500, 500, 1000, 1000]);
         assert_eq!(after(700, 250), 750);

@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Handle};
 pub const THREADS_MAX: usize = 64;
 
 /// Maximum number of client threads if the flag does not set the number.
-const THREADS_CHOSEN_MAX: usize = 8;
+const DEFAULT_THREADS_MAX: usize = 8;
 
 /// Maximum size of the blocking thread pool of each client thread except the first.
 const BLOCKING_THREADS_MAX: usize = 4;
@@ -31,19 +31,19 @@ thread_local! {
     static NUMBER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Returns the number of client threads. `asked` is the value of `--quorate-client-threads`, where 0 selects the
+/// Returns the number of client threads. `configured` is the value of `--quorate-client-threads`, where 0 selects the
 /// default.
-pub fn count(asked: usize) -> usize {
-    match asked {
+pub fn count(configured: usize) -> usize {
+    match configured {
         0 => count_for(available_parallelism().map_or(1, NonZeroUsize::get)),
-        asked => asked.min(THREADS_MAX),
+        configured => configured.min(THREADS_MAX),
     }
 }
 
 /// Returns the default number of client threads. It is half of the processors, because each call also uses the node,
 /// disk and apply threads. On two or three processors, a second client thread slows everything down.
 fn count_for(processors: usize) -> usize {
-    (processors / 2).clamp(1, THREADS_CHOSEN_MAX)
+    (processors / 2).clamp(1, DEFAULT_THREADS_MAX)
 }
 
 /// Returns the number of the current client thread, or 0 on any other thread.
@@ -150,8 +150,8 @@ impl ClientThreads {
             threads.0[number].connections.fetch_sub(1, Relaxed);
         });
 
-        let is_here = number == own_number();
-        let serving = serve(if is_here { connection } else { connection.moved_to(runtime)? });
+        let is_current_thread = number == own_number();
+        let serving = serve(if is_current_thread { connection } else { connection.moved_to(runtime)? });
         runtime.spawn(async move {
             serving.await;
             drop(open);

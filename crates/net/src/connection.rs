@@ -1,26 +1,26 @@
 //! Serves one client connection until it closes or the server stops. The first bytes of the connection decide between
 //! HTTP/1 and HTTP/2. This module does not know which services it carries.
 
+mod admission;
 mod authority;
-mod busy;
+mod flow_control;
 mod frames;
 #[cfg(test)]
 mod fuzz;
 mod guard;
 mod half_close;
+mod hash_escaper;
 mod head;
 mod http1;
 mod huffman;
-mod intake;
-mod lasting;
 mod metered;
-mod number_signs;
-mod pongs;
+mod ping_pacer;
 mod sent;
 mod stop;
+mod streaming_response;
 
 use crate::grpc::body::ReplyBody;
-use crate::load::{CALL_BYTES, Loads, MemoryPermit, OpenLoad, Opened, Resource};
+use crate::load::{CALL_BYTES, Loads, MemoryPermit, Opened, Registration, Resource};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
@@ -34,7 +34,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use metered::Metered;
+use metered::MeteredStream;
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
@@ -53,7 +53,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long a connection may stay silent before its first bytes.
 const FIRST_BYTES_SECONDS_MAX: u64 = 60;
 
-/// HTTP/2 flow-control window of a stream that [`intake`] has widened.
+/// HTTP/2 flow-control window of a stream that [`flow_control`] has widened.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// HTTP/2 flow-control window of a whole connection, if few clients are connected.
@@ -63,14 +63,14 @@ const CONNECTION_WINDOW_BYTES_MAX: u32 = 16 << 20;
 /// cannot be reduced.
 const CONNECTION_WINDOW_BYTES_MIN: u32 = 65_535;
 
-/// With a small budget, the kernel holds at most this much of a connection's unsent answers. It would otherwise hold
+/// With a small budget, the kernel holds at most this much of a connection's unsent responses. It would otherwise hold
 /// megabytes, which count against the memory limit of a cgroup.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum number of calls that a client may cancel before the server has accepted them. It is high because a client
 /// that was cut off for a while sends all of its cancelled calls at once. Exceeding it closes the connection, which
 /// also ends the client's watches.
-const GIVEN_UP_MAX: usize = 4_096;
+const PENDING_RESETS_MAX: usize = 4_096;
 
 /// Maximum number of bytes of a reply that are buffered until the client reads them.
 const SEND_BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -128,7 +128,7 @@ impl Traffic {
     }
 
     /// Returns whether the listener accepts a connection with this HTTP version and encryption.
-    fn takes(self, version: Version, is_encrypted: bool) -> bool {
+    fn accepts(self, version: Version, is_encrypted: bool) -> bool {
         match (self, version) {
             (Self::Grpc, Version::Http1) => false,
             (Self::Http, Version::Http2) => is_encrypted,
@@ -152,41 +152,41 @@ pub struct ConnectionInfo {
 }
 
 impl ConnectionInfo {
-    /// Registers a connection in `loads`. It stays registered until the returned [`OpenLoad`] is dropped.
-    pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, OpenLoad) {
+    /// Registers a connection in `loads`. It stays registered until the returned [`Registration`] is dropped.
+    pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, Registration) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
         if loads.is_small() {
             // A socket that refuses the option is served without it.
             let _ = accepted.stream.socket().limit_unsent(UNSENT_BYTES_MAX);
         }
 
-        let load = loads.open(Some(Arc::new(accepted.remote.to_string())));
-        let connection = load.connection().clone();
-        (Self { connection, common_name: accepted.common_name.clone(), is_encrypted, traffic }, load)
+        let registration = loads.open(Some(Arc::new(accepted.remote.to_string())));
+        let connection = registration.connection().clone();
+        (Self { connection, common_name: accepted.common_name.clone(), is_encrypted, traffic }, registration)
     }
 }
 
-/// Serves a client connection. `answer` is called with each request.
+/// Serves a client connection. `handler` is called with each request.
 pub async fn serve_client<A, F>(
     settings: ConnectionSettings,
-    load: OpenLoad,
+    registration: Registration,
     info: &ConnectionInfo,
     stream: Stream,
-    answer: A,
+    handler: A,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
     A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
-    let terms = Terms {
+    let parameters = ServeParameters {
         settings,
-        window_bytes: window_bytes(load.budget(), load.others()),
-        load,
+        window_bytes: window_bytes(registration.budget(), registration.others()),
+        registration,
         traffic: info.traffic,
         is_encrypted: info.is_encrypted,
     };
-    serve_with(terms, stream, answer, shutdown).await
+    serve_with(parameters, stream, handler, shutdown).await
 }
 
 /// Returns the flow-control window for a new connection, given the number of other open connections. The connections
@@ -196,42 +196,42 @@ fn window_bytes(budget: usize, others: usize) -> u32 {
     share.clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
-/// Serves a connection that shares the bounds of `loads` with other connections. `answer` is called with each request.
+/// Serves a connection that shares the bounds of `loads` with other connections. `handler` is called with each request.
 /// When `shutdown` turns true, the connection waits for its replies, so endless ones, such as watches, must end then.
 pub async fn serve<A, F>(
     settings: ConnectionSettings,
     loads: Arc<Loads>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    answer: A,
+    handler: A,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
     A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
-    let terms = Terms {
+    let parameters = ServeParameters {
         settings,
         window_bytes: CONNECTION_WINDOW_BYTES_MAX,
-        load: loads.open(None),
+        registration: loads.open(None),
         traffic: Traffic::All,
         is_encrypted: false,
     };
-    serve_with(terms, stream, answer, shutdown).await
+    serve_with(parameters, stream, handler, shutdown).await
 }
 
 /// The parameters with which one connection is served.
-struct Terms {
+struct ServeParameters {
     settings: ConnectionSettings,
     window_bytes: u32,
-    load: OpenLoad,
+    registration: Registration,
     traffic: Traffic,
     is_encrypted: bool,
 }
 
 async fn serve_with<A, F>(
-    terms: Terms,
+    parameters: ServeParameters,
     mut stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    answer: A,
+    handler: A,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
@@ -248,34 +248,34 @@ where
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
     };
 
-    if !terms.traffic.takes(version, terms.is_encrypted) {
+    if !parameters.traffic.accepts(version, parameters.is_encrypted) {
         return Ok(());
     }
 
-    let stream = Rewound { first, stream: Metered::new(stream, terms.load.connection().clone()) };
+    let stream = Rewound { first, stream: MeteredStream::new(stream, parameters.registration.connection().clone()) };
     // Box each protocol's future, so that a long-lived connection holds only the memory of the protocol that it uses.
     match version {
-        Version::Http2 => Box::pin(serve_http2(terms, stream, answer, shutdown)).await,
+        Version::Http2 => Box::pin(serve_http2(parameters, stream, handler, shutdown)).await,
         Version::Http1 => {
-            let connection = terms.load.connection();
-            let stream = Rewound { first: Bytes::new(), stream: number_signs::NumberSigns::new(stream) };
-            let mut serving = Box::pin(http1::serve(stream, answer, connection, shutdown));
-            connection.unless_cut(serving.as_mut()).await.unwrap_or(Ok(()))
+            let connection = parameters.registration.connection();
+            let stream = Rewound { first: Bytes::new(), stream: hash_escaper::HashEscaper::new(stream) };
+            let mut serving = Box::pin(http1::serve(stream, handler, connection, shutdown));
+            connection.until_closed(serving.as_mut()).await.unwrap_or(Ok(()))
         }
     }
 }
 
 async fn serve_http2<A, F>(
-    terms: Terms,
+    parameters: ServeParameters,
     stream: Rewound<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
-    answer: A,
+    handler: A,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
     A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
-    let Terms { settings, window_bytes, load, .. } = terms;
+    let ServeParameters { settings, window_bytes, registration, .. } = parameters;
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -283,43 +283,45 @@ where
         .initial_connection_window_size(window_bytes)
         .max_concurrent_streams(settings.concurrent_streams_max)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
-        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_header_list_size(HEAD_BYTES_MAX as u32)
         .keep_alive_interval(settings.keep_alive_interval)
         .keep_alive_timeout(settings.keep_alive_timeout)
         .auto_date_header(false);
 
-    let intake = intake::Intake::new(load.connection().clone());
-    let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min).with_intake(intake));
-    let answering = load.connection().clone();
+    let flow_control = flow_control::FlowControl::new(registration.connection().clone());
+    let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min).with_flow_control(flow_control));
+    let owner = registration.connection().clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
-        let ((call, head), answered) = match reserve_call(&answering, &request) {
+        let ((call, head), response_future) = match reserve_call(&owner, &request) {
             // hyper and tokio move a call's future about ten times before they poll it.
-            Some(permits) => (permits, Either::Left(Box::pin(answer(request)))),
-            None => ((answering.uncounted(), None), Either::Right(ready(busy::too_many(&request)))),
+            Some(permits) => (permits, Either::Left(Box::pin(handler(request)))),
+            None => ((owner.uncounted(), None), Either::Right(ready(admission::too_many(&request)))),
         };
-        answered.map(move |response| {
+        response_future.map(move |response| {
             let response = if wants_head { head_of(response) } else { response };
-            Ok::<_, Infallible>(response.map(|body| call.answer(body, head)))
+            Ok::<_, Infallible>(response.map(|body| call.attach_to_body(body, head)))
         })
     });
 
     let mut connection = pin!(builder.serve_connection(io, service));
     tokio::select! {
         result = connection.as_mut() => return Ok(result?),
-        () = load.connection().cut() => return Ok(()),
+        () = registration.connection().closed() => return Ok(()),
         _ = shutdown.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),
     }
     Ok(connection.await?)
 }
 
-/// Returns the permits for a call and, if they are large, for its headers. Returns `None` if there is no room.
+/// Returns the permits for a call and, if they are large, for its headers. Returns `None` if the budget refuses them.
 fn reserve_call(connection: &Opened, request: &Request<Incoming>) -> Option<(MemoryPermit, Option<Box<MemoryPermit>>)> {
-    let call = connection.take(Resource::Calls, CALL_BYTES, || busy::priority(request))?;
-    match busy::head_bytes(request) {
+    let call = connection.take(Resource::Calls, CALL_BYTES, || admission::priority(request))?;
+    match admission::head_bytes(request) {
         ..=SMALL_HEAD_BYTES => Some((call, None)),
-        bytes => Some((call, Some(Box::new(connection.take(Resource::Requests, bytes, || busy::priority(request))?)))),
+        bytes => {
+            Some((call, Some(Box::new(connection.take(Resource::Requests, bytes, || admission::priority(request))?))))
+        }
     }
 }
 
@@ -356,8 +358,8 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes
             let version = if first.starts_with(PREFACE) { Version::Http2 } else { Version::Http1 };
             return Ok((first.freeze(), version));
         }
-        let room = PREFACE.len() - first.len();
-        if (&mut *stream).take(room as u64).read_buf(&mut first).await? == 0 {
+        let missing = PREFACE.len() - first.len();
+        if (&mut *stream).take(missing as u64).read_buf(&mut first).await? == 0 {
             return Ok((first.freeze(), Version::Http1));
         }
     }

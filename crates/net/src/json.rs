@@ -25,9 +25,9 @@ impl From<Malformed> for Status {
 pub struct Printer {
     escapes: Escapes,
     numbers: Numbers,
-    /// Bytes of the message that were taken.
+    /// The number of bytes of the message that were consumed.
     position: u64,
-    /// The beginning of a field whose end did not come yet. At most one string, number or head of a message.
+    /// The start of an incomplete field. It is at most one string, one number or the header of a nested message.
     rest: Vec<u8>,
     levels: Vec<Level>,
     /// The length of what is still to come of a field of bytes. Such a field is printed as it arrives.
@@ -36,7 +36,7 @@ pub struct Printer {
 
 struct Level {
     message: &'static MessageDescriptor,
-    /// Where it ends, in bytes of the outermost message.
+    /// The offset in the outermost message at which this message ends.
     end: u64,
     /// The field printed last.
     last: Option<&'static FieldDescriptor>,
@@ -64,14 +64,14 @@ impl Printer {
         self.levels.is_empty()
     }
 
-    /// Prints the fields that `piece` completes. Bytes after the end of the message are an error.
-    pub fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
+    /// Prints the fields that `chunk` completes. Bytes after the end of the message are an error.
+    pub fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         if self.rest.is_empty() {
-            let taken = self.take_fields(piece, out)?;
-            self.rest.extend_from_slice(&piece[taken..]);
+            let taken = self.take_fields(chunk, out)?;
+            self.rest.extend_from_slice(&chunk[taken..]);
         } else {
             let mut joined = std::mem::take(&mut self.rest);
-            joined.extend_from_slice(piece);
+            joined.extend_from_slice(chunk);
             let taken = self.take_fields(&joined, out)?;
             // No budget counts this buffer, so it must not keep the size of a piece while the client is stalled.
             self.rest = if taken == 0 { joined } else { joined[taken..].to_vec() };
@@ -79,7 +79,7 @@ impl Printer {
         if self.is_done() && !self.rest.is_empty() { Err(Malformed) } else { Ok(()) }
     }
 
-    /// Prints the fields that are there in full; how many bytes they are.
+    /// Prints the complete fields at the start of `bytes`, and returns how many bytes they take.
     fn take_fields(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Malformed> {
         let mut taken = 0;
         while let Some(level) = self.levels.last_mut() {
@@ -162,7 +162,7 @@ impl Printer {
         length
     }
 
-    /// Ends the messages that end here.
+    /// Closes the messages that end at the current position.
     fn close_levels(&mut self, out: &mut Vec<u8>) {
         while let Some(level) = self.levels.pop_if(|level| level.end == self.position) {
             if level.last.is_some_and(|field| field.repeated) {
@@ -181,13 +181,13 @@ pub fn print(message: &'static MessageDescriptor, bytes: &[u8], escapes: Escapes
     if printer.is_done() { Ok(out) } else { Err(Malformed) }
 }
 
-/// A varint; `None`: its end is not there.
+/// Reads a varint. Returns `None` if it is incomplete.
 fn varint(bytes: &mut &[u8]) -> Result<Option<u64>, Malformed> {
     let is_cut = bytes.len() < 10 && bytes.iter().all(|&byte| byte >= 0x80);
     if is_cut { Ok(None) } else { decode_varint(bytes).map(Some).map_err(|_| Malformed) }
 }
 
-/// The number that a field is or begins with.
+/// Reads a field's varint value or its length prefix. Returns 0 for a field of fixed size.
 fn varint_or_zero(bytes: &mut &[u8], tag: u64) -> Result<Option<u64>, Malformed> {
     match tag & 7 {
         0 | 2 => varint(bytes),
@@ -196,7 +196,7 @@ fn varint_or_zero(bytes: &mut &[u8], tag: u64) -> Result<Option<u64>, Malformed>
     }
 }
 
-/// Writes what stands in front of a field's value.
+/// Writes the separator and the field name that precede a value.
 fn begin_value(level: &mut Level, field: &'static FieldDescriptor, out: &mut Vec<u8>) {
     match level.last {
         Some(last) if last.number == field.number && field.repeated => {
@@ -303,8 +303,8 @@ mod tests {
         for size in [1, 2, 3, 7] {
             let mut out = Vec::new();
             let mut printer = Printer::new(message, bytes.len() as u64, Escapes::Required, &mut out);
-            for piece in bytes.chunks(size) {
-                printer.push(piece, &mut out).unwrap();
+            for chunk in bytes.chunks(size) {
+                printer.push(chunk, &mut out).unwrap();
             }
             assert!(printer.is_done());
             assert_eq!(String::from_utf8(out).unwrap(), expected, "{size} bytes at a time");

@@ -17,17 +17,17 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
 use tokio::sync::{Semaphore, watch};
 
-/// Connections of clients at the most; more wait to be accepted.
+/// Maximum number of client connections. Further clients wait to be accepted.
 const CLIENT_CONNECTIONS_MAX: u64 = 65_536;
-/// Files that a member may have open for itself: its log, other members, whoever watches it.
-const OWN_FILES: u64 = 256;
-/// Open files below which no member begins: it has two dozen of its own, and clients.
+/// File descriptors that are reserved for the member's log, its peers and its monitoring.
+const RESERVED_FILES: u64 = 256;
+/// A member refuses to start with a lower limit of open files. It needs two dozen for itself, and more for clients.
 const FILES_MIN: u64 = 64;
 /// Connections waiting to be accepted.
 const LISTEN_BACKLOG: u32 = 4_096;
-/// Silence after which TCP asks whether the other machine is still there, and the pause before it asks again (etcd's).
+/// The idle time before the first TCP keepalive probe, and the interval between probes, as in etcd.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
-/// How long a process that is ending may still hold an address, and the pause between two looks.
+/// How long to retry an address that an exiting process may still hold, and the pause between two attempts.
 const IN_USE_WAIT: Duration = Duration::from_secs(1);
 const IN_USE_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a failed accept (out of file descriptors).
@@ -47,15 +47,15 @@ pub fn ensure_files() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns how many clients may be connected at once: at most `asked` (`--quorate-max-connections`). A member stops if
+/// Returns how many clients may be connected at once: at most `configured` (`--quorate-max-connections`). A member stops if
 /// it cannot open a file, so file descriptors are set aside for its store (`store_files`) and for handshakes.
-pub fn client_connections_max(asked: u64, store_files: u64) -> u32 {
-    let asked = u32::try_from(asked.max(1)).unwrap_or(u32::MAX);
-    connections_beside(files_max(), store_files).min(asked)
+pub fn client_connections_max(configured: u64, store_files: u64) -> u32 {
+    let configured = u32::try_from(configured.max(1)).unwrap_or(u32::MAX);
+    connections_for_files(files_max(), store_files).min(configured)
 }
 
-fn connections_beside(files: u64, store_files: u64) -> u32 {
-    let own = OWN_FILES + store_files.min(files / 4) + handshakes_max(files);
+fn connections_for_files(files: u64, store_files: u64) -> u32 {
+    let own = RESERVED_FILES + store_files.min(files / 4) + handshakes_max(files);
     let connections = files.saturating_sub(own).max(files / 4).min(CLIENT_CONNECTIONS_MAX);
     u32::try_from(connections).expect("bounded above")
 }
@@ -89,13 +89,14 @@ impl Listener {
 /// An address that is bound but does not listen yet. Clients are refused, so they try another member at once.
 pub struct Claim {
     address: Address,
-    place: ClaimedPlace,
+    pending: UnopenedSocket,
     security: Security,
 }
 
-enum ClaimedPlace {
+enum UnopenedSocket {
     Tcp(TcpSocket),
-    /// Its file is made only when the data directory is this process's, for it would replace that of a running member.
+    /// The socket's file is created only after this process has locked the data directory, because it would replace the file
+    /// of a running member.
     Unix(PathBuf),
 }
 
@@ -122,15 +123,15 @@ pub fn claim_all(
         }
     }
     let claim = |(address, security): (&Address, Security)| {
-        // An IPv6 address of its own on that port leaves only IPv4 to `0.0.0.0`.
+        // If an IPv6 address is listed with the same port, `0.0.0.0` binds only IPv4.
         let has_ipv6_twin = addresses.iter().any(|other| other.port == address.port && other.host.contains(':'));
-        let place = match address.is_unix() {
-            true => ClaimedPlace::Unix(PathBuf::from(&address.host)),
-            false => ClaimedPlace::Tcp(
-                claim_tcp(address, reuse_port, !has_ipv6_twin).with_context(|| cannot_listen(address))?,
+        let pending = match address.is_unix() {
+            true => UnopenedSocket::Unix(PathBuf::from(&address.host)),
+            false => UnopenedSocket::Tcp(
+                bind_tcp(address, reuse_port, !has_ipv6_twin).with_context(|| cannot_listen(address))?,
             ),
         };
-        Ok(Claim { address: address.clone(), place, security })
+        Ok(Claim { address: address.clone(), pending, security })
     };
     wanted.into_iter().map(claim).collect()
 }
@@ -145,20 +146,20 @@ pub fn listen_all(claims: Vec<Claim>) -> anyhow::Result<Vec<Listener>> {
 }
 
 impl Claim {
-    /// Listens as a test, which fails if another socket listens on the address. The claim must be dropped afterwards.
+    /// Listens as a test, which fails if another socket listens on the address. The socket must be dropped afterwards.
     pub fn try_out(&self) -> anyhow::Result<()> {
-        let ClaimedPlace::Tcp(socket) = &self.place else { return Ok(()) };
+        let UnopenedSocket::Tcp(socket) = &self.pending else { return Ok(()) };
         SockRef::from(socket).listen(1).with_context(|| cannot_listen(&self.address))
     }
 
     fn listen(self) -> anyhow::Result<Listener> {
-        let Self { address, place, security } = self;
+        let Self { address, pending, security } = self;
         let listen = || {
-            io::Result::Ok(match place {
-                ClaimedPlace::Unix(path) => {
+            io::Result::Ok(match pending {
+                UnopenedSocket::Unix(path) => {
                     (Bound::Unix(path.clone()), ListeningSocket::Unix(UnixSocketFile::bind(&path)?))
                 }
-                ClaimedPlace::Tcp(socket) => {
+                UnopenedSocket::Tcp(socket) => {
                     let listener = socket.listen(LISTEN_BACKLOG)?;
                     (Bound::Ip(listener.local_addr()?), ListeningSocket::Tcp(listener))
                 }
@@ -172,10 +173,10 @@ impl Claim {
 /// Listens on one TCP address with the socket options of a member.
 pub fn listen_tcp(host: &str, port: u16) -> anyhow::Result<tokio::net::TcpListener> {
     let address = Address { scheme: "http".to_owned(), host: host.to_owned(), port };
-    Ok(claim_tcp(&address, ReusePort::No, true)?.listen(LISTEN_BACKLOG)?)
+    Ok(bind_tcp(&address, ReusePort::No, true)?.listen(LISTEN_BACKLOG)?)
 }
 
-fn claim_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> anyhow::Result<TcpSocket> {
+fn bind_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> anyhow::Result<TcpSocket> {
     let host = if address.host.is_empty() { "::" } else { address.host.as_str() };
     let mut candidates: Vec<SocketAddr> = (host, address.port).to_socket_addrs()?.collect();
     // Like Go: a name is bound at its IPv4 address if it has one.
@@ -196,7 +197,7 @@ fn claim_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> a
             }
             socket.set_reuseaddr(true)?;
             socket.set_reuseport(reuse_port == ReusePort::Yes)?;
-            // Of every connection that comes through it: else a client whose machine is gone would watch for ever.
+            // Accepted connections inherit this. Without it, the watches of a client whose machine is gone would never end.
             SockRef::from(&socket)
                 .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))?;
             socket.bind(candidate)?;
@@ -205,18 +206,20 @@ fn claim_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> a
         let began = Instant::now();
         let bound = loop {
             match bind() {
-                Err(error) if is_used(&error) && began.elapsed() < IN_USE_WAIT => std::thread::sleep(IN_USE_PAUSE),
+                Err(error) if is_address_in_use(&error) && began.elapsed() < IN_USE_WAIT => {
+                    std::thread::sleep(IN_USE_PAUSE)
+                }
                 bound => break bound,
             }
         };
         match bound {
             Ok(socket) => return Ok(socket),
             Err(error) => {
-                let goes_on = !is_used(&error);
-                // In Go's words, which scripts look for.
+                let tries_next = !is_address_in_use(&error);
+                // The text is Go's, because scripts search for it.
                 result = Err(error).with_context(|| format!("listen tcp {}: bind", named.unwrap_or(candidate)));
-                // Nor is a name that has two addresses served at the other one, where its clients do not look.
-                if !goes_on {
+                // If the address is in use, do not fall back to the name's other address, which its clients do not use.
+                if !tries_next {
                     break;
                 }
             }
@@ -225,15 +228,15 @@ fn claim_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> a
     result
 }
 
-fn is_used(error: &io::Error) -> bool {
+fn is_address_in_use(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
 /// Accepts connections until the server stops, and serves each in its own task on one of `threads`. Each connection
-/// holds a permit of `room`.
+/// holds a permit of `connection_limit`.
 pub async fn accept_all<F>(
     listener: Listener,
-    room: Arc<Semaphore>,
+    connection_limit: Arc<Semaphore>,
     threads: &ClientThreads,
     mut stopped: watch::Receiver<bool>,
     serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
@@ -242,9 +245,10 @@ pub async fn accept_all<F>(
 {
     let Listener { address, socket, security } = listener;
     loop {
-        // Handshakes are bounded by themselves: whoever is slow at that takes nobody's room.
+        // Handshakes have their own limit. A TLS connection takes its permit after the handshake, so that a slow handshake
+        // does not use up the connection limit.
         let held = match security.is_plain() {
-            true => Some(room.clone().acquire_owned().await.expect("the semaphore is never closed")),
+            true => Some(connection_limit.clone().acquire_owned().await.expect("the semaphore is never closed")),
             false => None,
         };
         let accepted = tokio::select! {
@@ -263,19 +267,19 @@ pub async fn accept_all<F>(
                 continue;
             }
         };
-        // Without it a call takes 44 ms; a socket that refuses it is broken and tells so soon.
+        // With Nagle's algorithm, a call takes 44 ms. A socket that refuses the option is broken, and soon fails anyway.
         let _ = connection.set_nodelay();
-        let (serve, security, room) = (serve.clone(), security.clone(), room.clone());
+        let (serve, security, connection_limit) = (serve.clone(), security.clone(), connection_limit.clone());
         let mut stopped = stopped.clone();
         let serve_socket = |connection| async move {
-            // In a box: what a handshake needs would stay with the connection.
+            // Box the future, so that the connection does not keep the memory of its handshake.
             let accepting = Box::pin(security.accept(connection, remote));
             let accepted = tokio::select! {
                 accepted = accepting => accepted,
                 _ = stopped.wait_for(|stopped| *stopped) => None,
             };
             let Some(accepted) = accepted else { return };
-            let Some(permit) = held.or_else(|| room.try_acquire_owned().ok()) else {
+            let Some(permit) = held.or_else(|| connection_limit.try_acquire_owned().ok()) else {
                 tracing::debug!("remote-addr" = remote.to_string(), "closed a connection: too many clients");
                 return;
             };
@@ -294,7 +298,7 @@ mod tests {
     use crate::socket::Socket;
 
     #[tokio::test]
-    async fn tcp_asks_after_silent_clients() {
+    async fn listeners_enable_tcp_keepalive() {
         let address = Address { scheme: "http".to_owned(), host: "127.0.0.1".to_owned(), port: 0 };
         let claimed = claim_all(&[address], None, ReusePort::No).expect("a free port");
         let Ok([Listener { address: Bound::Ip(bound), socket, .. }]) =
@@ -322,8 +326,8 @@ mod tests {
     fn clients_leave_files_for_the_member() {
         const STORE_FILES: u64 = 384;
         for (files, connections) in [(u64::MAX, 65_536), (1 << 20, 65_536), (20_000, 18_336), (1_024, 256), (0, 0)] {
-            assert_eq!(connections_beside(files, STORE_FILES), connections, "{files} files");
+            assert_eq!(connections_for_files(files, STORE_FILES), connections, "{files} files");
         }
-        assert_eq!(connections_beside(20_000, 1 << 20), 13_720, "a store that no files would suffice");
+        assert_eq!(connections_for_files(20_000, 1 << 20), 13_720, "a store that no files would suffice");
     }
 }

@@ -3,7 +3,7 @@
 //! A [`MemoryPermit`] travels with the bytes that it counts, and ends when the last of them is dropped. As the budget
 //! fills, a connection meets three steps:
 //!
-//! 1. It is slowed down (backpressure). Its large requests wait in the client, and its answers are made only as fast as it reads.
+//! 1. It is slowed down (backpressure). Its large requests wait in the client, and its responses are made only as fast as it reads.
 //! 2. It is refused, once it would hold more than it leaves free ([`may_hold`]).
 //! 3. It is closed while the budget is full: first if its client has stalled, and otherwise if it holds the most.
 
@@ -15,12 +15,12 @@ mod stall;
 
 pub use budget::Budget;
 pub use counted::CountedBody;
-pub(crate) use stall::{Awaiting, Direction};
+pub(crate) use stall::{Direction, StallGuard};
 
 use budget::BUDGET_BYTES;
 use parking_lot::Mutex;
-use reader::Reader;
-use stall::Stall;
+use reader::ReadProgress;
+use stall::StallClock;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -49,9 +49,9 @@ pub enum Resource {
     Calls,
     /// Requests, from their first byte to their outcome.
     Requests,
-    /// The data that handlers keep in order to answer.
+    /// The data that handlers keep in order to build their responses.
     Answers,
-    /// Pieces of answers that were handed to the connection. They leave as soon as the client reads.
+    /// Chunks of responses that were passed to the connection. They are freed as soon as the client reads them.
     Buffers,
     /// Watchers and their keys.
     Watchers,
@@ -61,7 +61,7 @@ impl Resource {
     const ALL: [Self; 5] = [Self::Calls, Self::Requests, Self::Answers, Self::Buffers, Self::Watchers];
 
     /// Returns the reason for closing a connection that holds mostly this.
-    fn excess(self) -> &'static str {
+    fn eviction_reason(self) -> &'static str {
         match self {
             Self::Calls => "its calls leave no room for those of others",
             Self::Requests => "requests that it began and did not finish leave no room for others",
@@ -92,8 +92,8 @@ pub fn may_hold(own: usize, taken: usize, bound: usize, priority: Priority) -> b
 struct Usage([AtomicUsize; Resource::ALL.len()]);
 
 impl Usage {
-    fn of(&self, what: Resource) -> usize {
-        self.0[what as usize].load(Relaxed)
+    fn of(&self, resource: Resource) -> usize {
+        self.0[resource as usize].load(Relaxed)
     }
 
     fn unread(&self) -> usize {
@@ -110,11 +110,11 @@ impl Usage {
 pub struct Loads {
     budget: usize,
     taken: Usage,
-    /// The part of the requests that is [set aside](Opened::set_aside).
-    aside: AtomicUsize,
+    /// The bytes of the requests that are [exempt from flow control](Opened::set_aside).
+    exempt: AtomicUsize,
     /// No connection can be closed for more than this. It saves a scan of all connections for each refusal.
-    heaviest: AtomicUsize,
-    /// Until this time, no scan looks for stalled connections, because the last one made no room.
+    heaviest_bytes: AtomicUsize,
+    /// Until this time, no scan for stalled connections runs, because the last one did not free enough memory.
     next_scan_ms: AtomicU64,
     began: Instant,
     connections: Mutex<Connections>,
@@ -122,27 +122,27 @@ pub struct Loads {
 
 #[derive(Debug, Default)]
 struct Connections {
-    open: BTreeMap<u32, Arc<Load>>,
-    /// The connections that were closed to make room. Their calls release the memory a moment later.
-    leaving: Vec<Weak<Load>>,
+    open: BTreeMap<u32, Arc<Account>>,
+    /// The connections that were evicted. Their calls release the memory a moment later.
+    evicted: Vec<Weak<Account>>,
     /// Numbers of closed connections, for reuse.
     free: Vec<u32>,
 }
 
 /// The usage of one connection.
 #[derive(Debug)]
-struct Load {
+struct Account {
     loads: Arc<Loads>,
     number: u32,
     remote: Option<Arc<String>>,
     own: Usage,
-    aside: AtomicUsize,
-    reader: Reader,
+    exempt: AtomicUsize,
+    reader: ReadProgress,
     /// One for each [`Direction`].
-    stalls: [Stall; 2],
+    stalls: [StallClock; 2],
     /// The reason why the connection must be closed. Unset while the connection may stay open.
-    cut_for: OnceLock<&'static str>,
-    cut: Notify,
+    close_reason: OnceLock<&'static str>,
+    close_signal: Notify,
     /// What the program that serves the connection keeps about it.
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
@@ -162,8 +162,8 @@ impl Loads {
         Arc::new(Self {
             budget,
             taken: Usage::default(),
-            aside: AtomicUsize::new(0),
-            heaviest: AtomicUsize::new(0),
+            exempt: AtomicUsize::new(0),
+            heaviest_bytes: AtomicUsize::new(0),
             next_scan_ms: AtomicU64::new(0),
             began: Instant::now(),
             connections: Mutex::default(),
@@ -171,27 +171,27 @@ impl Loads {
     }
 
     /// Registers a new connection from the address `remote`.
-    pub fn open(self: &Arc<Self>, remote: Option<Arc<String>>) -> OpenLoad {
+    pub fn open(self: &Arc<Self>, remote: Option<Arc<String>>) -> Registration {
         let mut connections = self.connections.lock();
         // Numbers start at 1, because 0 is `NO_CONNECTION`. Every number up to the highest is either open or free, so
         // if none is free, the count of open connections gives the next number.
         let number = connections.free.pop().unwrap_or(connections.open.len() as u32 + 1);
-        let load = self.load(number, remote);
-        connections.open.insert(number, load.clone());
-        OpenLoad(Opened(load))
+        let account = self.new_account(number, remote);
+        connections.open.insert(number, account.clone());
+        Registration(Opened(account))
     }
 
-    fn load(self: &Arc<Self>, number: u32, remote: Option<Arc<String>>) -> Arc<Load> {
-        Arc::new(Load {
+    fn new_account(self: &Arc<Self>, number: u32, remote: Option<Arc<String>>) -> Arc<Account> {
+        Arc::new(Account {
             loads: self.clone(),
             number,
             remote,
             own: Usage::default(),
-            aside: AtomicUsize::new(0),
-            reader: Reader::default(),
+            exempt: AtomicUsize::new(0),
+            reader: ReadProgress::default(),
             stalls: Default::default(),
-            cut_for: OnceLock::new(),
-            cut: Notify::new(),
+            close_reason: OnceLock::new(),
+            close_signal: Notify::new(),
             attachment: OnceLock::new(),
         })
     }
@@ -199,7 +199,7 @@ impl Loads {
     /// Returns a pseudo-connection for the process's own work. Its bytes count against the budget, but it is never
     /// closed.
     pub fn unattributed(self: &Arc<Self>) -> Opened {
-        Opened(self.load(NO_CONNECTION, None))
+        Opened(self.new_account(NO_CONNECTION, None))
     }
 
     /// Returns the open connections.
@@ -208,8 +208,8 @@ impl Loads {
     }
 
     /// Returns how much of a resource all connections hold together.
-    pub fn taken(&self, what: Resource) -> usize {
-        self.taken.of(what)
+    pub fn taken(&self, resource: Resource) -> usize {
+        self.taken.of(resource)
     }
 
     /// Returns whether the budget is below the default, as in a small container.
@@ -217,9 +217,9 @@ impl Loads {
         self.budget < BUDGET_BYTES
     }
 
-    /// Returns what an answer of `bytes` counts. The cap is the part that the largest legal answer takes of the default
-    /// budget. Without it, a small budget would close the connection of such an answer even on an idle member.
-    fn charge_for_answer(&self, bytes: usize) -> usize {
+    /// Returns the charge for a response of `bytes`. The cap is the share that the largest legal response takes of the
+    /// default budget. Without it, a small budget would close the connection of such a response even on an idle member.
+    fn response_charge(&self, bytes: usize) -> usize {
         bytes.min(self.budget * 3 / 8)
     }
 
@@ -228,42 +228,42 @@ impl Loads {
     }
 }
 
-impl Load {
+impl Account {
     fn close(&self, reason: &'static str) {
-        if self.cut_for.set(reason).is_ok() {
-            self.cut.notify_one();
+        if self.close_reason.set(reason).is_ok() {
+            self.close_signal.notify_one();
         }
     }
 
     /// Adds `amount` without checking the budget. Returns what this connection holds then, and what all do.
-    fn add(&self, what: Resource, amount: usize) -> (usize, usize) {
-        self.own.0[what as usize].fetch_add(amount, Relaxed);
-        self.loads.taken.0[what as usize].fetch_add(amount, Relaxed);
+    fn add(&self, resource: Resource, amount: usize) -> (usize, usize) {
+        self.own.0[resource as usize].fetch_add(amount, Relaxed);
+        self.loads.taken.0[resource as usize].fetch_add(amount, Relaxed);
 
         let own = self.own.total();
-        if own > self.loads.heaviest.load(Relaxed) {
-            self.loads.heaviest.fetch_max(own, Relaxed);
+        if own > self.loads.heaviest_bytes.load(Relaxed) {
+            self.loads.heaviest_bytes.fetch_max(own, Relaxed);
         }
         (own, self.loads.taken.total())
     }
 
-    fn give_back(&self, what: Resource, amount: usize) {
-        self.own.0[what as usize].fetch_sub(amount, Relaxed);
-        self.loads.taken.0[what as usize].fetch_sub(amount, Relaxed);
+    fn release(&self, resource: Resource, amount: usize) {
+        self.own.0[resource as usize].fetch_sub(amount, Relaxed);
+        self.loads.taken.0[resource as usize].fetch_sub(amount, Relaxed);
     }
 
     /// Takes `amount` more, and returns whether that was allowed. `priority` is called only beyond the ordinary share.
-    fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
-        let ((own, taken), budget) = (self.add(what, amount), self.loads.budget);
-        // Watchers stay, so they must leave their own connection room for its calls and events.
-        let spare = if what == Resource::Watchers { budget / 4 } else { 0 };
+    fn take(&self, resource: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
+        let ((own, taken), budget) = (self.add(resource, amount), self.loads.budget);
+        // Watchers are long-lived, so they must leave their connection enough memory for its calls and events.
+        let spare = if resource == Resource::Watchers { budget / 4 } else { 0 };
 
         // Until the closed connections are gone, this one borrows from the reserve.
         let may = may_hold(own + spare, taken, budget, Priority::Ordinary)
             || may_hold(own + spare, taken, budget, priority())
-            || (taken <= budget + amount || own <= CALL_BYTES) && self.make_room(own, spare);
+            || (taken <= budget + amount || own <= CALL_BYTES) && self.evict(own, spare);
         if !may {
-            self.give_back(what, amount);
+            self.release(resource, amount);
         }
         may
     }
@@ -271,9 +271,9 @@ impl Load {
 
 /// The registration of a connection. Dropping it unregisters the connection and frees its number.
 #[derive(Debug)]
-pub struct OpenLoad(Opened);
+pub struct Registration(Opened);
 
-impl OpenLoad {
+impl Registration {
     pub fn connection(&self) -> &Opened {
         &self.0
     }
@@ -289,18 +289,18 @@ impl OpenLoad {
     }
 }
 
-impl Drop for OpenLoad {
+impl Drop for Registration {
     fn drop(&mut self) {
-        let Opened(load) = &self.0;
-        let mut connections = load.loads.connections.lock();
-        connections.open.remove(&load.number);
-        connections.free.push(load.number);
+        let Opened(account) = &self.0;
+        let mut connections = account.loads.connections.lock();
+        connections.open.remove(&account.number);
+        connections.free.push(account.number);
     }
 }
 
 /// A handle through which memory is charged to a connection.
 #[derive(Clone, Debug)]
-pub struct Opened(Arc<Load>);
+pub struct Opened(Arc<Account>);
 
 impl Opened {
     /// Returns the connection's number, which is unique among the open connections.
@@ -309,33 +309,33 @@ impl Opened {
     }
 
     /// Returns a permit for `amount` of the budget, or `None` if this connection may not take that much.
-    pub fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> Option<MemoryPermit> {
-        self.0.take(what, amount, priority).then(|| MemoryPermit { connection: self.clone(), what, amount })
+    pub fn take(&self, resource: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> Option<MemoryPermit> {
+        self.0.take(resource, amount, priority).then(|| MemoryPermit { connection: self.clone(), resource, amount })
     }
 
     /// Returns how much of a resource this connection holds.
-    pub fn held(&self, what: Resource) -> usize {
-        self.0.own.of(what)
+    pub fn held(&self, resource: Resource) -> usize {
+        self.0.own.of(resource)
     }
 
-    /// Returns the memory of the answers that the client has not read.
+    /// Returns the memory of the responses that the client has not read.
     pub fn unread(&self) -> usize {
         self.0.own.unread()
     }
 
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
     /// They can grow to twice their size and more while they are served.
-    pub(crate) fn invite(&self, bytes: usize) -> Option<MemoryPermit> {
-        let Load { loads, own, aside, .. } = &*self.0;
-        let is_roomy = own.of(Resource::Requests) < aside.load(Relaxed) + loads.budget / 16
-            && loads.taken(Resource::Requests) < loads.aside.load(Relaxed) + loads.budget / 4;
-        is_roomy.then(|| self.hold_request(bytes)).flatten()
+    pub(crate) fn try_reserve_window(&self, bytes: usize) -> Option<MemoryPermit> {
+        let Account { loads, own, exempt, .. } = &*self.0;
+        let is_below_share = own.of(Resource::Requests) < exempt.load(Relaxed) + loads.budget / 16
+            && loads.taken(Resource::Requests) < loads.exempt.load(Relaxed) + loads.budget / 4;
+        is_below_share.then(|| self.hold_request(bytes)).flatten()
     }
 
-    /// Lets further large requests in beside one of `bytes`, until the result is dropped. This is for a request that
-    /// waits for a rate limit, which may not concern those behind it.
+    /// Exempts a request of `bytes` from flow control until the result is dropped, so that further large requests are
+    /// admitted. This is for a request that waits for a rate limit, which may not apply to the requests behind it.
     pub fn set_aside(&self, bytes: usize) -> impl Sized {
-        let sums = [&self.0.aside, &self.0.loads.aside];
+        let sums = [&self.0.exempt, &self.0.loads.exempt];
         for sum in sums {
             sum.fetch_add(bytes, Relaxed);
         }
@@ -363,7 +363,7 @@ impl Opened {
 
     /// Returns the reason why this process closes the connection, if it does.
     pub fn close_reason(&self) -> Option<&'static str> {
-        self.0.cut_for.get().copied()
+        self.0.close_reason.get().copied()
     }
 
     /// Returns the client's address.
@@ -371,7 +371,7 @@ impl Opened {
         self.0.remote.as_deref().map(String::as_str)
     }
 
-    /// Returns a permit for `bytes` of a request, or `None` if there is no room. A small request gets an empty permit.
+    /// Returns a permit for `bytes` of a request, or `None` if the budget refuses it. A small request gets an empty permit.
     pub fn hold_request(&self, bytes: usize) -> Option<MemoryPermit> {
         if bytes <= SMALL_REQUEST_BYTES {
             return Some(self.nothing(Resource::Requests));
@@ -380,8 +380,8 @@ impl Opened {
     }
 
     /// Returns an empty permit, which can grow later.
-    pub fn nothing(&self, what: Resource) -> MemoryPermit {
-        MemoryPermit { connection: self.clone(), what, amount: 0 }
+    pub fn nothing(&self, resource: Resource) -> MemoryPermit {
+        MemoryPermit { connection: self.clone(), resource, amount: 0 }
     }
 
     /// Returns an empty permit for a call that is not counted, because it is the only call of its connection or was
@@ -391,29 +391,29 @@ impl Opened {
     }
 
     /// Waits until the connection must be closed, and logs the reason.
-    pub async fn cut(&self) {
-        self.0.cut.notified().await;
+    pub async fn closed(&self) {
+        self.0.close_signal.notified().await;
         let remote = self.address().unwrap_or_default();
         let reason = self.close_reason().unwrap_or_default();
         tracing::warn!("remote-addr" = remote, "closed a connection: {reason}");
     }
 
     /// Runs `serving` to its end. Returns `None` if the connection must be closed before that.
-    pub async fn unless_cut<T>(&self, serving: impl Future<Output = T>) -> Option<T> {
+    pub async fn until_closed<T>(&self, serving: impl Future<Output = T>) -> Option<T> {
         let mut serving = pin!(serving);
         // Exempt this future from tokio's cooperative budget. If it were polled with the budget used up, it would not
         // register for the notification.
-        let mut cut = pin!(unconstrained(self.cut()));
+        let mut closed = pin!(unconstrained(self.closed()));
         let mut is_awaited = false;
         poll_fn(|cx| {
             if let Poll::Ready(ended) = serving.as_mut().poll(cx) {
                 return Poll::Ready(Some(ended));
             }
 
-            // Each request polls this closure several times. So poll `cut` only once to register the waker, and again
+            // Each request polls this closure several times. So poll `closed` only once to register the waker, and again
             // when the connection is marked for closing.
-            let is_due = !std::mem::replace(&mut is_awaited, true) || self.0.cut_for.get().is_some();
-            if is_due { cut.as_mut().poll(cx).map(|()| None) } else { Poll::Pending }
+            let is_due = !std::mem::replace(&mut is_awaited, true) || self.0.close_reason.get().is_some();
+            if is_due { closed.as_mut().poll(cx).map(|()| None) } else { Poll::Pending }
         })
         .await
     }
@@ -425,14 +425,14 @@ impl Opened {
     }
 
     /// Works like [`Self::waits`] for any kind of memory.
-    pub fn count(&self, what: Resource, bytes: usize) -> Option<MemoryPermit> {
+    pub fn count(&self, resource: Resource, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
-            let bytes = self.0.loads.charge_for_answer(bytes);
-            let (_, taken) = self.0.add(what, bytes);
+            let bytes = self.0.loads.response_charge(bytes);
+            let (_, taken) = self.0.add(resource, bytes);
             if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {
-                self.0.make_room(SMALL_BYTES, 0);
+                self.0.evict(SMALL_BYTES, 0);
             }
-            MemoryPermit { connection: self.clone(), what, amount: bytes }
+            MemoryPermit { connection: self.clone(), resource, amount: bytes }
         })
     }
 }
@@ -441,15 +441,15 @@ impl Opened {
 #[derive(Debug)]
 pub struct MemoryPermit {
     connection: Opened,
-    what: Resource,
+    resource: Resource,
     amount: usize,
 }
 
 impl MemoryPermit {
-    /// Grows the permit to at least `amount`, and returns whether there was room.
+    /// Grows the permit to at least `amount`, and returns whether the budget allowed it.
     pub fn grow_to(&mut self, amount: usize) -> bool {
         let more = amount.saturating_sub(self.amount);
-        let has_grown = more == 0 || self.connection.0.take(self.what, more, || Priority::Ordinary);
+        let has_grown = more == 0 || self.connection.0.take(self.resource, more, || Priority::Ordinary);
         self.amount += if has_grown { more } else { 0 };
         has_grown
     }
@@ -458,7 +458,7 @@ impl MemoryPermit {
         self.amount
     }
 
-    /// Grows the permit by `more`, and returns whether there was room.
+    /// Grows the permit by `more`, and returns whether the budget allowed it.
     pub fn grow_by(&mut self, more: usize) -> bool {
         self.grow_to(self.amount + more)
     }
@@ -466,14 +466,14 @@ impl MemoryPermit {
     /// Releases `less` of the permit.
     pub fn shrink_by(&mut self, less: usize) {
         self.amount -= less;
-        self.connection.0.give_back(self.what, less);
+        self.connection.0.release(self.resource, less);
     }
 }
 
 impl Drop for MemoryPermit {
     fn drop(&mut self) {
         if self.amount > 0 {
-            self.connection.0.give_back(self.what, self.amount);
+            self.connection.0.release(self.resource, self.amount);
         }
     }
 }

@@ -5,7 +5,7 @@ use quorate_go_compat::percent::percent_decode;
 use quorate_proto::method::{Method, Property};
 use std::borrow::Cow;
 
-/// What etcd's older clients put in front of the paths instead of [`ROOT`].
+/// The prefix that etcd's older clients use instead of [`ROOT`].
 const ROOT_BETA: &str = "/v3beta/";
 
 /// The prefix of all paths of the gateway.
@@ -25,7 +25,7 @@ pub fn asked_path(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// Undoes percent-encoding. A path that is wrongly encoded stays as it is, and nobody serves it.
+/// Decodes percent escapes. A path that is wrongly encoded stays as it is, and so matches no route.
 fn decoded(path: &str) -> Cow<'_, str> {
     percent_decode(path.as_bytes()).decode_utf8().unwrap_or(Cow::Borrowed(path))
 }

@@ -29,7 +29,7 @@ pub enum Remote {
 }
 
 impl fmt::Display for Remote {
-    /// As Go writes it.
+    /// Formats the address as Go does.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ip(address) => address.fmt(formatter),
@@ -81,7 +81,7 @@ impl UnixSocketFile {
 
 impl Drop for UnixSocketFile {
     fn drop(&mut self) {
-        // One that cannot be removed hinders nobody: the next start replaces it.
+        // A file that cannot be removed does no harm, because the next start replaces it.
         let _ = std::fs::remove_file(&self.path);
     }
 }

@@ -22,9 +22,10 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Resul
     std::thread::Builder::new().name(name.to_owned()).spawn(body)
 }
 
-/// How much more a thread gives way than the others: it gets a third of the time of one of those while both are busy.
+/// The nice value that a low-priority thread adds. It then gets a third of the CPU time of a normal thread while both are
+/// busy.
 #[cfg(target_os = "linux")]
-const GIVES_WAY: i32 = 5;
+const NICE_INCREMENT: i32 = 5;
 
 /// Runs long work on a new thread with a low CPU priority, which the threads that it starts inherit. The receiver gets
 /// the result, or an error if the work panicked.
@@ -32,14 +33,14 @@ pub fn spawn_low_priority<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<oneshot::Receiver<T>> {
-    let (answer, done) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     spawn(name, move || {
-        // For this thread alone, as Linux has it; elsewhere it would be the whole process. It may be forbidden, and is no need.
+        // On Linux this affects only the calling thread. Elsewhere it would affect the whole process. A failure is harmless.
         #[cfg(target_os = "linux")]
-        let _ = rustix::process::nice(GIVES_WAY);
-        let _ = answer.send(work());
+        let _ = rustix::process::nice(NICE_INCREMENT);
+        let _ = sender.send(work());
     })?;
-    Ok(done)
+    Ok(receiver)
 }
 
 #[cfg(test)]
@@ -52,7 +53,7 @@ mod tests {
         let niceness = || rustix::process::getpriority_process(None).expect("a priority");
         let before = niceness();
         let behind = spawn_low_priority("test", niceness).unwrap().blocking_recv().unwrap();
-        assert_eq!((behind, niceness()), ((before + GIVES_WAY).min(19), before));
+        assert_eq!((behind, niceness()), ((before + NICE_INCREMENT).min(19), before));
         assert!(spawn_low_priority("test", || panic!("on purpose")).unwrap().blocking_recv().is_err());
     }
 }

@@ -3,8 +3,8 @@
 //! A thread runs its tasks in the order in which they became ready. If thousands of ranges are ready together, later
 //! calls would wait for seconds. So expensive work runs in rounds, between which all other ready tasks run.
 //!
-//! Until a round is used up, nobody waits, and only a counter is updated. After that, callers wait for a scheduling slot, called
-//! a *turn*, in a [`FairQueue`]. A connection gets no turn while the member is too far ahead of its client.
+//! Until a round is used up, no caller waits, and only a counter is updated. After that, callers wait for a scheduling slot
+//! in a [`FairQueue`]. A connection gets no slot while its client has too many unread responses.
 
 use crate::fair::{CALL_WORK, FairQueue};
 use crate::load::Opened;
@@ -19,120 +19,120 @@ use tokio::sync::{Notify, oneshot};
 /// smaller ones it would read and write in smaller batches.
 const ROUND_WORK: u64 = 1 << 20;
 
-/// A smaller reply needs no turn, because it costs little more than the call itself.
+/// A smaller reply needs no slot, because it costs little more than the call itself.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 /// The pause of the scheduler while all waiting callers wait for their clients to read.
-const READING_PAUSE: Duration = Duration::from_millis(5);
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 thread_local! {
-    static TURNS: Arc<Turns> = Arc::default();
+    static SCHEDULER: Arc<Scheduler> = Arc::default();
 }
 
 /// Returns whether this thread's round is used up, so that callers of [`next`] have to wait.
 pub fn are_taken() -> bool {
-    TURNS.with(|turns| turns.are_taken())
+    SCHEDULER.with(|scheduler| scheduler.are_taken())
 }
 
-/// Waits for a turn. Then do the work and report it to [`made`], with no `await` in between.
+/// Waits for a scheduling slot. Then do the work and report it to [`made`], with no `await` in between.
 pub fn next(connection: &Opened) -> impl Future<Output = ()> + Send + use<> {
     next_piece(connection, false)
 }
 
-/// Works like [`next`]. A caller whose reply `is_begun` goes to the front of its connection's line, because a half-built
+/// Works like [`next`]. A caller whose reply `is_begun` goes to the front of its connection's queue, because a half-built
 /// reply occupies memory and is of no use to the client yet.
 pub fn next_piece(connection: &Opened, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
-    let turn = TURNS.with(|turns| turns.are_taken().then(|| turns.line_up(connection, is_begun)));
+    let slot = SCHEDULER.with(|scheduler| scheduler.are_taken().then(|| scheduler.enqueue(connection, is_begun)));
     async move {
-        if let Some(turn) = turn {
+        if let Some(slot) = slot {
             // This fails only if the scheduler's task is dropped, which happens when the process exits.
-            let _ = turn.await;
+            let _ = slot.await;
         }
     }
 }
 
 /// Reports work that this thread has done, in the unit of [`crate::fair`].
 pub fn made(work: u64) {
-    TURNS.with(|turns| turns.made.fetch_add(work, Relaxed));
+    SCHEDULER.with(|scheduler| scheduler.work_done.fetch_add(work, Relaxed));
 }
 
 /// The scheduler of one thread.
 #[derive(Debug, Default)]
-struct Turns {
+struct Scheduler {
     /// The work that was done since the scheduler last found nobody waiting.
-    made: AtomicU64,
-    lines: Mutex<Lines>,
+    work_done: AtomicU64,
+    queue: Mutex<Queue>,
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Lines {
+struct Queue {
     /// The memory budget bounds this queue, because it counts each call.
     waiting: FairQueue<u32, (Opened, oneshot::Sender<()>)>,
     /// Whether the scheduler's task is running.
-    is_served: bool,
+    is_running: bool,
 }
 
-impl Turns {
+impl Scheduler {
     fn are_taken(&self) -> bool {
-        self.made.load(Relaxed) >= ROUND_WORK
+        self.work_done.load(Relaxed) >= ROUND_WORK
     }
 
     /// Queues a caller, and starts the scheduler's task if it is not running.
-    fn line_up(self: &Arc<Self>, connection: &Opened, is_begun: bool) -> oneshot::Receiver<()> {
-        let (caller, turn) = oneshot::channel();
-        let mut lines = self.lines.lock();
+    fn enqueue(self: &Arc<Self>, connection: &Opened, is_begun: bool) -> oneshot::Receiver<()> {
+        let (caller, slot) = oneshot::channel();
+        let mut queue = self.queue.lock();
         let push = if is_begun { FairQueue::push_front } else { FairQueue::push };
-        push(&mut lines.waiting, &connection.number(), CALL_WORK, (connection.clone(), caller));
+        push(&mut queue.waiting, &connection.number(), CALL_WORK, (connection.clone(), caller));
 
         self.arrived.notify_one();
-        if !std::mem::replace(&mut lines.is_served, true) {
+        if !std::mem::replace(&mut queue.is_running, true) {
             tokio::spawn(self.clone().serve());
         }
-        turn
+        slot
     }
 
-    /// Gives turns, round after round, until nobody waits.
+    /// Grants slots, round after round, until no caller waits.
     async fn serve(self: Arc<Self>) {
         loop {
             // A new call passes through several tasks, each of which wakes the next. One yield would run only the first.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
 
-            let round_end = self.made.load(Relaxed) + ROUND_WORK;
-            while self.made.load(Relaxed) < round_end {
-                if self.give_turn().await {
+            let round_end = self.work_done.load(Relaxed) + ROUND_WORK;
+            while self.work_done.load(Relaxed) < round_end {
+                if self.grant_slot().await {
                     continue;
                 }
-                if self.rest() {
+                if self.stop_if_idle() {
                     return;
                 }
-                let _ = tokio::time::timeout(READING_PAUSE, self.arrived.notified()).await;
+                let _ = tokio::time::timeout(BACKPRESSURE_POLL_INTERVAL, self.arrived.notified()).await;
             }
         }
     }
 
     /// Lets the next caller work, and charges its connection. Returns false if no caller is ready.
-    async fn give_turn(&self) -> bool {
-        let next = self.lines.lock().waiting.pop_where(|(connection, _)| !connection.awaits_reader());
-        let Some((line, (_, caller))) = next else { return false };
+    async fn grant_slot(&self) -> bool {
+        let next = self.queue.lock().waiting.pop_where(|(connection, _)| !connection.is_backpressured());
+        let Some((flow, (_, caller))) = next else { return false };
 
         if caller.send(()).is_ok() {
-            let before = self.made.load(Relaxed);
+            let before = self.work_done.load(Relaxed);
             yield_to_woken().await;
-            self.lines.lock().waiting.charge(&line, self.made.load(Relaxed) - before);
+            self.queue.lock().waiting.charge(&flow, self.work_done.load(Relaxed) - before);
         }
         true
     }
 
-    /// Begins a round without turns if nobody waits, and returns whether it did.
-    fn rest(&self) -> bool {
-        let mut lines = self.lines.lock();
-        lines.is_served = !lines.waiting.is_empty();
-        if !lines.is_served {
-            self.made.store(0, Relaxed);
+    /// If no caller waits, resets the round so that callers need no slot. Returns whether it did.
+    fn stop_if_idle(&self) -> bool {
+        let mut queue = self.queue.lock();
+        queue.is_running = !queue.waiting.is_empty();
+        if !queue.is_running {
+            self.work_done.store(0, Relaxed);
         }
-        !lines.is_served
+        !queue.is_running
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
         assert!(next(&connection).now_or_never().is_none(), "a round is made");
         next(&connection).await;
 
-        while TURNS.with(|turns| turns.lines.lock().is_served) {
+        while SCHEDULER.with(|scheduler| scheduler.queue.lock().is_running) {
             tokio::task::yield_now().await;
         }
         assert!(next(&connection).now_or_never().is_some(), "when nobody waits, a new round begins");

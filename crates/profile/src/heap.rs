@@ -155,7 +155,7 @@ fn freed(address: usize, bytes: usize) {
 pub struct Sampled<A>(pub A);
 
 #[inline(always)]
-fn noted(pointer: *mut u8, bytes: usize) -> *mut u8 {
+fn track_allocation(pointer: *mut u8, bytes: usize) -> *mut u8 {
     if IS_ON.load(Relaxed) {
         allocated(pointer.addr(), bytes);
     }
@@ -163,7 +163,7 @@ fn noted(pointer: *mut u8, bytes: usize) -> *mut u8 {
 }
 
 #[inline(always)]
-fn forgotten(pointer: *mut u8, layout: Layout) -> *mut u8 {
+fn track_free(pointer: *mut u8, layout: Layout) -> *mut u8 {
     if IS_ON.load(Relaxed) {
         freed(pointer.addr(), layout.size());
     }
@@ -174,18 +174,18 @@ fn forgotten(pointer: *mut u8, layout: Layout) -> *mut u8 {
 #[expect(unsafe_code, reason = "an allocator is unsafe by its nature")]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Sampled<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        noted(unsafe { self.0.alloc(layout) }, layout.size())
+        track_allocation(unsafe { self.0.alloc(layout) }, layout.size())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        noted(unsafe { self.0.alloc_zeroed(layout) }, layout.size())
+        track_allocation(unsafe { self.0.alloc_zeroed(layout) }, layout.size())
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        unsafe { self.0.dealloc(forgotten(pointer, layout), layout) }
+        unsafe { self.0.dealloc(track_free(pointer, layout), layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        noted(unsafe { self.0.realloc(forgotten(pointer, layout), layout, bytes) }, bytes)
+        track_allocation(unsafe { self.0.realloc(track_free(pointer, layout), layout, bytes) }, bytes)
     }
 }

@@ -1,22 +1,22 @@
 //! The log: one JSON object a line (or a readable line), to stderr, stdout, the journal and files.
 //!
-//! This module owns the format and the outputs, and other code logs with `tracing`'s macros. The invariant: whatever happens,
-//! every line is whole, and one write each. Keys, values and secrets are never logged.
+//! This module owns the format and the outputs, and other code logs with `tracing`'s macros. Invariant: every line is
+//! complete, and takes one write. Keys, values and secrets are never logged.
 //!
-//! Levels beyond `tracing`'s are told by the event's target: `fatal` for what ends the process, `panic` for a broken
-//! invariant.
+//! An event's target selects the levels that `tracing` lacks: `fatal` for an error that ends the process, and `panic` for a
+//! broken invariant.
 
 pub mod capture;
 mod journal;
-mod reading;
+mod pipe;
 mod rotation;
 mod sampling;
 mod writer;
 
 use journal::Journal;
+use pipe::PipeOutput;
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text;
-use reading::ReadOutput;
 pub use rotation::RotatingFile;
 use sampling::Sampler;
 use std::borrow::Cow;
@@ -40,20 +40,20 @@ use writer::Writer;
 pub enum LogFormat {
     /// One JSON object a line.
     Json,
-    /// For people.
+    /// Tab-separated text.
     Console,
 }
 
-/// When a log file is set aside, and what becomes of it.
+/// The settings of log rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRotation {
-    /// A file is set aside before it grows beyond this.
+    /// A file is rotated before it grows beyond this size.
     pub bytes_max: u64,
-    /// Files set aside are removed after so many days; 0: never.
+    /// Rotated files are removed after this many days. 0 keeps them forever.
     pub days_max: u64,
-    /// So many files set aside are kept; 0: all.
+    /// Maximum number of rotated files. 0 keeps all.
     pub files_max: usize,
-    /// Whether they are compressed (gzip).
+    /// Whether rotated files are compressed with gzip.
     pub compress: bool,
 }
 
@@ -77,12 +77,12 @@ pub fn line_counts() -> impl Iterator<Item = (&'static str, u64)> {
 }
 
 /// Formats the timestamp of a log line.
-pub fn moment_text(moment: SystemTime) -> String {
-    Timestamp::of(moment).for_line()
+pub fn moment_text(time: SystemTime) -> String {
+    Timestamp::of(time).for_line()
 }
 
-/// Starts the log for the whole process, and makes a panic one line and the end. Fails when an output cannot be opened.
-/// `rotation` is for the outputs that are files.
+/// Starts the log for the whole process, and makes a panic log one line and abort. Fails if an output cannot be opened.
+/// `rotation` applies to the outputs that are files.
 pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Option<LogRotation>) -> Result<(), String> {
     let outputs = Output::open_all(outputs, rotation)?;
     let layer = LineLayer { level: level_filter(level), format, outputs, sampler: Sampler::default() };
@@ -106,7 +106,7 @@ pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Optio
     Ok(())
 }
 
-/// Starts the log as it is where no flag says otherwise: JSON on stderr.
+/// Starts the log with the default settings: JSON on stderr.
 pub fn start_default(level: &str) -> Result<(), String> {
     start(level, LogFormat::Json, &["default".to_owned()], None)
 }
@@ -121,7 +121,7 @@ fn level_filter(level: &str) -> LevelFilter {
 }
 
 enum Output {
-    Read(ReadOutput),
+    Pipe(PipeOutput),
     Journal(Journal),
     /// All files share one thread, which writes a line to one right after the other.
     Files(Writer),
@@ -166,7 +166,7 @@ impl Sink {
         if file.metadata()?.is_file() {
             return Ok(Self::of_file(file));
         }
-        Ok(Self::Direct(Output::Read(ReadOutput::new(stream)?)))
+        Ok(Self::Direct(Output::Pipe(PipeOutput::new(stream)?)))
     }
 
     fn of_file(mut file: File) -> Self {
@@ -192,17 +192,17 @@ impl Output {
     }
 
     fn write(&self, line: &[u8], level: &str, now: SystemTime, format: LogFormat) {
-        // A log that cannot be written is no reason to stop serving, and there is nowhere left to say so.
+        // A failed write is ignored. It is no reason to stop serving, and it cannot be logged.
         match self {
-            Self::Read(output) => output.write(line, |count| gap(count, format, now)),
-            Self::Files(writer) => writer.write(line, is_last(level), |count| gap(count, format, now)),
+            Self::Pipe(output) => output.write(line, |count| gap(count, format, now)),
+            Self::Files(writer) => writer.write(line, is_fatal(level), |count| gap(count, format, now)),
             Self::Journal(journal) => drop(journal.write(line, level)),
         }
     }
 }
 
 /// Returns whether the process ends after a line of this level.
-fn is_last(level: &str) -> bool {
+fn is_fatal(level: &str) -> bool {
     matches!(level, "fatal" | "panic")
 }
 
@@ -236,7 +236,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let now = SystemTime::now();
         let level = level_name(event.metadata());
-        if !is_last(level) && !self.sampler.passes(event.metadata(), now) {
+        if !is_fatal(level) && !self.sampler.passes(event.metadata(), now) {
             return;
         }
         let line = render(event, level, self.format, &Timestamp::of(now).for_line());
@@ -249,7 +249,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     }
 }
 
-/// The line in the place of those that nobody read.
+/// Returns the line that reports `count` dropped lines.
 fn gap(count: u64, format: LogFormat, now: SystemTime) -> String {
     let message = "lines were left out, as nobody read the log".to_owned();
     let fields = Fields { message, json: format!(",\"lines\":{count}") };
@@ -276,7 +276,7 @@ fn render(event: &Event<'_>, level: &str, format: LogFormat, time: &str) -> Stri
     fields.line(level, &caller, format, time)
 }
 
-/// Fields as `,"name":value` pieces, the message apart.
+/// An event's message, and its other fields in the form `,"name":value`.
 #[derive(Default)]
 struct Fields {
     message: String,
@@ -313,16 +313,16 @@ impl Fields {
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
-            self.message.push_str(&cut(&format!("{value:?}")));
+            self.message.push_str(&truncate(&format!("{value:?}")));
         } else {
-            self.add(field, &json_text(&cut(&format!("{value:?}"))));
+            self.add(field, &json_text(&truncate(&format!("{value:?}"))));
         }
     }
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
-            self.message.push_str(&cut(value));
+            self.message.push_str(&truncate(value));
         } else {
-            self.add(field, &json_text(&cut(value)));
+            self.add(field, &json_text(&truncate(value)));
         }
     }
     fn record_u64(&mut self, field: &Field, value: u64) {
@@ -339,8 +339,8 @@ impl Visit for Fields {
     }
 }
 
-/// A text as far as a line shows it. Clients choose some of these texts.
-fn cut(text: &str) -> Cow<'_, str> {
+/// Truncates a text to [`FIELD_BYTES_MAX`]. Clients choose some of these texts.
+fn truncate(text: &str) -> Cow<'_, str> {
     if text.len() <= FIELD_BYTES_MAX {
         return Cow::Borrowed(text);
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Figures of the process; zero where the system tells nothing.
+/// Statistics of the process. A value that the system does not report is zero.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
     /// User and system time.
@@ -24,7 +24,7 @@ pub struct Figures {
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const PAGE_BYTES: u64 = 4096;
 
-/// Reads them.
+/// Reads the statistics from `/proc`.
 pub fn figures() -> Figures {
     let mut figures = Figures::default();
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
@@ -60,7 +60,7 @@ fn column(text: &str, table: &str, column: &str) -> Option<u64> {
     numbers.split_whitespace().nth(at)?.parse().ok()
 }
 
-/// Fields are counted behind the program's name, which may hold anything.
+/// Parses `/proc/self/stat`. Fields are counted from the end of the program's name, which may contain any character.
 fn read_stat(stat: &str, figures: &mut Figures) {
     let Some((_, rest)) = stat.rsplit_once(')') else {
         return;

@@ -26,10 +26,10 @@ const PROFILES: [&str; 6] = ["allocs", "cmdline", "goroutine", "heap", "profile"
 const CPU_TIME_DEFAULT: Duration = Duration::from_secs(30);
 const SECONDS_MAX: u64 = 3_600;
 
-/// Profiles in the making. Each holds its stacks and the program's symbol table.
-static ROOM: Semaphore = Semaphore::const_new(4);
+/// Limits the number of concurrent profiles. Each holds its stacks and the program's symbol table.
+static PROFILE_SLOTS: Semaphore = Semaphore::const_new(4);
 
-type Refusal = (StatusCode, String);
+type PageError = (StatusCode, String);
 
 /// Starts to sample the heap. Memory that was allocated earlier is in no profile.
 pub fn enable() {
@@ -43,9 +43,9 @@ pub fn enable() {
 pub async fn answer(path: &str, query: &str) -> Response<ReplyBody> {
     let page = match path.strip_prefix(ROOT).unwrap_or(path) {
         "" => Ok(content(HTML, index())),
-        "profile" => written(cpu_profile(query), false).await,
-        "heap" => written(heap_profile(Shown::InUse, query), wants_text(query)).await,
-        "allocs" => written(heap_profile(Shown::Allocated, query), wants_text(query)).await,
+        "profile" => profile_response(cpu_profile(query), false).await,
+        "heap" => profile_response(heap_profile(Shown::InUse, query), wants_text(query)).await,
+        "allocs" => profile_response(heap_profile(Shown::Allocated, query), wants_text(query)).await,
         "goroutine" | "threadcreate" => Ok(content(TEXT, threads())),
         "cmdline" => Ok(content(TEXT, std::env::args().next().unwrap_or_default())),
         "symbol" => Ok(content(TEXT, "num_symbols: 0\n")),
@@ -63,7 +63,7 @@ pub async fn answer(path: &str, query: &str) -> Response<ReplyBody> {
     })
 }
 
-fn failed(reason: impl Display) -> Refusal {
+fn failed(reason: impl Display) -> PageError {
     (StatusCode::INTERNAL_SERVER_ERROR, reason.to_string())
 }
 
@@ -72,7 +72,7 @@ fn wants_text(query: &str) -> bool {
 }
 
 /// The parameter `seconds`, if it is a positive number.
-fn seconds(query: &str) -> Result<Option<Duration>, Refusal> {
+fn seconds(query: &str) -> Result<Option<Duration>, PageError> {
     match parameters(query, "seconds").next().and_then(|text| text.parse().ok()) {
         None | Some(0) => Ok(None),
         Some(seconds @ ..=SECONDS_MAX) => Ok(Some(Duration::from_secs(seconds))),
@@ -81,7 +81,7 @@ fn seconds(query: &str) -> Result<Option<Duration>, Refusal> {
 }
 
 /// A client that hangs up drops this future, which ends the recording.
-async fn cpu_profile(query: &str) -> Result<Profile, Refusal> {
+async fn cpu_profile(query: &str) -> Result<Profile, PageError> {
     let duration = seconds(query)?.unwrap_or(CPU_TIME_DEFAULT);
     let recording =
         cpu::Recording::start().map_err(|error| failed(format!("Could not enable CPU profiling: {error}")))?;
@@ -90,7 +90,7 @@ async fn cpu_profile(query: &str) -> Result<Profile, Refusal> {
 }
 
 /// The heap as it is, or its change during `seconds`.
-async fn heap_profile(shown: Shown, query: &str) -> Result<Profile, Refusal> {
+async fn heap_profile(shown: Shown, query: &str) -> Result<Profile, PageError> {
     let now = || heap::profile(shown).ok_or_else(|| failed("The heap is not sampled. The start of the log says why."));
     if parameters(query, "seconds").all(str::is_empty) {
         return now();
@@ -103,12 +103,12 @@ async fn heap_profile(shown: Shown, query: &str) -> Result<Profile, Refusal> {
 }
 
 /// Takes a profile, and writes it on another thread because that reads the program's file.
-async fn written(
-    taking: impl Future<Output = Result<Profile, Refusal>>,
+async fn profile_response(
+    taking: impl Future<Output = Result<Profile, PageError>>,
     as_text: bool,
-) -> Result<Response<ReplyBody>, Refusal> {
+) -> Result<Response<ReplyBody>, PageError> {
     let busy = |_| (StatusCode::TOO_MANY_REQUESTS, "Too many profiles are being taken. Try again later.".to_owned());
-    let permit = ROOM.try_acquire().map_err(busy)?;
+    let permit = PROFILE_SLOTS.try_acquire().map_err(busy)?;
     let profile = taking.await?;
     let writing = spawn_low_priority("profile", move || {
         let _permit = permit;
@@ -126,7 +126,7 @@ fn index() -> String {
     page
 }
 
-/// Every thread: what it is called, whether it runs, and the time it took.
+/// Lists every thread with its name, its state and its CPU time.
 fn threads() -> String {
     let mut lines = Vec::new();
     for entry in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
@@ -160,7 +160,7 @@ mod tests {
     async fn profiles_are_bounded_in_kind_length_and_number() {
         assert_eq!(answer("/debug/pprof/trace", "").await.status(), StatusCode::NOT_IMPLEMENTED);
         assert_eq!(answer("/debug/pprof/profile", "seconds=3601").await.status(), StatusCode::BAD_REQUEST);
-        let _all = ROOM.try_acquire_many(4).expect("no other test takes a profile");
+        let _all = PROFILE_SLOTS.try_acquire_many(4).expect("no other test takes a profile");
         assert_eq!(answer("/debug/pprof/heap", "").await.status(), StatusCode::TOO_MANY_REQUESTS);
     }
 }

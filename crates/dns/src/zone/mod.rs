@@ -23,10 +23,10 @@ use std::sync::Arc;
 
 /// The most memory that a zone takes.
 const BYTES_MAX: usize = 64 << 20;
-/// Upper estimates of the memory of a key, of a record, and of a record's place under one name. Texts count on top.
+/// Upper estimates of the memory of a key, of a record, and of a record's entry under one name. Texts count on top.
 const KEY_BYTES: usize = 512;
 const RECORD_BYTES: usize = 320;
-const PLACE_BYTES: usize = 64;
+const SET_ENTRY_BYTES: usize = 64;
 /// The same for a name that a key may be the only one to have.
 const NAME_BYTES: usize = 256;
 
@@ -55,7 +55,7 @@ pub enum Skipped {
     /// The value is no instance.
     #[error(transparent)]
     Value(#[from] Malformed),
-    /// The zone has no room.
+    /// The zone has reached its memory limit.
     #[error("the zone has reached its limit of 64 MiB")]
     Full,
 }
@@ -67,8 +67,8 @@ type Path = str;
 /// at random without a visit to the others.
 type RecordSet = IndexMap<Arc<Data>, u32>;
 
-/// The place of a key in the zone.
-struct Place {
+/// The owner names under which a key's records are published.
+struct OwnerNames {
     path: Box<Path>,
     /// Whether the origin itself has the key's records. That holds only for keys that name the zone, as CoreDNS's do, because the
     /// others below such a prefix belong to other domains.
@@ -79,7 +79,7 @@ struct Place {
 
 /// A key that is in the zone.
 struct Entry {
-    place: Place,
+    owners: OwnerNames,
     records: Vec<Arc<Data>>,
     /// Its host name, if that is outside the zone.
     host: Option<Name>,
@@ -98,7 +98,7 @@ pub struct Zone {
     names: HashMap<Box<Path>, Vec<(RecordType, RecordSet)>>,
     bytes: usize,
     bytes_max: usize,
-    /// Whether a key has found no room. The zone then cannot say that a name does not exist.
+    /// Whether a key was skipped at the memory limit. The zone then cannot say that a name does not exist.
     is_partial: bool,
     /// The serial number of the SOA record.
     pub serial: u32,
@@ -138,11 +138,11 @@ impl Zone {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
         // The earlier host leaves last, so that a key that keeps its host also keeps the addresses.
         let earlier_host = self.remove(key);
-        let entered = self.enter(key, value);
+        let inserted = self.insert(key, value);
         if let Some(host) = earlier_host {
             self.hosts.remove(&host);
         }
-        entered
+        inserted
     }
 
     /// Removes a key, which is given without the prefix.
@@ -152,29 +152,30 @@ impl Zone {
         }
     }
 
-    fn enter(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
-        let (mut place, name) = self.name_of(key).ok_or(Skipped::Name)?;
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
+        let (mut owners, name) = self.name_of(key).ok_or(Skipped::Name)?;
         let instance = Instance::parse(value)?;
-        place.tag(&instance.tags);
+        owners.tag(&instance.tags);
 
-        let is_name_server = self.is_of_coredns && place.path.starts_with(NAME_SERVERS);
+        let is_name_server = self.is_of_coredns && owners.path.starts_with(NAME_SERVERS);
         let records: Vec<Arc<Data>> = records_of(&instance, &name, is_name_server).into_iter().map(Arc::new).collect();
         let host = records.iter().find_map(|record| match &record.data {
             RData::CNAME(target) if !self.origin.zone_of(target) => Some(target.0.clone()),
             _ => None,
         });
 
-        let places: usize = place.names().map(|name| PLACE_BYTES * records.len() + name.len()).sum();
-        let new_names = place.names().filter(|name| !self.names.contains_key(*name)).count();
-        let texts = key.len() + instance.text.len() + (place.path.len() + NAME_BYTES) * records.len();
-        let bytes = KEY_BYTES + RECORD_BYTES * records.len() + NAME_BYTES * records.len() * new_names + places + texts;
+        let entry_bytes: usize = owners.names().map(|name| SET_ENTRY_BYTES * records.len() + name.len()).sum();
+        let new_names = owners.names().filter(|name| !self.names.contains_key(*name)).count();
+        let texts = key.len() + instance.text.len() + (owners.path.len() + NAME_BYTES) * records.len();
+        let bytes =
+            KEY_BYTES + RECORD_BYTES * records.len() + NAME_BYTES * records.len() * new_names + entry_bytes + texts;
         let bytes = bytes + host.as_ref().map_or(0, |_| HOST_BYTES);
         if self.bytes + bytes > self.bytes_max {
             self.is_partial = true;
             return Err(Skipped::Full);
         }
 
-        for name in place.names() {
+        for name in owners.names() {
             let sets = self.names.entry(name.into()).or_default();
             for record in &records {
                 let kind = record.data.record_type();
@@ -191,16 +192,16 @@ impl Zone {
             self.hosts.add(host);
         }
         self.bytes += bytes;
-        self.entries.insert(key.into(), Entry { place, records, host, bytes });
+        self.entries.insert(key.into(), Entry { owners, records, host, bytes });
         Ok(())
     }
 
     /// Removes the records of a key, and returns its host, which is still entered.
     fn remove(&mut self, key: &[u8]) -> Option<Name> {
-        let Entry { place, records, host, bytes } = self.entries.remove(key)?;
+        let Entry { owners, records, host, bytes } = self.entries.remove(key)?;
         self.bytes -= bytes;
 
-        for name in place.names() {
+        for name in owners.names() {
             let sets = self.names.get_mut(name).expect("a key's names exist");
             for record in &records {
                 let kind = record.data.record_type();
@@ -223,7 +224,7 @@ impl Zone {
         host
     }
 
-    fn name_of(&self, key: &[u8]) -> Option<(Place, Name)> {
+    fn name_of(&self, key: &[u8]) -> Option<(OwnerNames, Name)> {
         let mut labels = Vec::new();
         // A slash at the end adds no part.
         for part in key.split_inclusive(|&byte| byte == b'/') {
@@ -248,7 +249,7 @@ impl Zone {
 
         let name = Name::from_labels(labels.iter().rev().map(String::as_bytes).chain(self.origin.iter())).ok()?;
         let path: String = labels.iter().flat_map(|label| [label, "/"]).collect();
-        Some((Place { path: path.into(), is_at_origin, tagged: Vec::new() }, name))
+        Some((OwnerNames { path: path.into(), is_at_origin, tagged: Vec::new() }, name))
     }
 
     fn set(&self, path: &Path, kind: RecordType) -> Option<&RecordSet> {
@@ -256,7 +257,7 @@ impl Zone {
     }
 }
 
-impl Place {
+impl OwnerNames {
     /// Adds a name for each tag. Its underscore keeps it apart from the names of instances, and makes HAProxy ask for SRV records.
     fn tag(&mut self, tags: &[String]) {
         let Some((service, _)) = self.path.trim_end_matches('/').rsplit_once('/') else { return };

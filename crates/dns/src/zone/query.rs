@@ -191,12 +191,12 @@ impl Zone {
     fn records(&self, name: &Name, located: &Located, kind: RecordType, count: usize) -> Vec<Record> {
         let path = located.path.as_str();
         match kind {
-            RecordType::SRV => self.draw(name, path, kind, count),
+            RecordType::SRV => self.sample(name, path, kind, count),
             _ if located.is_service => Vec::new(),
             RecordType::SOA if path.is_empty() => vec![self.soa(name)],
             // Below the origin, such a record would delegate a part of the zone.
             RecordType::NS if !path.is_empty() => Vec::new(),
-            RecordType::NS if self.set(NAME_SERVERS, kind).is_some() => self.draw(name, NAME_SERVERS, kind, count),
+            RecordType::NS if self.set(NAME_SERVERS, kind).is_some() => self.sample(name, NAME_SERVERS, kind, count),
             RecordType::NS => vec![Record::from_rdata(name.clone(), TTL_S, RData::NS(NS(self.origin.clone())))],
             RecordType::A | RecordType::AAAA if !self.is_alias(located) => {
                 let has_apex = path.is_empty() && self.is_of_coredns && self.names.contains_key(APEX);
@@ -209,14 +209,14 @@ impl Zone {
                 let mut sets = kinds.into_iter().map(|kind| self.records(name, located, kind, count));
                 sets.find(|records| !records.is_empty()).unwrap_or_default()
             }
-            _ => self.draw(name, path, kind, count),
+            _ => self.sample(name, path, kind, count),
         }
     }
 
     /// Returns the addresses of a name's instances, also of those that have host names.
     fn addresses(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
-        let mut records = self.draw(name, path, kind, count);
-        let aliases = self.draw(name, path, RecordType::CNAME, count);
+        let mut records = self.sample(name, path, kind, count);
+        let aliases = self.sample(name, path, RecordType::CNAME, count);
         let Some(alias_ttl_s) = aliases.first().map(|alias| alias.ttl) else { return records };
 
         for target in aliases.iter().filter_map(target_of) {
@@ -236,7 +236,7 @@ impl Zone {
         let awaited = &self.hosts.awaited;
         !awaited.is_empty()
             && self
-                .draw(name, path, RecordType::CNAME, count)
+                .sample(name, path, RecordType::CNAME, count)
                 .iter()
                 .filter_map(target_of)
                 .any(|host| awaited.contains(host))
@@ -245,7 +245,7 @@ impl Zone {
     /// Returns the addresses of a host inside or outside the zone.
     fn addresses_of_host(&self, host: &Name, kind: RecordType, count: usize) -> Vec<Record> {
         if self.origin.zone_of(host) {
-            return self.locate(host).map(|located| self.draw(host, &located.path, kind, count)).unwrap_or_default();
+            return self.locate(host).map(|located| self.sample(host, &located.path, kind, count)).unwrap_or_default();
         }
         self.hosts.records(host, kind).map(|data| Record::from_rdata(host.clone(), TTL_S, data)).collect()
     }
@@ -267,31 +267,31 @@ impl Zone {
             true => self.locate(host).is_none(),
             false => self.hosts.records(host, kind).next().is_none(),
         };
-        let aliases = self.draw(name, &located.path, RecordType::CNAME, ALIASES_MAX);
+        let aliases = self.sample(name, &located.path, RecordType::CNAME, ALIASES_MAX);
         aliases.into_iter().min_by_key(|alias| {
             target_of(alias).map(|host| (is_gone(host), is_gone(host) && self.origin.zone_of(host)))
         })
     }
 
-    fn draw(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
+    fn sample(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
         let Some(set) = self.set(path, kind) else { return Vec::new() };
         let indices = rand::seq::index::sample(&mut rand::rng(), set.len(), count.min(set.len()));
-        let drawn: Vec<_> = indices.into_iter().filter_map(|index| Some(set.get_index(index)?.0)).collect();
+        let sampled: Vec<_> = indices.into_iter().filter_map(|index| Some(set.get_index(index)?.0)).collect();
 
         // The records of a set must differ, and must have the same TTL (RFC 2181, section 5).
-        let ttl_s = drawn.iter().map(|record| record.ttl_s).min().unwrap_or(TTL_S);
-        let has_one_ttl = drawn.iter().all(|record| record.ttl_s == ttl_s);
+        let ttl_s = sampled.iter().map(|record| record.ttl_s).min().unwrap_or(TTL_S);
+        let has_one_ttl = sampled.iter().all(|record| record.ttl_s == ttl_s);
         let mut seen = HashSet::new();
-        let distinct = drawn.into_iter().filter(|record| has_one_ttl || seen.insert(&record.data));
+        let distinct = sampled.into_iter().filter(|record| has_one_ttl || seen.insert(&record.data));
 
         // Texts can be long, so they are copied only until the largest response is full.
         let mut text_bytes = 0;
         let fitting = distinct.take_while(|record| {
-            let has_room = text_bytes <= count * usize::from(RECORD_BYTES_MIN) * 8;
+            let fits = text_bytes <= count * usize::from(RECORD_BYTES_MIN) * 8;
             if let RData::TXT(text) = &record.data {
                 text_bytes += text.txt_data.iter().map(|string| string.len()).sum::<usize>();
             }
-            has_room
+            fits
         });
         fitting.map(|record| Record::from_rdata(name.clone(), ttl_s, record.data.clone())).collect()
     }

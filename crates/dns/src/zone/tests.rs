@@ -34,7 +34,7 @@ fn texts(records: &[Record]) -> Vec<String> {
 }
 
 /// Returns the answers in sorted order, or the code if that is an error.
-fn ask(zone: &Zone, name: &str, kind: RecordType) -> String {
+fn query_server(zone: &Zone, name: &str, kind: RecordType) -> String {
     let response = send(zone, &query(name, kind), Transport::Udp);
     match response.metadata.response_code {
         ResponseCode::NoError => texts(&response.answers).join(", "),
@@ -70,7 +70,7 @@ fn a_service_has_the_records_of_its_instances() {
         ("internal", RecordType::A, "Refused"),
         ("@", RecordType::AXFR, "Refused"),
     ] {
-        assert_eq!(ask(&zone, name, kind), expected, "{name} {kind}");
+        assert_eq!(query_server(&zone, name, kind), expected, "{name} {kind}");
     }
 
     let response = send(&zone, &query("Web.@", RecordType::SRV), Transport::Udp);
@@ -89,7 +89,7 @@ fn a_service_cannot_write_the_name_of_another() {
     let mut zone = Zone::new(Origin::parse("quorate.internal").unwrap(), b"services/");
     zone.put(b"web/a", br#"{"Addr":"10.0.0.1:80"}"#).unwrap();
     zone.put(b"internal/quorate/web/b", br#"{"Addr":"10.6.6.6:80"}"#).unwrap();
-    assert_eq!(ask(&zone, "web.@", RecordType::A), "10.0.0.1");
+    assert_eq!(query_server(&zone, "web.@", RecordType::A), "10.0.0.1");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn records_of_coredns_work() {
         ("@", RecordType::MX, ""),
         ("loop.@", RecordType::A, "ServFail"),
     ] {
-        assert_eq!(ask(&zone, name, kind), expected, "{name} {kind}");
+        assert_eq!(query_server(&zone, name, kind), expected, "{name} {kind}");
     }
     assert_eq!(send(&zone, &query("db.@", RecordType::A), Transport::Udp).answers[0].ttl, 30);
 }
@@ -222,7 +222,7 @@ fn the_zone_follows_a_plain_list_of_keys() {
         let of_a: BTreeSet<&str> =
             model.iter().filter(|(key, _)| !key.starts_with('b')).map(|(_, at)| &at[..]).collect();
         let expected = if of_a.is_empty() { "NXDomain".to_owned() } else { Vec::from_iter(of_a).join(", ") };
-        assert_eq!(ask(&zone, "a.@", RecordType::A), expected);
+        assert_eq!(query_server(&zone, "a.@", RecordType::A), expected);
     }
 
     model.keys().for_each(|key| zone.delete(key.as_bytes()));
@@ -241,8 +241,8 @@ fn keys_that_make_no_name_or_find_no_room_are_skipped() {
     zone.bytes_max = zone.bytes;
     assert_eq!(zone.put(b"web/b", value), Err(Skipped::Full));
     assert_eq!(zone.put(b"web/a", value), Ok(()));
-    assert_eq!(ask(&zone, "a.web.@", RecordType::A), "10.0.0.1");
-    assert_eq!(ask(&zone, "b.web.@", RecordType::A), "ServFail");
+    assert_eq!(query_server(&zone, "a.web.@", RecordType::A), "10.0.0.1");
+    assert_eq!(query_server(&zone, "b.web.@", RecordType::A), "ServFail");
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn keys_describe_the_zone_itself_as_for_coredns() {
             ("dns/ns/y", "fd00::53", "ns.dns.@", RecordType::NS, ""),
         ] {
             zone.put(format!("{start}{key}").as_bytes(), format!(r#"{{"host":"{host}"}}"#).as_bytes()).unwrap();
-            assert_eq!(ask(&zone, name, kind), expected, "{prefix} {key}");
+            assert_eq!(query_server(&zone, name, kind), expected, "{prefix} {key}");
         }
 
         let response = send(&zone, &query("@", RecordType::NS), Transport::Udp);
@@ -298,11 +298,11 @@ fn answers_bring_the_addresses_of_host_names() {
         zone(&[("db/a", "db1.test:1"), ("db/b", "gone.test:1"), ("mix/a", "db1.test:1"), ("mix/b", "10.0.0.2:1")]);
     let host = zone.hosts.all().into_iter().find(|host| host.text() == "db1.test").unwrap();
     zone.hosts.set(&host, Some(&["10.0.0.1".parse().unwrap()]));
-    assert_eq!(ask(&zone, "mix.@", RecordType::A), "10.0.0.1, 10.0.0.2");
+    assert_eq!(query_server(&zone, "mix.@", RecordType::A), "10.0.0.1, 10.0.0.2");
 
     zone.delete(b"mix/a");
     zone.put(b"db/a", br#"{"Addr":"db1.test:2"}"#).unwrap();
-    assert_eq!(ask(&zone, "db.@", RecordType::A), "10.0.0.1, db1.test.");
+    assert_eq!(query_server(&zone, "db.@", RecordType::A), "10.0.0.1, db1.test.");
     assert_eq!(texts(&send(&zone, &query("db.@", RecordType::SRV), Transport::Udp).additionals), ["10.0.0.1"]);
 
     zone.delete(b"db/a");
@@ -314,11 +314,11 @@ fn answers_bring_the_addresses_of_host_names() {
 fn a_member_that_starts_leaves_host_names_to_the_others_until_it_has_tried_them() {
     let mut zone = zone(&[("db/a", "db1.test:1"), ("web/a", "10.0.0.2:1")]);
     zone.hosts.inherit(&Default::default());
-    assert_eq!(["db.@", "web.@"].map(|name| ask(&zone, name, RecordType::A)), ["ServFail", "10.0.0.2"]);
+    assert_eq!(["db.@", "web.@"].map(|name| query_server(&zone, name, RecordType::A)), ["ServFail", "10.0.0.2"]);
 
     let host = zone.hosts.take_new().unwrap();
     zone.hosts.set(&host, None);
-    assert_eq!(ask(&zone, "db.@", RecordType::A), "db1.test.");
+    assert_eq!(query_server(&zone, "db.@", RecordType::A), "db1.test.");
 }
 
 #[test]
@@ -327,9 +327,9 @@ fn a_tag_has_a_name() {
         ("web/a", r#"{"Addr":"10.0.0.1:80","Tags":["v1.2","V1-2","b"]}"#),
         ("web/b", r#"{"Addr":"10.0.0.2:80","Tags":"of another program"}"#),
     ]);
-    assert_eq!(ask(&zone, "_v1-2.web.@", RecordType::SRV), "10 100 80 a.web.@");
-    assert_eq!(ask(&zone, "b.web.@", RecordType::A), "10.0.0.2");
+    assert_eq!(query_server(&zone, "_v1-2.web.@", RecordType::SRV), "10 100 80 a.web.@");
+    assert_eq!(query_server(&zone, "b.web.@", RecordType::A), "10.0.0.2");
 
     zone.delete(b"web/a");
-    assert_eq!(ask(&zone, "_v1-2.web.@", RecordType::A), "NXDomain");
+    assert_eq!(query_server(&zone, "_v1-2.web.@", RecordType::A), "NXDomain");
 }

@@ -49,10 +49,10 @@ pub struct Unreachable {
 }
 
 /// A bidirectional streaming call. It stays open until it is dropped.
-pub struct StreamingCall<Answers = Messages> {
+pub struct StreamingCall<Responses = Messages> {
     /// Sends framed messages to the server.
     pub requests: mpsc::Sender<Bytes>,
-    pub answers: Answers,
+    pub answers: Responses,
 }
 
 /// How many messages of a streaming call may wait to be sent.
@@ -97,16 +97,16 @@ pub struct Balancer {
     settings: BalancerSettings,
     endpoints: Mutex<Vec<Server>>,
     /// Counts the calls, to choose the server that is tried first.
-    turn: AtomicUsize,
+    next_server: AtomicUsize,
     /// The largest response message that [`Self::call`] and [`Self::open_stream`] accept.
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
 }
 
 impl Balancer {
-    /// Creates the client without connecting. `answer_bytes_max` limits the size of each response message.
-    pub fn new(settings: BalancerSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
+    /// Creates the client without connecting. `response_bytes_max` limits the size of each response message.
+    pub fn new(settings: BalancerSettings, endpoints: Vec<Address>, response_bytes_max: usize) -> Self {
         let endpoints = endpoints.into_iter().map(|address| Server::new(address, &settings)).collect();
-        Self { settings, endpoints: Mutex::new(endpoints), turn: AtomicUsize::new(0), answer_bytes_max }
+        Self { settings, endpoints: Mutex::new(endpoints), next_server: AtomicUsize::new(0), response_bytes_max }
     }
 
     /// The endpoints, as URLs.
@@ -137,7 +137,7 @@ impl Balancer {
         let chosen = |server: &Server| if is_stream { server.streams.clone() } else { server.calls.clone() };
         let mut channels: Vec<Channel> = self.endpoints.lock().iter().map(chosen).collect();
         if channels.len() > 1 {
-            let first = self.turn.fetch_add(1, Ordering::Relaxed) % channels.len();
+            let first = self.next_server.fetch_add(1, Ordering::Relaxed) % channels.len();
             channels.rotate_left(first);
 
             let is_due = |channel: &&Channel| channel.connected().is_none() && !channel.has_failed_within(BACKOFF);
@@ -183,13 +183,13 @@ impl Balancer {
             let request = channel.request(method, metadata.clone(), body);
             let mut failure = match sender.try_send_request(request).await {
                 Ok(response) => {
-                    let answer = CallResponse::new(response);
-                    if let Err(status) = &answer
+                    let response = CallResponse::new(response);
+                    if let Err(status) = &response
                         && status.code == Code::Unavailable
                     {
                         channel.record_failure(&status.message);
                     }
-                    return answer;
+                    return response;
                 }
                 Err(failure) => failure,
             };
@@ -218,18 +218,18 @@ impl Balancer {
     }
 
     /// Works like [`Self::open_stream`]. `read` gets the response and the size of the largest message.
-    pub async fn open_stream_with<Answers>(
+    pub async fn open_stream_with<Responses>(
         &self,
         method: Method,
         metadata: &HeaderMap,
         first: Bytes,
-        read: fn(CallResponse, usize) -> Answers,
-    ) -> Result<StreamingCall<Answers>, Status> {
+        read: fn(CallResponse, usize) -> Responses,
+    ) -> Result<StreamingCall<Responses>, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = framed_stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
-        let answer = self.send(method, metadata, body, Resend::Never).await?;
-        Ok(StreamingCall { requests, answers: read(answer, self.answer_bytes_max) })
+        let response = self.send(method, metadata, body, Resend::Never).await?;
+        Ok(StreamingCall { requests, answers: read(response, self.response_bytes_max) })
     }
 
     /// Makes a unary call and decodes its response. Fails after `timeout`.
@@ -240,13 +240,13 @@ impl Balancer {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, Status> {
-        let asking = async {
-            let answer = self.send(method, metadata, message_body(framed(request)), Resend::Never).await?;
-            answer.only(self.answer_bytes_max).await
+        let call = async {
+            let response = self.send(method, metadata, message_body(framed(request)), Resend::Never).await?;
+            response.only(self.response_bytes_max).await
         };
-        let late = |_| Status::new(Code::DeadlineExceeded, "no answer in time");
-        let answer = tokio::time::timeout(timeout, asking).await.map_err(late)??;
-        A::decode(answer).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
+        let timed_out = |_| Status::new(Code::DeadlineExceeded, "no answer in time");
+        let response = tokio::time::timeout(timeout, call).await.map_err(timed_out)??;
+        A::decode(response).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
     }
 }
 

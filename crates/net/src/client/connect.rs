@@ -14,9 +14,9 @@ use tokio::time::timeout;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are sent but not confirmed for this long end the connection.
-const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Silence after which a connection is checked, and between checks.
+/// The connection is closed if sent bytes stay unacknowledged for this long.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle time before the first TCP keepalive probe, and the interval between probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Why a connection could not be opened.
@@ -41,7 +41,7 @@ pub fn settle(socket: &Socket) -> io::Result<()> {
     let Socket::Tcp(stream) = socket else { return Ok(()) };
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
@@ -55,7 +55,7 @@ pub fn allow_pauses(stream: &Stream) -> io::Result<()> {
 pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), ConnectError> {
     let mut result = Err(ConnectError::NoAddress);
     for address in addresses {
-        match reach(address, connect_to(address)).await {
+        match await_connection(address, connect_to(address)).await {
             Ok(socket) => {
                 settle(&socket)?;
                 return Ok((socket, address));
@@ -69,10 +69,10 @@ pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), Connec
 /// Works like [`connect`], and adds TLS if the address's scheme asks for it.
 pub async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(Stream, &'a Address), ConnectError> {
     let (socket, address) = connect(addresses).await?;
-    Ok((protect(socket, address, dialer).await?, address))
+    Ok((upgrade_to_tls(socket, address, dialer).await?, address))
 }
 
-async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
+async fn upgrade_to_tls(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
     if !address.is_encrypted() {
         return Ok(Stream::Plain(socket));
     }
@@ -88,7 +88,10 @@ async fn connect_to(address: &Address) -> io::Result<Socket> {
 }
 
 /// Waits for a connection until the timeout. A missing Unix socket counts as refused, since a server removes its file.
-async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result<S>>) -> Result<S, ConnectError> {
+async fn await_connection<S>(
+    address: &Address,
+    connecting: impl Future<Output = io::Result<S>>,
+) -> Result<S, ConnectError> {
     timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => ConnectError::Refused,
         io::ErrorKind::NotFound if address.is_unix() => ConnectError::Refused,

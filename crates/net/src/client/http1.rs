@@ -16,7 +16,7 @@ use thiserror::Error;
 use tokio::task::JoinSet;
 
 /// Maximum size of a response body that [`exchange`] reads.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a request got no complete response.
 #[derive(Debug, Error)]
@@ -75,7 +75,7 @@ pub async fn ask(
 /// Sends a request over an open connection, and reads the whole response.
 pub async fn exchange(stream: Stream, request: Request<Full<Bytes>>) -> Result<Fetched, FetchError> {
     let Response { head, body } = send(stream, request).await?;
-    Ok(Fetched { status: head.status, headers: head.headers, body: body.read(ANSWER_BYTES_MAX).await? })
+    Ok(Fetched { status: head.status, headers: head.headers, body: body.read(RESPONSE_BYTES_MAX).await? })
 }
 
 /// A response whose body has not been read.

@@ -21,13 +21,13 @@ use std::time::Duration;
 
 /// The flow-control window of a stream: the bytes that a server may send before they are read.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The same for watches, of which thousands can wait for their clients at once.
+/// The flow-control window of a watch. It is smaller, because thousands of watches can wait for their clients at once.
 pub const WATCH_WINDOW_BYTES: u32 = 256 << 10;
-/// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
+/// The flow-control window of a connection. It is HTTP/2's maximum, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Bytes of a request that wait for the server to take them.
+/// Maximum number of bytes of a request that are buffered until the server reads them.
 const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Streams ended early whose last frames may still arrive.
+/// Maximum number of reset streams that are remembered, because their last frames may still arrive.
 const RESET_STREAMS_MAX: usize = 4_096;
 /// How many waiting requests of a stream are sent together.
 const BATCH_REQUESTS_MAX: usize = 256;

@@ -1,8 +1,8 @@
 //! Lets a connection write while it receives without a pause.
 //!
-//! The HTTP/2 library reads until the socket says `Pending`, and writes after that. But tokio also says so when a task has
-//! had its share of the thread, and then it refuses the write too. New calls, resets and pings would wait until the server
-//! has nothing more to send.
+//! The HTTP/2 library reads until the socket returns `Pending`, and writes after that. But tokio also returns `Pending` when
+//! a task has used up its cooperative budget, and then it refuses the write too. New calls, resets and pings would wait until
+//! the server has nothing more to send.
 
 use std::future::poll_fn;
 use std::io::{IoSlice, Result};
@@ -11,10 +11,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
 
-/// A stream whose writes do not count towards the task's share.
+/// A stream whose writes are exempt from tokio's cooperative budget.
 pub(super) struct PromptWrites<S>(pub(super) S);
 
-fn promptly<T>(cx: &mut Context<'_>, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+fn poll_unconstrained<T>(cx: &mut Context<'_>, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
     pin!(unconstrained(poll_fn(poll))).poll(cx)
 }
 
@@ -26,7 +26,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PromptWrites<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for PromptWrites<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
-        promptly(cx, |cx| Pin::new(&mut self.0).poll_write(cx, bytes))
+        poll_unconstrained(cx, |cx| Pin::new(&mut self.0).poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -34,7 +34,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PromptWrites<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        promptly(cx, |cx| Pin::new(&mut self.0).poll_write_vectored(cx, slices))
+        poll_unconstrained(cx, |cx| Pin::new(&mut self.0).poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -42,7 +42,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PromptWrites<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        promptly(cx, |cx| Pin::new(&mut self.0).poll_flush(cx))
+        poll_unconstrained(cx, |cx| Pin::new(&mut self.0).poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {

@@ -23,28 +23,28 @@ const HUFFMAN: u8 = 0x80;
 
 /// Follows the header blocks of one connection.
 #[derive(Default)]
-pub(super) struct Authorities {
+pub(super) struct AuthorityRewriter {
     /// A bit for each entry of the dynamic table, the newest lowest: whether its name is `:authority`. 128 entries fill the table.
     in_table: u128,
 }
 
-/// A string in a block.
-struct Text {
-    /// With its length in front.
+/// The position of a string literal in a header block.
+struct StringLiteral {
+    /// The string with its length prefix.
     whole: Range<usize>,
     content: Range<usize>,
-    is_coded: bool,
+    is_huffman: bool,
 }
 
-/// Bytes of a block, and the bytes that take their place, which are not more.
+/// A range of a header block and its new content, which is never longer.
 struct Replacement {
-    place: Range<usize>,
+    range: Range<usize>,
     bytes: Vec<u8>,
 }
 
-impl Authorities {
-    /// Mends the content of a HEADERS frame in place, and returns its new length.
-    pub(super) fn mend(&mut self, head: Head, content: &mut [u8]) -> usize {
+impl AuthorityRewriter {
+    /// Rewrites the payload of a HEADERS frame in place, and returns its new length.
+    pub(super) fn rewrite(&mut self, head: Head, content: &mut [u8]) -> usize {
         let padding = if head.has(PADDED) { content.first().map_or(0, |&padding| usize::from(padding)) } else { 0 };
         let start = usize::from(head.has(PADDED)) + if head.has(PRIORITY) { 5 } else { 0 };
         let mut reader = Reader { block: &content[..content.len().saturating_sub(padding)], at: start };
@@ -53,17 +53,17 @@ impl Authorities {
         let is_whole = std::iter::from_fn(|| reader.has_more().then(|| self.read_field(&mut reader, &mut replacement)))
             .all(|field| field.is_some());
         if !is_whole || !head.has(END_HEADERS) {
-            // The table gets entries that were not seen here.
+            // The dynamic table may get entries that this module has not seen, so its record of the table is void.
             self.in_table = 0;
         }
 
-        let Some(Replacement { place, bytes }) = replacement else { return content.len() };
-        let end = place.start + bytes.len();
+        let Some(Replacement { range, bytes }) = replacement else { return content.len() };
+        let end = range.start + bytes.len();
         // No text has a shorter code than as many zeros, and an empty field takes at least two bytes.
-        assert!(end <= place.end, "a replacement does not overwrite the next header field");
-        content[place.start..end].copy_from_slice(&bytes);
-        content.copy_within(place.end.., end);
-        content.len() - (place.end - end)
+        assert!(end <= range.end, "a replacement does not overwrite the next header field");
+        content[range.start..end].copy_from_slice(&bytes);
+        content.copy_within(range.end.., end);
+        content.len() - (range.end - end)
     }
 
     /// Reads one representation; `None` if it is cut off or malformed.
@@ -72,7 +72,7 @@ impl Authorities {
         let (name, is_added) = match reader.block[start] {
             EMPTY_AUTHORITY => {
                 reader.at += 1;
-                replacement.get_or_insert(Replacement { place: start..reader.at, bytes: Vec::new() });
+                replacement.get_or_insert(Replacement { range: start..reader.at, bytes: Vec::new() });
                 return Some(());
             }
             // A reference to a whole field, or a new size of the table.
@@ -98,12 +98,13 @@ impl Authorities {
         if is_authority && replacement.is_none() {
             let text = reader.decoded(&value)?;
             if text.is_empty() {
-                // No valid authority is as short, so the field becomes another one, or goes if the table does not keep it.
+                // No valid authority is empty. So the field becomes a `user-agent`, or is removed if it does not enter the
+                // table.
                 let bytes = if is_added { vec![ADDED_TO_TABLE | USER_AGENT, 0] } else { Vec::new() };
-                *replacement = Some(Replacement { place: start..reader.at, bytes });
+                *replacement = Some(Replacement { range: start..reader.at, bytes });
                 stays_authority = false;
             } else if Authority::try_from(&text[..]).is_err() {
-                *replacement = Some(Replacement { bytes: zeros(text.len(), value.is_coded), place: value.whole });
+                *replacement = Some(Replacement { bytes: zeros(text.len(), value.is_huffman), range: value.whole });
             }
         }
         if is_added {
@@ -113,9 +114,9 @@ impl Authorities {
     }
 }
 
-/// HPACK's string of so many zeros as digits, which is a valid authority.
-fn zeros(count: usize, is_coded: bool) -> Vec<u8> {
-    let (flag, content) = if is_coded { (HUFFMAN, huffman::zeros(count)) } else { (0, vec![b'0'; count]) };
+/// Encodes an HPACK string of `count` times the digit 0, which is a valid authority.
+fn zeros(count: usize, is_huffman: bool) -> Vec<u8> {
+    let (flag, content) = if is_huffman { (HUFFMAN, huffman::zeros(count)) } else { (0, vec![b'0'; count]) };
 
     let mut string = vec![flag | content.len().min(0x7f) as u8];
     if let Some(mut rest) = content.len().checked_sub(0x7f) {
@@ -145,7 +146,7 @@ impl Reader<'_> {
         self.block.get(self.at - 1).copied()
     }
 
-    /// An integer with a prefix of so many bits.
+    /// Reads an integer with a prefix of `prefix_bits` bits.
     fn integer(&mut self, prefix_bits: u32) -> Option<usize> {
         let largest = (1 << prefix_bits) - 1;
         let mut value = usize::from(self.byte()?) & largest;
@@ -163,21 +164,21 @@ impl Reader<'_> {
         None
     }
 
-    fn text(&mut self) -> Option<Text> {
+    fn text(&mut self) -> Option<StringLiteral> {
         let start = self.at;
         let length = self.integer(7)?;
         let content = self.at..self.at + length;
         self.at = content.end;
-        (self.at <= self.block.len()).then(|| Text {
+        (self.at <= self.block.len()).then(|| StringLiteral {
             whole: start..self.at,
             content,
-            is_coded: self.block[start] & HUFFMAN != 0,
+            is_huffman: self.block[start] & HUFFMAN != 0,
         })
     }
 
-    fn decoded(&self, text: &Text) -> Option<std::borrow::Cow<'_, [u8]>> {
+    fn decoded(&self, text: &StringLiteral) -> Option<std::borrow::Cow<'_, [u8]>> {
         let content = &self.block[text.content.clone()];
-        if text.is_coded { huffman::decode(content).map(Into::into) } else { Some(content.into()) }
+        if text.is_huffman { huffman::decode(content).map(Into::into) } else { Some(content.into()) }
     }
 }
 
@@ -186,14 +187,14 @@ mod tests {
     use super::super::frames::HEADERS;
     use super::*;
 
-    fn mended(authorities: &mut Authorities, flags: u8, mut content: Vec<u8>) -> Vec<u8> {
-        let length = authorities.mend(Head { length: content.len(), kind: HEADERS, flags, stream: 1 }, &mut content);
+    fn mended(authorities: &mut AuthorityRewriter, flags: u8, mut content: Vec<u8>) -> Vec<u8> {
+        let length = authorities.rewrite(Head { length: content.len(), kind: HEADERS, flags, stream: 1 }, &mut content);
         content.truncate(length);
         content
     }
 
     fn first(content: Vec<u8>) -> Vec<u8> {
-        mended(&mut Authorities::default(), END_HEADERS, content)
+        mended(&mut AuthorityRewriter::default(), END_HEADERS, content)
     }
 
     /// A field whose name is given as `name`, between others.
@@ -220,14 +221,14 @@ mod tests {
     fn a_coded_authority_shrinks_and_the_padding_follows() {
         let framed = |value: &[u8]| [&[2, 0, 0, 0, 0, 0, 0x41], value, &[0x83, 0, 0]].concat();
         let url = framed(&[0x86, 0x9d, 0x29, 0xae, 0xe3, 0x0c, 0x0f]);
-        assert_eq!(mended(&mut Authorities::default(), PADDED | PRIORITY, url), framed(&[0x85, 0, 0, 0, 0, 0]));
+        assert_eq!(mended(&mut AuthorityRewriter::default(), PADDED | PRIORITY, url), framed(&[0x85, 0, 0, 0, 0, 0]));
     }
 
     #[test]
     fn long_strings_have_their_lengths() {
         for count in [126, 127, 128, 254, 255, 10_000] {
-            for is_coded in [false, true] {
-                let string = zeros(count, is_coded);
+            for is_huffman in [false, true] {
+                let string = zeros(count, is_huffman);
                 let mut reader = Reader { block: &string, at: 0 };
                 let text = reader.text().unwrap();
                 assert_eq!((reader.decoded(&text).unwrap().len(), reader.has_more()), (count, false));
@@ -237,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_name_from_the_dynamic_table_is_recognized() {
-        let mut authorities = Authorities::default();
+        let mut authorities = AuthorityRewriter::default();
         mended(&mut authorities, END_HEADERS, [block(&[0x41], b"a"), block(b"\x40\x01k", b"v")].concat());
 
         // The authority is the second newest entry.
@@ -267,7 +268,7 @@ mod tests {
             &[],
         ] {
             for flags in [0, PADDED, PADDED | PRIORITY] {
-                assert_eq!(mended(&mut Authorities::default(), flags, block.to_vec()), block);
+                assert_eq!(mended(&mut AuthorityRewriter::default(), flags, block.to_vec()), block);
             }
         }
     }

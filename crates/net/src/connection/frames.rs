@@ -2,7 +2,7 @@
 //!
 //! It buffers no payload.
 
-/// Bytes of a frame's head.
+/// The size of a frame header.
 pub(super) const HEAD_BYTES: usize = 9;
 
 pub(super) const DATA: u8 = 0;
@@ -13,16 +13,16 @@ pub(super) const GOAWAY: u8 = 7;
 
 /// In DATA and HEADERS: the sender's last frame of the stream.
 pub(super) const END_STREAM: u8 = 0x1;
-/// In PING: the answer to one.
+/// In PING: the frame acknowledges a ping.
 pub(super) const ACK: u8 = 0x1;
-/// In DATA and HEADERS: the content begins with the length of a padding behind it.
+/// In DATA and HEADERS: the payload begins with the length of the padding at its end.
 pub(super) const PADDED: u8 = 0x8;
 /// In HEADERS: no CONTINUATION follows.
 pub(super) const END_HEADERS: u8 = 0x4;
 /// In HEADERS: five bytes about priorities come first.
 pub(super) const PRIORITY: u8 = 0x20;
 
-/// A frame's head.
+/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) length: usize,
@@ -49,14 +49,14 @@ impl Head {
 
 /// Tracks the outgoing frames, and reports each frame header as soon as it is complete.
 #[derive(Default)]
-pub(super) struct Follower {
+pub(super) struct FrameTracker {
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
     /// Bytes of the current frame's content that are to come.
     left: usize,
 }
 
-impl Follower {
+impl FrameTracker {
     /// Whether the last frame is complete.
     pub(super) fn is_between_frames(&self) -> bool {
         self.head_bytes == 0 && self.left == 0
@@ -97,7 +97,7 @@ mod tests {
     fn heads_are_found_in_whatever_pieces_they_pass() {
         let wire = [head(HEADERS, 4, 1, b"abc"), head(DATA, 1, 1, b""), head(PING, 0, 0, &[0; 8])].concat();
         for size in 1..=wire.len() {
-            let mut follower = Follower::default();
+            let mut follower = FrameTracker::default();
             let mut seen = Vec::new();
             for piece in wire.chunks(size) {
                 follower.follow(piece, |head| seen.push((head.kind, head.flags, head.stream, head.length)));

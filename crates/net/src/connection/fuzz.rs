@@ -2,7 +2,7 @@
 //! their meaning, however the stream is split. See `docs/testing.md`.
 
 use super::PREFACE;
-use super::authority::Authorities;
+use super::authority::AuthorityRewriter;
 use super::frames::{DATA, END_STREAM, HEAD_BYTES, HEADERS, Head, PADDED, PING, PRIORITY};
 use super::guard::{FRAME_BYTES_MAX, Guard};
 use crate::fuzz_mutate::Mutator;
@@ -110,10 +110,10 @@ fn damaged_frames_pass_as_they_are() {
             continue;
         };
         passed += 1;
-        let (mut wanted, mut authorities) = (meaning(&wire), Authorities::default());
+        let (mut wanted, mut authorities) = (meaning(&wire), AuthorityRewriter::default());
         for (head, content) in wanted.iter_mut().filter(|(head, _)| head.kind == HEADERS) {
             if head.length <= FRAME_BYTES_MAX {
-                head.length = authorities.mend(*head, content);
+                head.length = authorities.rewrite(*head, content);
                 content.truncate(head.length);
             }
         }
@@ -134,13 +134,13 @@ fn damaged_blocks_are_mended_without_a_panic() {
         let flags = [0, PADDED, PRIORITY, PADDED | PRIORITY][mutator.random.below(4) as usize];
         let head = Head { length: sent.len(), kind: HEADERS, flags, stream: 1 };
         let mut once = sent.clone();
-        let length = Authorities::default().mend(head, &mut once);
+        let length = AuthorityRewriter::default().rewrite(head, &mut once);
         once.truncate(length);
         mended += usize::from(once != sent);
 
         // The library refuses a block with two authorities, and only the first is mended.
         let mut twice = once.clone();
-        Authorities::default().mend(Head { length, ..head }, &mut twice);
+        AuthorityRewriter::default().rewrite(Head { length, ..head }, &mut twice);
         again += usize::from(twice != once);
     }
     println!("{mended} mended");

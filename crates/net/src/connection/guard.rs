@@ -1,21 +1,21 @@
 //! A filter between a client's socket and the HTTP/2 library. It makes the library treat clients as gRPC-Go does.
 //!
-//! - A client that pings more often than it may is told GOAWAY, as by gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
-//! - The pings with which a client measures the connection are answered at a pace ([`super::pongs`]).
-//! - Large requests wait in the client while memory is scarce ([`super::intake`]).
+//! - A client that pings too often gets a GOAWAY frame, as from gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
+//! - The pings with which a client measures the connection are answered at a pace ([`super::ping_pacer`]).
+//! - Large requests wait in the client while memory is scarce ([`super::flow_control`]).
 //! - An invalid authority is replaced before the library refuses it ([`super::authority`]).
-//! - Small messages that come one behind the other on a stream are joined into one frame, and the connection's reader gives
-//!   way to theirs now and then: for the library, tens of thousands of small frames that wait are an attack.
+//! - Consecutive small DATA frames of a stream are joined, and the reading task yields to the handlers now and then. The
+//!   library would treat tens of thousands of waiting small frames as an attack.
 //! - Outgoing frames share a system call. The library alone would make two for each frame above 1 KiB.
 //!
 //! Frames are edited in place. The filter buffers an incomplete frame header or HEADERS frame until the rest arrives,
 //! and never waits for a frame that is larger than the library accepts.
 
 use super::PREFACE;
-use super::authority::Authorities;
-use super::frames::{ACK, DATA, END_STREAM, Follower, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
-use super::intake::Intake;
-use super::pongs::Pongs;
+use super::authority::AuthorityRewriter;
+use super::flow_control::FlowControl;
+use super::frames::{ACK, DATA, END_STREAM, FrameTracker, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
+use super::ping_pacer::PingPacer;
 use crate::load::{MemoryPermit, Resource};
 use bytes::{Buf, BytesMut};
 use std::collections::VecDeque;
@@ -26,81 +26,82 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinHandle;
 
-/// A larger HEADERS frame is the library's to refuse: its default bound on frames.
+/// The library's default limit on the size of a frame. A larger HEADERS frame passes unchanged, and the library refuses it.
 pub(super) const FRAME_BYTES_MAX: usize = 16_384;
 
-/// A DATA frame below this costs the library more than it carries (its figure); such frames are joined.
+/// The library counts a smaller DATA frame as overhead, so such frames are joined.
 const SMALL_FRAME_BYTES: usize = 256;
 
-/// Small frames given on before those who wait for them get a turn: fewer than the hundred that the library lets wait where
-/// the window is smallest.
-const SMALL_FRAMES_A_TURN: usize = 64;
+/// The connection's task yields after it has forwarded this many small frames, so that the handlers can read them. With the
+/// smallest window, the library lets only a hundred such frames wait.
+const SMALL_FRAMES_PER_YIELD: usize = 64;
 
-/// Calls that begin before everything else on the thread has its turn: a few milliseconds. A client may begin a hundred thousand
-/// at once, which the library would take one behind the other.
-const CALLS_A_TURN: usize = 512;
+/// The connection's task yields to all other tasks of the thread after this many new calls, which take a few milliseconds. A
+/// client may start a hundred thousand calls at once, and the library would accept them without a break.
+const CALLS_PER_YIELD: usize = 512;
 
 /// Outgoing frames gather until they have this size. One more frame may then be among them.
 const GATHERED_BYTES_MAX: usize = 48 << 10;
 
-/// Pings that come too soon before the client is told off (gRPC-Go's figure).
+/// The number of early pings that a client may send before it gets GOAWAY, as in gRPC-Go.
 const STRIKES_MAX: u32 = 2;
 
-/// Without a stream, pings further apart than this are fine (gRPC-Go's figure).
+/// The minimum interval between the pings of a client without open streams, as in gRPC-Go.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
 
-/// A stream of HTTP/2 frames under guard.
+/// A byte stream whose HTTP/2 frames are filtered in both directions.
 pub(super) struct Guard<S> {
     stream: S,
     inbound: Inbound,
-    outbound: Follower,
+    outbound: FrameTracker,
     /// The library's frames and the guard's own, until they are written together.
     outgoing: BytesMut,
     /// Counts `outgoing` in the memory budget while the client does not take it.
     unread: Option<MemoryPermit>,
     /// Whether the library's latest write was the rest of a large frame.
     is_mid_burst: bool,
-    /// Read, and not given on: at first what is complete, then the beginning of a frame.
+    /// Bytes that were read but not forwarded to the library: complete frames first, then the start of a frame.
     held: BytesMut,
     /// How much of `held` is complete.
     complete: usize,
-    /// Whether the rest of `held` was not looked at.
-    is_more: bool,
-    /// Ends when everything that was ready has run.
+    /// Whether the rest of `held` has not been scanned yet.
+    has_unscanned: bool,
+    /// An empty task. It finishes after all tasks that were ready before it have run.
     pause: Option<JoinHandle<()>>,
-    refusal: Option<Refusal>,
+    pending_goaway: Option<PendingGoaway>,
 }
 
-/// Bytes that were looked at: first what may be given on, then what was joined away, then what is incomplete.
+/// The layout of a buffer after a scan: the bytes that may be forwarded, a gap that edits have freed, and the incomplete
+/// rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Looked {
+struct Scanned {
     complete: usize,
     incomplete_at: usize,
-    /// Others have their turn before the rest is looked at.
-    is_more: bool,
+    /// Whether the scan stopped early, so that other tasks can run before it continues.
+    has_unscanned: bool,
 }
 
-/// What is known from the frames that came.
+/// The state of the scan of the client's frames.
 struct Inbound {
-    /// Bytes of the current frame that need no look.
+    /// The number of bytes of the current frame that pass without inspection.
     skip: usize,
     pings: PingPolicy,
-    pongs: Pongs,
-    authorities: Authorities,
-    intake: Option<Intake>,
-    /// Small frames given on since the last turn of others.
+    ping_pacer: PingPacer,
+    authorities: AuthorityRewriter,
+    flow_control: Option<FlowControl>,
+    /// The number of small frames that were forwarded since the task last yielded for them.
     small_frames: usize,
-    /// Heads of calls given on since then.
+    /// The number of HEADERS frames that were forwarded since the task last yielded for them.
     calls: usize,
 }
 
-/// The client is being told off.
-struct Refusal {
+/// A GOAWAY frame for a client that pings too often, until it is sent.
+struct PendingGoaway {
     goaway: BytesMut,
-    /// The reader, who waits until the frame that is being written is complete.
+    /// Wakes the reading task when the frame that is being written is complete.
     waiting: Option<Waker>,
 }
 
@@ -109,7 +110,7 @@ struct PingPolicy {
     interval_min: Duration,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// Whether data or headers were sent since the last ping: then the next is the client's good right.
+    /// Whether data or headers were sent since the last ping. If so, the next ping is always allowed.
     sent: bool,
     /// Streams that are open, ascending. Bounded by the library, which refuses more than `--max-concurrent-streams`.
     streams: VecDeque<u32>,
@@ -121,7 +122,7 @@ impl PingPolicy {
         Self { interval_min, last_ping: None, strikes: 0, sent: false, streams: VecDeque::new(), last_stream: 0 }
     }
 
-    /// Whether the client may go on after a ping at `now`.
+    /// Records a ping at `now`, and returns whether the connection may stay open.
     fn allows(&mut self, now: Instant) -> bool {
         let last = self.last_ping.replace(now);
         if std::mem::take(&mut self.sent) {
@@ -129,7 +130,7 @@ impl PingPolicy {
             return true;
         }
         let interval = if self.streams.is_empty() { IDLE_PING_INTERVAL } else { self.interval_min };
-        // The first ping of a connection comes after nothing.
+        // The first ping of a connection is never too early.
         if last.is_some_and(|last| last + interval > now) {
             self.strikes += 1;
         }
@@ -161,7 +162,7 @@ impl PingPolicy {
         }
     }
 
-    fn was_sent(&mut self, head: Head) {
+    fn record_sent(&mut self, head: Head) {
         if matches!(head.kind, DATA | HEADERS) {
             self.sent = true;
             if head.has(END_STREAM) {
@@ -178,45 +179,48 @@ impl Inbound {
         Self {
             skip: PREFACE.len(),
             pings,
-            pongs: Pongs::default(),
-            authorities: Authorities::default(),
-            intake: None,
+            ping_pacer: PingPacer::default(),
+            authorities: AuthorityRewriter::default(),
+            flow_control: None,
             small_frames: 0,
             calls: 0,
         }
     }
 
-    /// Looks at bytes, mends and joins what needs it. `None`: the client pings too much.
-    fn look(&mut self, bytes: &mut [u8]) -> Option<Looked> {
+    /// Scans the client's bytes, and rewrites, joins or drops frames in place. Returns `None` if the client pings too often.
+    fn scan(&mut self, bytes: &mut [u8]) -> Option<Scanned> {
         // Where the next byte is read, and where it goes.
         let (mut from, mut to) = (0, 0);
-        // The head of the frame before, if more may be joined to it, and where it went.
+        // The position and header of the previous frame, if the next frame may be joined to it.
         let mut open: Option<(usize, Head)> = None;
         loop {
             let skipped = self.skip.min(bytes.len() - from);
             shift(bytes, &mut from, &mut to, skipped);
             self.skip -= skipped;
-            let looked =
-                Looked { complete: to, incomplete_at: from, is_more: self.small_frames >= SMALL_FRAMES_A_TURN };
-            if looked.is_more {
-                return Some(looked);
+            let scanned = Scanned {
+                complete: to,
+                incomplete_at: from,
+                has_unscanned: self.small_frames >= SMALL_FRAMES_PER_YIELD,
+            };
+            if scanned.has_unscanned {
+                return Some(scanned);
             }
             let Some(head) = bytes[from..].first_chunk::<HEAD_BYTES>().map(Head::read) else {
-                return Some(looked);
+                return Some(scanned);
             };
             let content = from + HEAD_BYTES;
             let whole = content + head.length;
             let is_block = head.kind == HEADERS && head.length <= FRAME_BYTES_MAX;
             if is_block && whole > bytes.len() {
-                return Some(looked);
+                return Some(scanned);
             }
             self.pings.received(head);
-            if let Some(intake) = &mut self.intake {
-                intake.received(head, || self.pings.streams.binary_search(&head.stream).is_ok());
+            if let Some(flow_control) = &mut self.flow_control {
+                flow_control.received(head, || self.pings.streams.binary_search(&head.stream).is_ok());
             }
             self.calls += usize::from(head.kind == HEADERS);
             if is_block {
-                let length = self.authorities.mend(head, &mut bytes[content..whole]);
+                let length = self.authorities.rewrite(head, &mut bytes[content..whole]);
                 set_length(&mut bytes[from..], length);
                 shift(bytes, &mut from, &mut to, HEAD_BYTES + length);
                 (from, open) = (whole, None);
@@ -227,14 +231,14 @@ impl Inbound {
                     return None;
                 }
                 let ping = bytes.get(content..whole).and_then(|ping| ping.try_into().ok());
-                if head.stream == 0 && ping.is_some_and(|ping| self.pongs.hold(ping)) {
+                if head.stream == 0 && ping.is_some_and(|ping| self.ping_pacer.hold(ping)) {
                     from = whole;
                     continue;
                 }
             }
             let is_open = head.kind == DATA && !head.has(END_STREAM) && !head.has(PADDED) && whole <= bytes.len();
             if is_open && head.length == 0 {
-                // It says nothing, and the library lets a connection have a hundred in its life.
+                // Drop an empty DATA frame. The library allows only a hundred of them on a connection.
                 from = content;
                 continue;
             }
@@ -270,7 +274,7 @@ fn set_length(frame: &mut [u8], length: usize) {
     frame[..3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
 }
 
-/// Moves bytes to where they go, if that is elsewhere.
+/// Moves `count` bytes from the read position to the write position, and advances both.
 fn shift(bytes: &mut [u8], from: &mut usize, to: &mut usize, count: usize) {
     if from != to {
         assert!(*to < *from, "frames only shrink, so no unread byte is overwritten");
@@ -286,62 +290,62 @@ impl<S> Guard<S> {
         Self {
             stream,
             inbound: Inbound::new(PingPolicy::new(ping_interval_min)),
-            outbound: Follower::default(),
+            outbound: FrameTracker::default(),
             outgoing: BytesMut::new(),
             unread: None,
             is_mid_burst: false,
             held: BytesMut::new(),
             complete: 0,
-            is_more: false,
+            has_unscanned: false,
             pause: None,
-            refusal: None,
+            pending_goaway: None,
         }
     }
 
-    /// Lets `intake` control the windows of the client's streams.
-    pub(super) fn with_intake(mut self, intake: Intake) -> Self {
-        self.inbound.intake = Some(intake);
+    /// Lets `flow_control` control the windows of the client's streams.
+    pub(super) fn with_flow_control(mut self, flow_control: FlowControl) -> Self {
+        self.inbound.flow_control = Some(flow_control);
         self
     }
 
-    fn refuse(&mut self) {
+    fn queue_goaway(&mut self) {
         let mut goaway = BytesMut::new();
         goaway.extend_from_slice(&(8 + TOO_MANY_PINGS.len() as u32).to_be_bytes()[1..]);
         goaway.extend_from_slice(&[GOAWAY, 0, 0, 0, 0, 0]);
         goaway.extend_from_slice(&self.inbound.pings.last_stream.to_be_bytes());
         goaway.extend_from_slice(&ENHANCE_YOUR_CALM.to_be_bytes());
         goaway.extend_from_slice(TOO_MANY_PINGS);
-        self.refusal = Some(Refusal { goaway, waiting: None });
+        self.pending_goaway = Some(PendingGoaway { goaway, waiting: None });
     }
 
-    /// Looks at what is held.
-    fn look_at_held(&mut self) -> Option<Looked> {
-        let looked = self.inbound.look(&mut self.held)?;
+    /// Scans the bytes in `held`, and closes the gap that the scan leaves.
+    fn scan_held(&mut self) -> Option<Scanned> {
+        let scanned = self.inbound.scan(&mut self.held)?;
         let length = self.held.len();
-        self.held.copy_within(looked.incomplete_at..length, looked.complete);
-        self.held.truncate(looked.complete + length - looked.incomplete_at);
-        (self.complete, self.is_more) = (looked.complete, looked.is_more);
-        Some(looked)
+        self.held.copy_within(scanned.incomplete_at..length, scanned.complete);
+        self.held.truncate(scanned.complete + length - scanned.incomplete_at);
+        (self.complete, self.has_unscanned) = (scanned.complete, scanned.has_unscanned);
+        Some(scanned)
     }
 
-    /// Notes what was written; wakes the reader who waits for a frame's end.
-    fn wrote(&mut self, bytes: &[u8]) {
-        let Inbound { pings, pongs, intake, .. } = &mut self.inbound;
+    /// Tracks the outgoing frames in `bytes`. At the end of a frame, wakes the task that waits to send GOAWAY.
+    fn record_written(&mut self, bytes: &[u8]) {
+        let Inbound { pings, ping_pacer, flow_control, .. } = &mut self.inbound;
         self.outbound.follow(bytes, |head| {
-            pings.was_sent(head);
-            pongs.sent(if head.kind == DATA { head.length } else { 0 });
-            intake.iter_mut().for_each(|intake| intake.sent(head));
+            pings.record_sent(head);
+            ping_pacer.sent(if head.kind == DATA { head.length } else { 0 });
+            flow_control.iter_mut().for_each(|flow_control| flow_control.sent(head));
         });
         if self.outbound.is_between_frames()
-            && let Some(waiting) = self.refusal.as_mut().and_then(|refusal| refusal.waiting.take())
+            && let Some(waiting) = self.pending_goaway.as_mut().and_then(|pending_goaway| pending_goaway.waiting.take())
         {
             waiting.wake();
         }
     }
 
-    /// Whether the client was told off: what the library still has to say goes nowhere.
-    fn is_over(&self) -> bool {
-        self.refusal.as_ref().is_some_and(|refusal| refusal.goaway.is_empty())
+    /// Returns whether GOAWAY was sent. The library's further writes are then discarded.
+    fn has_sent_goaway(&self) -> bool {
+        self.pending_goaway.as_ref().is_some_and(|pending_goaway| pending_goaway.goaway.is_empty())
     }
 }
 
@@ -352,8 +356,10 @@ impl<S: AsyncWrite + Unpin> Guard<S> {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(written) => self.outgoing.advance(written),
                 Poll::Pending => {
-                    let count = |intake: &Intake| intake.connection().count(Resource::Buffers, self.outgoing.len());
-                    self.unread = self.inbound.intake.as_ref().and_then(count);
+                    let count = |flow_control: &FlowControl| {
+                        flow_control.connection().count(Resource::Buffers, self.outgoing.len())
+                    };
+                    self.unread = self.inbound.flow_control.as_ref().and_then(count);
                     return Poll::Pending;
                 }
             }
@@ -365,19 +371,19 @@ impl<S: AsyncWrite + Unpin> Guard<S> {
     }
 
     /// Writes the GOAWAY once the frame before it is complete.
-    fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_outgoing(cx))?;
-        let refusal = self.refusal.as_mut().expect("asked for while there is one");
-        while !refusal.goaway.is_empty() {
+        let pending_goaway = self.pending_goaway.as_mut().expect("asked for while there is one");
+        while !pending_goaway.goaway.is_empty() {
             if !self.outbound.is_between_frames() {
-                refusal.waiting = Some(cx.waker().clone());
+                pending_goaway.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &refusal.goaway))?;
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &pending_goaway.goaway))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            refusal.goaway.advance(written);
+            pending_goaway.goaway.advance(written);
         }
         Poll::Ready(Ok(()))
     }
@@ -387,9 +393,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let guard = self.get_mut();
         loop {
-            if guard.refusal.is_some() {
-                // The end of the stream is all that the library is told.
-                return guard.poll_refusal(cx);
+            if guard.pending_goaway.is_some() {
+                // The library sees only the end of the stream.
+                return guard.poll_goaway(cx);
             }
             if guard.complete > 0 {
                 let given = guard.complete.min(out.remaining());
@@ -403,19 +409,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
                 let _ = ready!(Pin::new(pause).poll(cx));
                 guard.pause = None;
             }
-            if guard.inbound.calls >= CALLS_A_TURN {
+            if guard.inbound.calls >= CALLS_PER_YIELD {
                 guard.inbound.calls = 0;
                 guard.pause = Some(tokio::spawn(async {}));
                 continue;
             }
-            if guard.inbound.small_frames >= SMALL_FRAMES_A_TURN {
+            if guard.inbound.small_frames >= SMALL_FRAMES_PER_YIELD {
                 guard.inbound.small_frames = 0;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             let before = out.filled().len();
-            let looked = if std::mem::take(&mut guard.is_more) {
-                guard.look_at_held()
+            let scanned = if std::mem::take(&mut guard.has_unscanned) {
+                guard.scan_held()
             } else {
                 ready!(Pin::new(&mut guard.stream).poll_read(cx, out))?;
                 let new = &mut out.filled_mut()[before..];
@@ -423,25 +429,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
                     return Poll::Ready(Ok(()));
                 }
                 if guard.held.is_empty() {
-                    let looked = guard.inbound.look(new);
-                    if let Some(Looked { complete, incomplete_at, is_more }) = looked {
+                    let scanned = guard.inbound.scan(new);
+                    if let Some(Scanned { complete, incomplete_at, has_unscanned }) = scanned {
                         guard.held.extend_from_slice(&new[incomplete_at..]);
-                        guard.is_more = is_more;
+                        guard.has_unscanned = has_unscanned;
                         out.set_filled(before + complete);
                         if complete > 0 {
                             return Poll::Ready(Ok(()));
                         }
                     }
-                    looked
+                    scanned
                 } else {
                     guard.held.extend_from_slice(new);
                     out.set_filled(before);
-                    guard.look_at_held()
+                    guard.scan_held()
                 }
             };
-            if looked.is_none() {
+            if scanned.is_none() {
                 out.set_filled(before);
-                guard.refuse();
+                guard.queue_goaway();
             }
         }
     }
@@ -451,10 +457,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let guard = self.get_mut();
-        if guard.is_over() {
+        if guard.has_sent_goaway() {
             return Poll::Ready(Ok(bytes.len()));
         }
-        if let Some(settings) = guard.inbound.intake.as_mut().and_then(|intake| intake.announce(bytes)) {
+        if let Some(settings) =
+            guard.inbound.flow_control.as_mut().and_then(|flow_control| flow_control.announce(bytes))
+        {
             guard.outgoing = settings;
             return Poll::Ready(Ok(guard.outgoing.len()));
         }
@@ -465,17 +473,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         let taken = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
         guard.is_mid_burst = !guard.outbound.is_between_frames();
         guard.outgoing.extend_from_slice(taken);
-        guard.wrote(taken);
+        guard.record_written(taken);
         Poll::Ready(Ok(taken.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The library flushes whenever it has been polled, and only behind a whole frame or block of headers.
         let guard = self.get_mut();
-        if guard.refusal.is_none() {
+        if guard.pending_goaway.is_none() {
             debug_assert!(guard.outbound.is_between_frames(), "a frame is not split");
-            guard.inbound.intake.iter_mut().for_each(|intake| intake.widen(cx, &mut guard.outgoing));
-            guard.inbound.pongs.release(cx, &mut guard.outgoing);
+            guard.inbound.flow_control.iter_mut().for_each(|flow_control| flow_control.widen(cx, &mut guard.outgoing));
+            guard.inbound.ping_pacer.release(cx, &mut guard.outgoing);
         }
 
         // It also flushes after each large frame, before it looks for the next one. Leave those bytes to the following

@@ -16,56 +16,56 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// How long an answer may still take once its client closed its sending side.
+/// How long a response may still take after its client has closed its sending side.
 pub const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
-/// Pieces that are joined before they are sent, bytes.
+/// The slices of a vectored write are copied into one buffer if they have at most this many bytes.
 const JOINED_BYTES_MAX: usize = 2_048;
 
 /// The state of the current request, which the service, the stream and the connection's task share.
 #[derive(Default)]
 pub(super) struct Exchange {
     /// Whether a response is due that a half-closed client should still receive.
-    pub(super) is_awaited: AtomicBool,
+    pub(super) is_response_due: AtomicBool,
     /// Whether a write waits for the client to read.
     pub(super) is_write_blocked: AtomicBool,
     /// A response that is sent without hyper, and whether the connection closes after it.
-    pub(super) lasting: Mutex<Option<(Response<ReplyBody>, bool)>>,
+    pub(super) detached: Mutex<Option<(Response<ReplyBody>, bool)>>,
 }
 
 /// A stream that delays its end of file while a response is due.
 pub(super) struct HalfClose<S> {
     stream: S,
     exchange: Arc<Exchange>,
-    /// Whether the client said that nothing more comes.
-    is_over: bool,
-    /// What passes before that is told.
-    waiting: Option<Pin<Box<Sleep>>>,
+    /// Whether the client has closed its sending side.
+    has_read_eof: bool,
+    /// The delay before hyper sees the end of file.
+    eof_delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> HalfClose<S> {
     pub(super) fn new(stream: S, exchange: Arc<Exchange>) -> Self {
-        Self { stream, exchange, is_over: false, waiting: None }
+        Self { stream, exchange, has_read_eof: false, eof_delay: None }
     }
 
     pub(super) fn into_inner(self) -> S {
         self.stream
     }
 
-    /// Notes whether a write has to wait.
-    fn noted<T>(&self, cx: &Context<'_>, written: Poll<T>) -> Poll<T> {
+    /// Records whether a write is blocked, and returns its result.
+    fn record_write<T>(&self, cx: &Context<'_>, written: Poll<T>) -> Poll<T> {
         let was_blocked = self.exchange.is_write_blocked.swap(written.is_pending(), Ordering::Relaxed);
-        if self.is_over && was_blocked && written.is_ready() {
-            // The end may be due now.
+        if self.has_read_eof && was_blocked && written.is_ready() {
+            // The end of file may be reported now.
             cx.waker().wake_by_ref();
         }
         written
     }
 
-    /// Ready when the end may be told.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(waiting) = &mut self.waiting {
-            ready!(waiting.as_mut().poll(cx));
+    /// Returns `Ready` when the end of file may be reported to hyper.
+    fn poll_eof(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(eof_delay) = &mut self.eof_delay {
+            ready!(eof_delay.as_mut().poll(cx));
         }
         if self.exchange.is_write_blocked.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
@@ -73,24 +73,24 @@ impl<S> HalfClose<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for HalfClose<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if !self.is_over {
+        if !self.has_read_eof {
             let before = out.filled().len();
             ready!(Pin::new(&mut self.stream).poll_read(cx, out))?;
             if out.filled().len() > before || out.remaining() == 0 {
                 return Poll::Ready(Ok(()));
             }
-            self.is_over = true;
-            let is_awaited = self.exchange.is_awaited.load(Ordering::Relaxed);
-            self.waiting = is_awaited.then(|| Box::pin(tokio::time::sleep(ANSWER_WAIT)));
+            self.has_read_eof = true;
+            let is_response_due = self.exchange.is_response_due.load(Ordering::Relaxed);
+            self.eof_delay = is_response_due.then(|| Box::pin(tokio::time::sleep(ANSWER_WAIT)));
         }
-        self.poll_end(cx).map(Ok)
+        self.poll_eof(cx).map(Ok)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.noted(cx, written)
+        self.record_write(cx, written)
     }
 
     fn poll_write_vectored(
@@ -98,7 +98,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // Of a head and a small body one piece: to send one costs the kernel less than to gather two.
+        // Join a head and a small body, because a plain write costs the kernel less than a vectored one.
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let written = if slices.len() > 1 && bytes <= JOINED_BYTES_MAX {
             let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
@@ -110,7 +110,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClose<S> {
         } else {
             Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
         };
-        self.noted(cx, written)
+        self.record_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

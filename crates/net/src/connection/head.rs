@@ -19,7 +19,8 @@ pub(super) fn begin_head(parts: &Parts) -> Vec<u8> {
     head
 }
 
-/// A header's name as Go writes it, and hyper by `title_case_headers`: scripts look for `X-Etcd-Index`.
+/// Appends a header's name in title case, as Go writes it and as hyper does with `title_case_headers`. Scripts search for
+/// `X-Etcd-Index`.
 fn put_title_case(head: &mut Vec<u8>, name: &str) {
     let start = head.len();
     head.extend_from_slice(name.as_bytes());

@@ -1,44 +1,44 @@
 //! Reports the progress of a client's socket to the memory budget, whatever protocol the socket carries.
 
-use crate::load::{Awaiting, Direction, Opened};
+use crate::load::{Direction, Opened, StallGuard};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(super) struct Metered<S> {
+pub(super) struct MeteredStream<S> {
     stream: S,
     connection: Opened,
     /// Set while the socket takes no more bytes.
-    blocked: Option<Awaiting>,
+    blocked: Option<StallGuard>,
 }
 
-impl<S> Metered<S> {
+impl<S> MeteredStream<S> {
     pub(super) fn new(stream: S, connection: Opened) -> Self {
         Self { stream, connection, blocked: None }
     }
 
     fn note_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = written {
-            self.connection.note_moved(Direction::Answers, bytes);
+            self.connection.record_progress(Direction::Responses, bytes);
             self.blocked = None;
         } else if self.blocked.is_none() {
-            self.blocked = Some(self.connection.awaiting(Direction::Answers));
+            self.blocked = Some(self.connection.wait_for_client(Direction::Responses));
         }
         written
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = out.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, out))?;
-        self.connection.note_moved(Direction::Requests, out.filled().len() - before);
+        self.connection.record_progress(Direction::Requests, out.filled().len() - before);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for MeteredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.note_write(written)

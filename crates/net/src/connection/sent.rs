@@ -29,24 +29,24 @@ pub enum Sent {
         /// It is `None` only during the drop.
         body: Option<Incoming>,
         /// Whether the client sends the body without waiting for `100 Continue`.
-        comes: bool,
+        is_sending: bool,
     },
 }
 
 impl Sent {
     /// Wraps the body of a request that hyper has parsed.
     pub fn arriving(request: Request<Incoming>) -> Request<Self> {
-        let comes = request.version() == Version::HTTP_2 || !request.headers().contains_key(EXPECT);
+        let is_sending = request.version() == Version::HTTP_2 || !request.headers().contains_key(EXPECT);
         request.map(|body| match body.is_end_stream() {
             true => Self::Whole(Bytes::new()),
-            false => Self::Arriving { body: Some(body), comes },
+            false => Self::Arriving { body: Some(body), is_sending },
         })
     }
 }
 
 impl Drop for Sent {
     fn drop(&mut self) {
-        let Self::Arriving { body, comes: true } = self else { return };
+        let Self::Arriving { body, is_sending: true } = self else { return };
         let Some(mut body) = body.take().filter(|body| !body.is_end_stream()) else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(timeout(TIME_MAX, async move {

@@ -9,23 +9,23 @@ use tokio::task::coop::Unconstrained;
 /// change.
 pub(super) struct Stop<'a, F> {
     changes: &'a watch::Receiver<bool>,
-    /// Not bound by the task's budget: once that is used up, nothing would wake the task when the stop comes.
-    coming: Pin<&'a mut Unconstrained<F>>,
-    is_awaited: bool,
+    /// Exempt from tokio's cooperative budget. If it were polled with the budget used up, it would not register its waker.
+    stopping: Pin<&'a mut Unconstrained<F>>,
+    is_registered: bool,
 }
 
 impl<'a, F: Future> Stop<'a, F> {
-    /// Wraps `coming`, a future that waits on the same channel as `changes`.
-    pub(super) fn new(changes: &'a watch::Receiver<bool>, coming: Pin<&'a mut Unconstrained<F>>) -> Self {
-        Self { changes, coming, is_awaited: false }
+    /// Wraps `stopping`, a future that waits on the same channel as `changes`.
+    pub(super) fn new(changes: &'a watch::Receiver<bool>, stopping: Pin<&'a mut Unconstrained<F>>) -> Self {
+        Self { changes, stopping, is_registered: false }
     }
 
     /// Returns `Ready` once the server stops. It must not be called again after that.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_awaited && !self.changes.has_changed().unwrap_or(true) {
+        if self.is_registered && !self.changes.has_changed().unwrap_or(true) {
             return Poll::Pending;
         }
-        self.is_awaited = true;
-        self.coming.as_mut().poll(cx).map(drop)
+        self.is_registered = true;
+        self.stopping.as_mut().poll(cx).map(drop)
     }
 }

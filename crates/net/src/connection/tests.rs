@@ -380,7 +380,7 @@ async fn a_head_that_is_too_large_is_refused() {
 /// A client may close its sending side before it has read the answer (`nc -N`). hyper drops the rest of an answer when it hears
 /// of that, so it hears of it only when the client has taken everything.
 #[tokio::test]
-async fn who_says_no_more_gets_the_whole_answer() {
+async fn a_half_closed_client_gets_the_whole_response() {
     let (mut stream, server) = start_within(1_024);
     let path = format!("/{}", "x".repeat(40_000));
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.unwrap();
@@ -409,7 +409,7 @@ async fn told(wire: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_answer_that_lasts_is_followed_by_the_next_ones() {
+async fn a_streaming_response_is_followed_by_the_next_responses() {
     let lines = "GET /lines HTTP/1.1\r\nhost: x\r\n\r\n";
     let last = "GET /last HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let answer = told(&format!("{lines}{lines}{last}")).await;
@@ -423,7 +423,7 @@ async fn an_answer_that_lasts_is_followed_by_the_next_ones() {
 }
 
 #[tokio::test]
-async fn an_answer_that_lasts_may_end_its_connection() {
+async fn a_streaming_response_may_close_its_connection() {
     let answer = told("GET /lines HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert!(answer.contains("\r\nConnection: close\r\n") && answer.ends_with(TWO_LINES), "{answer}");
     let old = told("GET /lines HTTP/1.0\r\n\r\n").await;
@@ -431,7 +431,7 @@ async fn an_answer_that_lasts_may_end_its_connection() {
 }
 
 #[tokio::test]
-async fn who_waits_is_told_the_end_and_leaves_nothing_behind() {
+async fn a_waiting_stream_ends_cleanly_and_leaks_nothing() {
     let wire = b"GET /waits HTTP/1.1\r\nhost: x\r\n\r\n";
     let begun = async |chunks: &AtomicUsize, count| {
         while chunks.load(Ordering::SeqCst) != count {

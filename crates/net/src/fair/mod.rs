@@ -1,8 +1,8 @@
 //! The fair scheduler, which orders everything that clients wait for.
 //!
-//! Every cost is counted in *work*: one unit is the CPU time to process one byte. [`FairQueue`] gives each line, which
-//! is usually a connection, an equal amount of work. [`Window`] uses it to bound the work in progress, and
-//! [`crate::turns`] to share a thread.
+//! Every cost is counted in *work*: one unit is the CPU time to process one byte. [`FairQueue`] gives each *flow*, which is
+//! usually a connection, an equal amount of work. [`Window`] uses it to bound the work in progress, and [`crate::turns`] to
+//! share a thread.
 
 mod queue;
 mod window;

@@ -1,26 +1,26 @@
-//! Weighted fair queueing of items in lines.
+//! Weighted fair queueing of items in flows.
 //!
-//! A virtual clock counts the work that each busy line would have got if all were served at once. The next item is the
-//! one that would finish first on that clock. So a light item overtakes the heavy ones of other lines, and a line that
+//! A virtual clock counts the work that each busy flow would have got if all were served at once. The next item is the
+//! one that would finish first on that clock. So a light item overtakes the heavy ones of other flows, and a flow that
 //! queues much delays only itself.
 
 use std::collections::BTreeMap;
 
-/// So many lines may be remembered although nothing waits in them.
-const IDLE_LINES_MAX: usize = 1_024;
+/// Maximum number of empty flows that are remembered, beyond one for each busy flow.
+const IDLE_FLOWS_MAX: usize = 1_024;
 
-/// Names an item for as long as it waits. Within a line, the lowest ticket is served first.
+/// Names an item for as long as it waits. Within a flow, the lowest ticket is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(i64);
 
-/// Items of type `T`, in one line for each key.
+/// A queue with one flow of items for each key.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
-    /// A line stays here when it is empty, so that it cannot shed its debt by queueing one item at a time.
-    lines: BTreeMap<K, Line<T>>,
-    /// The lines that have items, by the time at which the first of them would finish.
+    /// A flow stays here when it is empty, so that it cannot shed its debt by queueing one item at a time.
+    flows: BTreeMap<K, Flow<T>>,
+    /// The flows that have items, by the time at which the first of them would finish.
     order: BTreeMap<(u64, Ticket), K>,
-    /// The same lines, by how long they have gone without service.
+    /// The same flows, by how long they have gone without service.
     rotation: BTreeMap<u64, K>,
     now: u64,
     tickets: i64,
@@ -28,17 +28,17 @@ pub struct FairQueue<K, T> {
 }
 
 #[derive(Debug)]
-struct Line<T> {
-    /// The time up to which the line has been served.
+struct Flow<T> {
+    /// The time up to which the flow has been served.
     served: u64,
     /// The work of the last item beyond its estimate. The next item is expected to cost as much.
     surcharge: u64,
-    /// The line's key in `rotation`, while it has items.
+    /// The flow's key in `rotation`, while it has items.
     position: Option<u64>,
     items: BTreeMap<Ticket, (u64, T)>,
 }
 
-impl<T> Line<T> {
+impl<T> Flow<T> {
     fn finish(&self) -> Option<(u64, Ticket)> {
         self.items.first_key_value().map(|(&ticket, (work, _))| (self.served + self.surcharge + work, ticket))
     }
@@ -46,13 +46,13 @@ impl<T> Line<T> {
 
 impl<K, T> Default for FairQueue<K, T> {
     fn default() -> Self {
-        let (lines, order, rotation) = Default::default();
-        Self { lines, order, rotation, now: 0, tickets: 0, length: 0 }
+        let (flows, order, rotation) = Default::default();
+        Self { flows, order, rotation, now: 0, tickets: 0, length: 0 }
     }
 }
 
 impl<K: Ord + Clone, T> FairQueue<K, T> {
-    /// Returns the number of items in all lines.
+    /// Returns the number of items in all flows.
     pub fn len(&self) -> usize {
         self.length
     }
@@ -61,42 +61,42 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         self.length == 0
     }
 
-    /// Adds an item that will cost `work` to the end of a line.
+    /// Adds an item that will cost `work` to the end of a flow.
     pub fn push(&mut self, key: &K, work: u64, item: T) -> Ticket {
         self.tickets += 1;
         self.insert(key, Ticket(self.tickets), work, item)
     }
 
-    /// Adds an item to the front of a line.
+    /// Adds an item to the front of a flow.
     pub fn push_front(&mut self, key: &K, work: u64, item: T) -> Ticket {
         self.tickets += 1;
         self.insert(key, Ticket(-self.tickets), work, item)
     }
 
     fn insert(&mut self, key: &K, ticket: Ticket, work: u64, item: T) -> Ticket {
-        if self.is_empty() || self.lines.len() > 2 * self.order.len() + IDLE_LINES_MAX {
-            self.lines.retain(|_, line| !line.items.is_empty());
+        if self.is_empty() || self.flows.len() > 2 * self.order.len() + IDLE_FLOWS_MAX {
+            self.flows.retain(|_, flow| !flow.items.is_empty());
         }
 
-        // A line saves up nothing while it is idle.
-        let idle = Line { served: 0, surcharge: 0, position: None, items: BTreeMap::new() };
-        let line = self.lines.entry(key.clone()).or_insert(idle);
-        if line.items.is_empty() {
-            line.served = line.served.max(self.now);
+        // A flow saves up nothing while it is idle.
+        let idle = Flow { served: 0, surcharge: 0, position: None, items: BTreeMap::new() };
+        let flow = self.flows.entry(key.clone()).or_insert(idle);
+        if flow.items.is_empty() {
+            flow.served = flow.served.max(self.now);
         }
-        self.edit(key, |line| line.items.insert(ticket, (work, item)));
+        self.edit(key, |flow| flow.items.insert(ticket, (work, item)));
         ticket
     }
 
-    /// Returns the first item of each line, in the order in which they are due.
+    /// Returns the first item of each flow, in the order in which they are due.
     pub fn heads(&self) -> impl Iterator<Item = (&K, &T)> {
-        self.order.iter().map(|((_, ticket), key)| (key, &self.lines[key].items[ticket].1))
+        self.order.iter().map(|((_, ticket), key)| (key, &self.flows[key].items[ticket].1))
     }
 
-    /// Returns the first item of the line that has gone without service for the longest time.
+    /// Returns the first item of the flow that has gone without service for the longest time.
     pub(super) fn longest_waiting(&self) -> Option<(&K, &T)> {
         let (_, key) = self.rotation.first_key_value()?;
-        self.lines[key].items.first_key_value().map(|(_, (_, item))| (key, item))
+        self.flows[key].items.first_key_value().map(|(_, (_, item))| (key, item))
     }
 
     /// Takes the item that is due.
@@ -104,64 +104,64 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         self.pop_where(|_| true)
     }
 
-    /// Takes the item that is due, but passes over the lines whose first item is not ready.
+    /// Takes the item that is due, but passes over the flows whose first item is not ready.
     pub fn pop_where(&mut self, is_ready: impl Fn(&T) -> bool) -> Option<(K, T)> {
         let key = self.heads().find(|(_, item)| is_ready(item))?.0.clone();
         self.pop_from(&key).map(|item| (key, item))
     }
 
-    /// Takes the first item of a line, whether or not it is due.
+    /// Takes the first item of a flow, whether or not it is due.
     pub(super) fn pop_from(&mut self, key: &K) -> Option<T> {
-        let busy_lines = self.order.len() as u64;
-        self.rotation.remove(&self.lines.get_mut(key)?.position.take()?);
-        let (work, item) = self.edit(key, |line| {
-            let (_, (work, item)) = line.items.pop_first()?;
-            line.served += work;
+        let busy_flows = self.order.len() as u64;
+        self.rotation.remove(&self.flows.get_mut(key)?.position.take()?);
+        let (work, item) = self.edit(key, |flow| {
+            let (_, (work, item)) = flow.items.pop_first()?;
+            flow.served += work;
             Some((work, item))
         })?;
 
-        self.now += work.div_ceil(busy_lines);
+        self.now += work.div_ceil(busy_flows);
         Some(item)
     }
 
-    /// Charges a line for work that its last item did beyond the estimate.
+    /// Charges a flow for work that its last item did beyond the estimate.
     pub fn charge(&mut self, key: &K, work: u64) {
-        let is_idle = self.edit(key, |line| {
-            (line.served, line.surcharge) = (line.served + work, work);
-            Some(line.items.is_empty())
+        let is_idle = self.edit(key, |flow| {
+            (flow.served, flow.surcharge) = (flow.served + work, work);
+            Some(flow.items.is_empty())
         });
         self.now += work / (self.order.len() as u64 + u64::from(is_idle != Some(false)));
     }
 
-    /// Takes an item out unserved. Returns `None` if it no longer waits.
+    /// Removes an item without serving it. Returns `None` if it is no longer queued.
     pub fn remove(&mut self, key: &K, ticket: Ticket) -> Option<T> {
-        self.edit(key, |line| line.items.remove(&ticket)).map(|(_, item)| item)
+        self.edit(key, |flow| flow.items.remove(&ticket)).map(|(_, item)| item)
     }
 
-    /// Takes the newest item of the longest line out unserved.
+    /// Removes the newest item of the longest flow without serving it.
     pub fn shed(&mut self) -> Option<(K, T)> {
-        let key = self.lines.iter().max_by_key(|(_, line)| line.items.len())?.0.clone();
-        let (_, (_, item)) = self.edit(&key, |line| line.items.pop_last())?;
+        let key = self.flows.iter().max_by_key(|(_, flow)| flow.items.len())?.0.clone();
+        let (_, (_, item)) = self.edit(&key, |flow| flow.items.pop_last())?;
         Some((key, item))
     }
 
-    /// Changes a line, and keeps `order`, `rotation` and `length` true.
-    fn edit<R>(&mut self, key: &K, change: impl FnOnce(&mut Line<T>) -> Option<R>) -> Option<R> {
-        let line = self.lines.get_mut(key)?;
-        let (before, others) = (line.finish(), self.length - line.items.len());
-        let result = change(line);
+    /// Changes a flow, and keeps `order`, `rotation` and `length` true.
+    fn edit<R>(&mut self, key: &K, change: impl FnOnce(&mut Flow<T>) -> Option<R>) -> Option<R> {
+        let flow = self.flows.get_mut(key)?;
+        let (before, others) = (flow.finish(), self.length - flow.items.len());
+        let result = change(flow);
 
-        self.length = others + line.items.len();
-        if line.finish() != before {
+        self.length = others + flow.items.len();
+        if flow.finish() != before {
             before.and_then(|finish| self.order.remove(&finish));
-            self.order.extend(line.finish().map(|finish| (finish, key.clone())));
+            self.order.extend(flow.finish().map(|finish| (finish, key.clone())));
         }
 
-        if line.items.is_empty() {
-            line.position.take().and_then(|position| self.rotation.remove(&position));
-        } else if line.position.is_none() {
+        if flow.items.is_empty() {
+            flow.position.take().and_then(|position| self.rotation.remove(&position));
+        } else if flow.position.is_none() {
             let last = self.rotation.last_key_value().map_or(0, |(position, _)| position + 1);
-            self.rotation.insert(*line.position.insert(last), key.clone());
+            self.rotation.insert(*flow.position.insert(last), key.clone());
         }
         result
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_get_equal_work() {
+    fn flows_get_equal_work() {
         let mut queue = FairQueue::default();
         for (key, work) in [[('a', 300); 9], [('b', 100); 9]].concat() {
             queue.push(&key, work, ());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_light_line_passes_those_that_proved_heavy() {
+    fn a_light_flow_overtakes_flows_that_proved_heavy() {
         let mut queue = FairQueue::default();
         for key in "abcabc".chars() {
             queue.push(&key, 10, ());
@@ -213,7 +213,7 @@ mod tests {
             while queue.pop().unwrap().0 == 0 {
                 turns += 1;
             }
-            assert!(queue.lines.len() <= IDLE_LINES_MAX + 3);
+            assert!(queue.flows.len() <= IDLE_FLOWS_MAX + 3);
         }
         assert!(turns > 990, "{turns}");
     }

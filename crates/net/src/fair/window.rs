@@ -2,7 +2,7 @@
 //!
 //! The fair order alone would let a trickle of light callers overtake a heavy one for minutes, because the window never
 //! drains. So overtaking is bounded, as in a phase-fair lock. A *round* ends when as much work has finished as was in
-//! progress at its start. The line that has waited longest is then next, and its admission starts another round.
+//! progress at its start. The flow that has waited longest is then next, and its admission starts another round.
 
 use super::{FairQueue, Ticket};
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ struct State {
     used: u64,
     /// The work that must still finish in this round.
     round: u64,
-    /// Whether the round is over, so that nobody may overtake the line that has waited longest.
+    /// Whether the round is over, so that nobody may overtake the flow that has waited longest.
     is_overdue: bool,
     waiting: FairQueue<u64, Waiter>,
 }
@@ -38,8 +38,8 @@ struct Waiter {
 pub struct Permit {
     state: Arc<Mutex<State>>,
     amount: u64,
-    /// The caller's place, for as long as it may still be in the queue.
-    place: Option<(u64, Ticket)>,
+    /// The caller's flow and ticket, for as long as it may still be in the queue.
+    queued_as: Option<(u64, Ticket)>,
 }
 
 impl Window {
@@ -48,33 +48,33 @@ impl Window {
         Self { size, state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Returns a permit if there is room and nobody waits.
+    /// Returns a permit if the work fits into the window and no caller waits.
     pub fn try_enter(&self, work: u64) -> Option<Permit> {
         let (amount, mut state) = (work.min(self.size), self.state.lock());
         if !state.waiting.is_empty() || state.used + amount > self.size {
             return None;
         }
         state.used += amount;
-        Some(Permit { state: self.state.clone(), amount, place: None })
+        Some(Permit { state: self.state.clone(), amount, queued_as: None })
     }
 
-    /// Waits in `line` for a permit.
-    pub async fn enter(&self, line: u64, work: u64) -> Permit {
-        let (amount, (admitted, turn)) = (work.min(self.size), oneshot::channel());
+    /// Waits in `flow` for a permit.
+    pub async fn enter(&self, flow: u64, work: u64) -> Permit {
+        let (amount, (admitted, admission)) = (work.min(self.size), oneshot::channel());
         let ticket = {
             let mut state = self.state.lock();
             if state.waiting.is_empty() {
                 state.start_round();
             }
-            let ticket = state.waiting.push(&line, work, Waiter { amount, admitted });
+            let ticket = state.waiting.push(&flow, work, Waiter { amount, admitted });
             state.admit();
             ticket
         };
 
         // The permit exists during the wait, so that a caller who gives up leaves the queue.
-        let mut permit = Permit { state: self.state.clone(), amount, place: Some((line, ticket)) };
-        turn.await.expect("a waiter leaves the queue when it is admitted, or with its permit");
-        permit.place = None;
+        let mut permit = Permit { state: self.state.clone(), amount, queued_as: Some((flow, ticket)) };
+        admission.await.expect("a waiter leaves the queue when it is admitted, or with its permit");
+        permit.queued_as = None;
         permit
     }
 }
@@ -95,16 +95,16 @@ impl State {
 
     /// Admits callers until the next one does not fit.
     fn fill(&mut self) {
-        while let Some(longest @ (&longest_line, _)) = self.waiting.longest_waiting() {
-            let (&line, waiter) =
+        while let Some(longest @ (&longest_flow, _)) = self.waiting.longest_waiting() {
+            let (&flow, waiter) =
                 if self.is_overdue { longest } else { self.waiting.heads().next().unwrap_or(longest) };
             if self.used + waiter.amount > self.size {
                 return;
             }
 
-            let waiter = self.waiting.pop_from(&line).expect("the line has a head");
+            let waiter = self.waiting.pop_from(&flow).expect("the line has a head");
             self.used += waiter.amount;
-            if line == longest_line {
+            if flow == longest_flow {
                 self.start_round();
             }
             // If the caller has just given up, its permit gives the amount back.
@@ -116,7 +116,7 @@ impl State {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        if self.place.and_then(|(line, ticket)| state.waiting.remove(&line, ticket)).is_none() {
+        if self.queued_as.and_then(|(flow, ticket)| state.waiting.remove(&flow, ticket)).is_none() {
             state.used -= self.amount;
             state.round = state.round.saturating_sub(self.amount);
         }
@@ -131,8 +131,8 @@ mod tests {
     use futures::future::BoxFuture;
     use std::collections::VecDeque;
 
-    fn queued(window: &Window, line: u64, work: u64) -> BoxFuture<'_, Permit> {
-        let mut waiting = window.enter(line, work).boxed();
+    fn queued(window: &Window, flow: u64, work: u64) -> BoxFuture<'_, Permit> {
+        let mut waiting = window.enter(flow, work).boxed();
         assert!((&mut waiting).now_or_never().is_none(), "it has to wait");
         waiting
     }
@@ -141,12 +141,12 @@ mod tests {
     fn a_light_caller_passes_the_heavy_ones_of_all_others() {
         let window = Window::new(110);
         let _served = window.try_enter(100).unwrap();
-        let _heavy: Vec<_> = (1..50).map(|line| queued(&window, line, 100)).collect();
+        let _heavy: Vec<_> = (1..50).map(|flow| queued(&window, flow, 100)).collect();
         assert!(window.enter(50, 5).now_or_never().is_some());
     }
 
     #[test]
-    fn a_line_that_queues_much_delays_only_itself() {
+    fn a_flow_that_queues_much_delays_only_itself() {
         let window = Window::new(1);
         let served = window.try_enter(100).unwrap();
         let mut own: Vec<_> = (0..10).map(|_| queued(&window, 1, 100)).collect();
@@ -171,30 +171,30 @@ mod tests {
         assert!(third.now_or_never().is_some());
     }
 
-    /// Each line has one caller at a time, and the oldest permit ends first. Returns the lines in the order of service.
+    /// Each flow has one caller at a time, and the oldest permit ends first. Returns the flows in the order of service.
     fn saturate(window: &Window, works: &[u64], count: usize) -> Vec<usize> {
-        let enter = |line: usize| (line, window.enter(line as u64, works[line]).boxed());
+        let enter = |flow: usize| (flow, window.enter(flow as u64, works[flow]).boxed());
         let mut waiting: Vec<_> = (0..works.len()).map(enter).collect();
         let (mut running, mut served) = (VecDeque::new(), Vec::new());
         while served.len() < count {
-            waiting.retain_mut(|(line, turn)| {
-                turn.now_or_never().map(|permit| running.push_back((*line, permit))).is_none()
+            waiting.retain_mut(|(flow, admission)| {
+                admission.now_or_never().map(|permit| running.push_back((*flow, permit))).is_none()
             });
-            let (line, _permit) = running.pop_front().expect("somebody is admitted");
-            served.push(line);
-            waiting.push(enter(line));
+            let (flow, _permit) = running.pop_front().expect("somebody is admitted");
+            served.push(flow);
+            waiting.push(enter(flow));
         }
         served
     }
 
     #[test]
-    fn under_saturation_every_line_is_served_and_light_ones_most() {
+    fn under_saturation_every_flow_is_served_and_light_ones_most() {
         let works = [[1; 20].as_slice(), &[1_000_000; 3]].concat();
         let served = saturate(&Window::new(10), &works, 1_000);
-        for line in 0..works.len() {
-            assert!(served.split(|&other| other == line).all(|others| others.len() < 100), "line {line} starves");
+        for flow in 0..works.len() {
+            assert!(served.split(|&other| other == flow).all(|others| others.len() < 100), "line {flow} starves");
         }
-        assert!(served.iter().filter(|&&line| works[line] == 1).count() > 800);
+        assert!(served.iter().filter(|&&flow| works[flow] == 1).count() > 800);
     }
 
     #[test]

@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
 /// A handler that takes over an HTTP/1 connection after the response head is sent, such as a WebSocket. It runs until
 /// the connection ends.
-pub type Successor = Box<dyn FnOnce(Box<dyn Duplex>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
+pub type UpgradeHandler = Box<dyn FnOnce(Box<dyn Duplex>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
 /// The error that ends a body early because the server stops. It aborts the connection, so that the client cannot
 /// mistake the partial content for a complete response.
@@ -57,7 +57,7 @@ pub enum ReplyBody {
     /// Like [`Self::Text`], but the stream may end with an error.
     Events(Pin<Box<dyn Stream<Item = Result<Bytes, BrokenOff>> + Send>>),
     /// No body. The connection switches to another protocol.
-    Switched(Successor),
+    Switched(UpgradeHandler),
 }
 
 impl ReplyBody {

@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Read};
 pub(super) const NAME: &str = "gzip";
 
 /// Decompresses a message. Fails if the result is longer than `bytes_max`.
-pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+pub(super) fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     let failed = |text: String| Status::new(Code::Internal, text);
     if message.is_empty() {
         return Err(failed("grpc: failed to decompress the message: EOF".to_owned()));
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn a_message_unpacks_to_what_was_packed() {
         for message in [&b""[..], b"abc", &[7; 1000]] {
-            assert_eq!(unpacked(&packed(message), 1000).unwrap(), message);
+            assert_eq!(decompress(&packed(message), 1000).unwrap(), message);
         }
     }
 
@@ -72,7 +72,7 @@ mod tests {
     fn a_bomb_costs_its_bound() {
         let bomb = packed(&vec![0; 50_000_000]);
         assert!(bomb.len() < 100_000);
-        let refused = unpacked(&bomb, 1000).unwrap_err();
+        let refused = decompress(&bomb, 1000).unwrap_err();
         assert_eq!(refused.code, Code::ResourceExhausted);
         assert_eq!(refused.message, "grpc: received message after decompression larger than max 1000");
     }
@@ -81,13 +81,13 @@ mod tests {
     fn broken_messages_are_refused() {
         let whole = packed(b"some words that are packed");
         for cut in 0..whole.len() {
-            assert_eq!(unpacked(&whole[..cut], 1000).unwrap_err().code, Code::Internal, "cut at {cut}");
+            assert_eq!(decompress(&whole[..cut], 1000).unwrap_err().code, Code::Internal, "cut at {cut}");
         }
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 0x55;
             // The decoder does not verify bytes 3 to 9 of the header (flags, time and operating system).
-            if let Ok(message) = unpacked(&changed, 1000) {
+            if let Ok(message) = decompress(&changed, 1000) {
                 assert!((3..10).contains(&at) && message == "some words that are packed", "changed at {at}");
             }
         }

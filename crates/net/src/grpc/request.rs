@@ -27,12 +27,12 @@ pub const FRAME_HEAD_BYTES: usize = 5;
 const INFLATE_FACTOR: u64 = 2;
 
 /// A future that resolves when the fair scheduler in [`turns`] lets the connection do expensive work.
-type Turn = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+type SlotFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// A compressed message that waits until the fair scheduler in [`turns`] allows it to be decompressed.
-struct Packed {
+struct Compressed {
     message: Bytes,
-    turn: Turn,
+    slot: SlotFuture,
 }
 
 /// Splits the body of one request into messages.
@@ -44,7 +44,7 @@ pub struct MessageReader<B> {
     /// The error for all messages of a request whose `grpc-encoding` is not supported.
     unknown_encoding: Option<Box<Status>>,
     /// Whether the request's `grpc-encoding` is gzip, so that its messages may be compressed.
-    may_be_packed: bool,
+    may_be_compressed: bool,
     /// Received bytes that are not consumed yet. Empty while a message is being assembled in `partial`.
     buffered: Bytes,
     /// Buffer for a message that arrives in pieces. It is boxed to keep the reader small, since most messages arrive
@@ -54,9 +54,9 @@ pub struct MessageReader<B> {
     connection: Option<Opened>,
     arriving: Option<Arriving>,
     /// The next message, if it is compressed and waits for the fair scheduler in [`turns`] to allow its decompression.
-    packed: Option<Box<Packed>>,
+    compressed: Option<Box<Compressed>>,
     /// Whether the bytes in `buffered` already count against the connection's share of the memory for requests.
-    is_rest_kept: bool,
+    is_rest_charged: bool,
     is_unary: bool,
     ended: bool,
 }
@@ -64,8 +64,8 @@ pub struct MessageReader<B> {
 impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     /// Creates a reader. `encoding` is the request's `grpc-encoding` header.
     pub fn new(body: B, message_bytes_max: usize, encoding: Option<String>) -> Self {
-        let may_be_packed = encoding.as_deref() == Some(gzip::NAME);
-        let unknown_encoding = encoding.filter(|_| !may_be_packed).map(|encoding| {
+        let may_be_compressed = encoding.as_deref() == Some(gzip::NAME);
+        let unknown_encoding = encoding.filter(|_| !may_be_compressed).map(|encoding| {
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
             Box::new(Status::new(Code::Unimplemented, text))
         });
@@ -73,13 +73,13 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             body: Some(body),
             message_bytes_max: u32::try_from(message_bytes_max).unwrap_or(u32::MAX),
             unknown_encoding,
-            may_be_packed,
+            may_be_compressed,
             buffered: Bytes::new(),
             partial: None,
             connection: None,
             arriving: None,
-            packed: None,
-            is_rest_kept: false,
+            compressed: None,
+            is_rest_charged: false,
             is_unary: false,
             ended: false,
         }
@@ -99,15 +99,15 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     /// error.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
-            if let Some(packed) = &mut self.packed {
-                ready!(packed.turn.as_mut().poll(cx));
-                let message = std::mem::take(&mut packed.message);
-                self.packed = None;
+            if let Some(compressed) = &mut self.compressed {
+                ready!(compressed.slot.as_mut().poll(cx));
+                let message = std::mem::take(&mut compressed.message);
+                self.compressed = None;
                 return Poll::Ready(Some(self.inflate(&message)));
             }
 
             match self.take_buffered() {
-                Ok(None) if self.packed.is_some() => continue,
+                Ok(None) if self.compressed.is_some() => continue,
                 Ok(None) => {}
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Err(status) => return Poll::Ready(Some(Err(status))),
@@ -116,9 +116,9 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             // No whole message is buffered. At the end of the body, any remaining bytes are a truncated message.
             if self.ended {
                 let left = self.held();
-                let broken_off = (!left.is_empty()).then(|| Err(broken_off(self.is_unary, left)));
+                let error = (!left.is_empty()).then(|| Err(truncation_error(self.is_unary, left)));
                 (self.buffered, self.partial) = (Bytes::new(), None);
-                return Poll::Ready(broken_off);
+                return Poll::Ready(error);
             }
 
             // Read more of the body. If no data is ready, the reader has to wait. During that wait, an incomplete
@@ -128,10 +128,10 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                 return Poll::Ready(None);
             };
             let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) else {
-                if !self.put_aside(0) {
-                    return Poll::Ready(Some(Err(self.give_up(NO_ROOM))));
+                if !self.buffer_partial(0) {
+                    return Poll::Ready(Some(Err(self.fail(NO_ROOM))));
                 }
-                return self.poll_late(cx).map(|()| Some(Err(self.give_up(TOO_SLOW))));
+                return self.poll_late(cx).map(|()| Some(Err(self.fail(TOO_SLOW))));
             };
             match frame {
                 None => self.ended = true,
@@ -143,7 +143,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                     if let Ok(data) = frame.into_data()
                         && !self.push(data)
                     {
-                        return Poll::Ready(Some(Err(self.give_up(NO_ROOM))));
+                        return Poll::Ready(Some(Err(self.fail(NO_ROOM))));
                     }
                 }
             }
@@ -168,7 +168,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx))
     }
 
-    fn give_up(&mut self, status: Status) -> Status {
+    fn fail(&mut self, status: Status) -> Status {
         (self.partial, self.arriving, self.ended) = (None, None, true);
         status
     }
@@ -180,13 +180,13 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
 
     /// Buffers newly received bytes. Returns false if that would exceed the memory limit for requests.
     fn push(&mut self, data: Bytes) -> bool {
-        self.is_rest_kept = false;
+        self.is_rest_charged = false;
         if self.held().is_empty() {
             self.buffered = data;
             return true;
         }
 
-        if !self.put_aside(data.len()) {
+        if !self.buffer_partial(data.len()) {
             return false;
         }
         let partial = self.partial.get_or_insert_default();
@@ -208,7 +208,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     ///
     /// The copy is needed because the received bytes may be a small slice of a large buffer. Keeping the slice would
     /// keep the whole buffer alive.
-    fn put_aside(&mut self, more: usize) -> bool {
+    fn buffer_partial(&mut self, more: usize) -> bool {
         let held = self.held();
         let bytes = held.len() + more;
         if bytes <= self.partial.as_ref().map_or(0, |partial| partial.capacity()) {
@@ -232,7 +232,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     }
 
     /// Takes the next message from `buffered`. Returns `None` if the message is incomplete. Also returns `None` for a
-    /// client's compressed message, which is moved to `packed` and decompressed later.
+    /// client's compressed message, which is moved to `compressed` and decompressed later.
     fn take_buffered(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(length) = announced(&self.buffered) else {
             return Ok(None);
@@ -252,7 +252,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         if let Some(status) = &self.unknown_encoding {
             return Err(Status::clone(status));
         }
-        match (self.buffered[0], self.may_be_packed) {
+        match (self.buffered[0], self.may_be_compressed) {
             (0, _) | (1, true) => {}
             (1, false) => {
                 return Err(Status::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding"));
@@ -262,11 +262,11 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             }
         }
 
-        let is_packed = self.buffered[0] == 1;
+        let is_compressed = self.buffered[0] == 1;
         self.buffered.advance(FRAME_HEAD_BYTES);
         let message = self.buffered.split_to(length);
         let Some(connection) = &self.connection else {
-            return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
+            return if is_compressed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
         };
 
         // Count the message against the memory limit for requests. Also count the bytes that follow it in `buffered`,
@@ -275,12 +275,12 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         let message = connection.keep_request(message).ok_or(NO_ROOM)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();
-        } else if !std::mem::replace(&mut self.is_rest_kept, true) {
+        } else if !std::mem::replace(&mut self.is_rest_charged, true) {
             self.buffered = connection.keep_request(std::mem::take(&mut self.buffered)).ok_or(NO_ROOM)?;
         }
 
-        if is_packed {
-            self.packed = Some(Box::new(Packed { message, turn: Box::pin(turns::next(connection)) }));
+        if is_compressed {
+            self.compressed = Some(Box::new(Compressed { message, slot: Box::pin(turns::next(connection)) }));
             return Ok(None);
         }
         Ok(Some(message))
@@ -290,7 +290,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     /// counts the decompressed bytes against the memory limit for requests.
     fn inflate(&self, message: &[u8]) -> Result<Bytes, Status> {
         let bytes_max = self.message_bytes_max as usize;
-        let inflated = gzip::unpacked(message, bytes_max);
+        let inflated = gzip::decompress(message, bytes_max);
         let Some(connection) = &self.connection else { return inflated };
 
         turns::made(INFLATE_FACTOR * (message.len() + inflated.as_ref().map_or(bytes_max, Bytes::len)) as u64);
@@ -299,7 +299,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
 }
 
 /// Returns gRPC-Go's error for a truncated message, of which only the bytes `left` have arrived.
-fn broken_off(is_unary: bool, left: &[u8]) -> Status {
+fn truncation_error(is_unary: bool, left: &[u8]) -> Status {
     match (is_unary, left.len() < FRAME_HEAD_BYTES) {
         (true, true) => Status::new(Code::Unknown, "EOF"),
         (true, false) => Status::new(Code::Unknown, "unexpected EOF"),
@@ -419,7 +419,7 @@ mod tests {
 
     /// A partial message is charged for at most twice the bytes that have arrived, whatever length it announces.
     #[tokio::test]
-    async fn what_is_only_announced_takes_no_room() {
+    async fn an_announced_length_reserves_no_memory() {
         const ANNOUNCED: u32 = 2_000_000;
         let wire = [&[0][..], &ANNOUNCED.to_be_bytes(), &[7; ANNOUNCED as usize]].concat();
         for pieces in [vec![3], vec![5], vec![5, 1, 1], vec![100, 16_000], vec![16_384; 60]] {

@@ -24,7 +24,7 @@ pub struct CallResponse {
     headers: HeaderMap,
     body: Incoming,
     /// Whether the headers already carried an OK status, so that no messages follow.
-    is_over: bool,
+    is_trailers_only: bool,
 }
 
 /// Why a response did not end in success.
@@ -59,7 +59,7 @@ impl CallResponse {
     /// Checks the headers of a response. Returns the call's error if they show that the call failed.
     pub fn new(response: Response<Incoming>) -> Result<Self, Status> {
         let (parts, body) = response.into_parts();
-        let is_over = match Status::read(&parts.headers) {
+        let is_trailers_only = match Status::read(&parts.headers) {
             Some(Err(status)) => return Err(status),
             Some(Ok(())) => true,
             None => false,
@@ -78,7 +78,7 @@ impl CallResponse {
                 format!("unexpected HTTP status code received from server: {}", parts.status),
             ));
         }
-        Ok(Self { headers: parts.headers, body, is_over })
+        Ok(Self { headers: parts.headers, body, is_trailers_only })
     }
 
     /// Returns the single message of a unary call.
@@ -90,14 +90,14 @@ impl CallResponse {
     pub fn messages(self, bytes_max: usize) -> Messages {
         let encoding = self.headers.get("grpc-encoding").and_then(|value| value.to_str().ok());
         let encoding = encoding.filter(|name| *name != "identity").map(str::to_owned);
-        let outcome = Arc::new(Mutex::new(self.is_over.then_some(Ok(()))));
-        let tail = Tail { body: self.body, outcome: outcome.clone() };
-        Messages { reader: MessageReader::new(tail, bytes_max, encoding), outcome, connection: None, partial: None }
+        let outcome = Arc::new(Mutex::new(self.is_trailers_only.then_some(Ok(()))));
+        let recorder = StatusRecorder { body: self.body, outcome: outcome.clone() };
+        Messages { reader: MessageReader::new(recorder, bytes_max, encoding), outcome, connection: None, partial: None }
     }
 
     /// Returns the body in chunks as they arrive, for forwarding.
     pub fn chunks(self, bytes_max: usize) -> ChunkStream {
-        if self.is_over {
+        if self.is_trailers_only {
             return Box::pin(stream::empty());
         }
         Box::pin(stream::try_unfold((self.body, MessageBounds::new(bytes_max)), |(mut body, mut bounds)| async move {
@@ -115,7 +115,7 @@ impl CallResponse {
 
 /// The messages of a response.
 pub struct Messages {
-    reader: MessageReader<Tail>,
+    reader: MessageReader<StatusRecorder>,
     outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
     connection: Option<Opened>,
     /// Accounts for the memory of the message that is partly received.
@@ -165,12 +165,12 @@ impl Messages {
 }
 
 /// A body that records the call's result when the trailers arrive, the body ends or the connection fails.
-struct Tail {
+struct StatusRecorder {
     body: Incoming,
     outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
 }
 
-impl Body for Tail {
+impl Body for StatusRecorder {
     type Data = Bytes;
     type Error = Infallible;
 

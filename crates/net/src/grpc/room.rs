@@ -6,7 +6,7 @@
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{Awaiting, Direction, MemoryPermit, Opened, Priority, Resource};
+use crate::load::{Direction, MemoryPermit, Opened, Priority, Resource, StallGuard};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -27,13 +27,13 @@ pub const TOO_SLOW: Status = fixed(Code::DeadlineExceeded, "the rest of the requ
 
 /// The memory permit and the deadline of a request that arrives in pieces.
 #[derive(Debug)]
-pub struct Arriving(Box<Begun>);
+pub struct Arriving(Box<Reservation>);
 
 #[derive(Debug)]
-struct Begun {
-    held: MemoryPermit,
+struct Reservation {
+    permit: MemoryPermit,
     deadline: Pin<Box<Sleep>>,
-    _rest: Awaiting,
+    _rest: StallGuard,
 }
 
 impl Arriving {
@@ -42,14 +42,14 @@ impl Arriving {
     ///
     /// `this` is `None` until the request's first reservation succeeds. That reservation also starts `ARRIVAL_TIMEOUT`.
     pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
-        if let Some(Self(begun)) = this {
-            return begun.held.grow_to(bytes);
+        if let Some(Self(reservation)) = this {
+            return reservation.permit.grow_to(bytes);
         }
 
-        let held = connection.take(Resource::Requests, bytes, || Priority::Ordinary);
-        *this = held.map(|held| {
+        let permit = connection.take(Resource::Requests, bytes, || Priority::Ordinary);
+        *this = permit.map(|permit| {
             let deadline = Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT));
-            Self(Box::new(Begun { held, deadline, _rest: connection.awaiting(Direction::Requests) }))
+            Self(Box::new(Reservation { permit, deadline, _rest: connection.wait_for_client(Direction::Requests) }))
         });
         this.is_some()
     }

@@ -1,6 +1,6 @@
 //! Bytes and bodies that carry the permit which counts them.
 
-use super::{Awaiting, Direction, MemoryPermit, Opened, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES};
+use super::{Direction, MemoryPermit, Opened, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES, StallGuard};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use std::pin::Pin;
@@ -12,21 +12,21 @@ const FRAME_BYTES: usize = 16 << 10;
 
 impl Opened {
     /// Attaches a permit to the bytes of a request, so that they are counted until the last slice of them is dropped.
-    /// Returns `None` if there is no room.
+    /// Returns `None` if the budget refuses them.
     pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
         if bytes.len() <= SMALL_REQUEST_BYTES {
             return Some(copy_small(&bytes));
         }
         let _held = self.hold_request(bytes.len())?;
         let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
-        Some(Bytes::from_owner(Waiting { bytes, _held }))
+        Some(Bytes::from_owner(CountedBytes { bytes, _held }))
     }
 
     /// Like [`Self::keep_request`], but for bytes of a reply. They already exist, so they are never refused.
     pub fn keep_answer(&self, bytes: Bytes) -> Bytes {
         match self.waits(bytes.len()) {
             None => bytes,
-            _held => Bytes::from_owner(Waiting { bytes, _held }),
+            _held => Bytes::from_owner(CountedBytes { bytes, _held }),
         }
     }
 }
@@ -34,13 +34,13 @@ impl Opened {
 impl MemoryPermit {
     /// Attaches this call's permit to its response body. The body's bytes are counted until they are sent to the
     /// client. `head` is the permit for the request's headers, and is held as long as the body.
-    pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> CountedBody<B> {
+    pub fn attach_to_body<B: Body>(self, body: B, head: Option<Box<Self>>) -> CountedBody<B> {
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        let made = self.connection.count(Resource::Buffers, bytes);
+        let initial = self.connection.count(Resource::Buffers, bytes);
         CountedBody {
             body,
-            made,
-            unpolled: Some(self.connection.awaiting(Direction::Answers)),
+            initial,
+            unpolled: Some(self.connection.wait_for_client(Direction::Responses)),
             call: self,
             _head: head,
         }
@@ -78,24 +78,24 @@ impl<const N: usize> AsRef<[u8]> for Inline<N> {
 }
 
 /// Bytes together with the permit that counts them.
-struct Waiting<Held> {
+struct CountedBytes<Held> {
     bytes: Bytes,
     _held: Held,
 }
 
-impl<Held> AsRef<[u8]> for Waiting<Held> {
+impl<Held> AsRef<[u8]> for CountedBytes<Held> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// A response body whose bytes are counted against the connection. See [`MemoryPermit::answer`].
+/// A response body whose bytes are counted against the connection. See [`MemoryPermit::attach_to_body`].
 pub struct CountedBody<B> {
     body: B,
     /// The permit for the bytes that the body already held when it was created.
-    made: Option<MemoryPermit>,
+    initial: Option<MemoryPermit>,
     /// Set unless the body waits for its source. A body that is not polled is held up by the client's flow control.
-    unpolled: Option<Awaiting>,
+    unpolled: Option<StallGuard>,
     call: MemoryPermit,
     _head: Option<Box<MemoryPermit>>,
 }
@@ -107,16 +107,16 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedBody<B> {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let unpolled = self.unpolled.take();
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        self.unpolled = unpolled.or_else(|| Some(self.call.connection.awaiting(Direction::Answers)));
+        self.unpolled = unpolled.or_else(|| Some(self.call.connection.wait_for_client(Direction::Responses)));
 
-        let made = self.made.take();
+        let initial = self.initial.take();
         let count = |bytes: Bytes| {
             if bytes.len() < SMALL_BYTES {
                 return bytes;
             }
             let connection = &self.call.connection;
-            let permit = made.or_else(|| connection.count(Resource::Buffers, bytes.len()));
-            Bytes::from_owner(Waiting { bytes, _held: (permit, connection.awaiting(Direction::Answers)) })
+            let permit = initial.or_else(|| connection.count(Resource::Buffers, bytes.len()));
+            Bytes::from_owner(CountedBytes { bytes, _held: (permit, connection.wait_for_client(Direction::Responses)) })
         };
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(count))))
     }

@@ -1,9 +1,9 @@
 //! Measures for how long a client has kept its connection waiting.
 //!
-//! Each read or write that waits for the client holds an [`Awaiting`]. The clock starts with the first of them, and starts
+//! Each read or write that waits for the client holds an [`StallGuard`]. The clock starts with the first of them, and starts
 //! again whenever the socket has moved a frame's worth of bytes in that direction.
 
-use super::{Load, Opened};
+use super::{Account, Opened};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Fewer bytes are no progress, or pings and small calls would hide the streams that are stuck.
@@ -15,12 +15,12 @@ pub(crate) enum Direction {
     /// To send the rest of a request.
     Requests,
     /// To read.
-    Answers,
+    Responses,
 }
 
 /// The clock of one direction.
 #[derive(Debug, Default)]
-pub(super) struct Stall {
+pub(super) struct StallClock {
     awaiting: AtomicUsize,
     since_ms: AtomicU64,
     moved: AtomicUsize,
@@ -28,9 +28,9 @@ pub(super) struct Stall {
 
 /// Keeps the clock running until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Awaiting(Opened, Direction);
+pub(crate) struct StallGuard(Opened, Direction);
 
-impl Drop for Awaiting {
+impl Drop for StallGuard {
     fn drop(&mut self) {
         self.0.0.stalls[self.1 as usize].awaiting.fetch_sub(1, Relaxed);
     }
@@ -38,17 +38,17 @@ impl Drop for Awaiting {
 
 impl Opened {
     /// Notes that something waits for the client.
-    pub(crate) fn awaiting(&self, direction: Direction) -> Awaiting {
+    pub(crate) fn wait_for_client(&self, direction: Direction) -> StallGuard {
         let stall = &self.0.stalls[direction as usize];
         if stall.awaiting.load(Relaxed) == 0 {
             stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
         }
         stall.awaiting.fetch_add(1, Relaxed);
-        Awaiting(self.clone(), direction)
+        StallGuard(self.clone(), direction)
     }
 
     /// Notes that the socket has moved `bytes`.
-    pub(crate) fn note_moved(&self, direction: Direction, bytes: usize) {
+    pub(crate) fn record_progress(&self, direction: Direction, bytes: usize) {
         let stall = &self.0.stalls[direction as usize];
         if stall.moved.fetch_add(bytes, Relaxed) % PROGRESS_BYTES + bytes >= PROGRESS_BYTES {
             stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
@@ -56,7 +56,7 @@ impl Opened {
     }
 }
 
-impl Load {
+impl Account {
     /// Returns the bytes that the socket has moved since it was opened.
     pub(super) fn moved(&self, direction: Direction) -> usize {
         self.stalls[direction as usize].moved.load(Relaxed)

@@ -1,18 +1,18 @@
 //! Tests how the budget counts memory, and which connection it closes.
 
-use super::reader::{READER_PATIENCE, RESERVING_PATIENCE};
+use super::reader::{READ_TIMEOUT, RESERVATION_TIMEOUT};
 use super::*;
 use bytes::Bytes;
 use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
 use std::time::Duration;
 
-fn call(open: &OpenLoad) -> Option<MemoryPermit> {
+fn call(open: &Registration) -> Option<MemoryPermit> {
     open.connection().take(Resource::Calls, 1, || Priority::Ordinary)
 }
 
-fn is_cut(open: &OpenLoad) -> bool {
-    open.connection().cut().now_or_never().is_some()
+fn is_cut(open: &Registration) -> bool {
+    open.connection().closed().now_or_never().is_some()
 }
 
 #[tokio::test]
@@ -21,7 +21,7 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let connections = [(); 3].map(|()| loads.open(None));
     let answer = |number: usize, bytes: usize| {
         let call = connections[number].connection().uncounted();
-        call.answer(Full::new(Bytes::from(vec![7; bytes])), None)
+        call.attach_to_body(Full::new(Bytes::from(vec![7; bytes])), None)
     };
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
     assert!(!connections.iter().any(is_cut), "within the bound");
@@ -43,7 +43,7 @@ async fn a_piece_is_counted_until_it_is_dropped() {
     let open = loads.open(None);
     let place = call(&open).expect("a place");
     assert_eq!(loads.taken(Resource::Calls), 1);
-    let mut answer = place.answer(Full::new(Bytes::from(vec![7; 5_000])), None);
+    let mut answer = place.attach_to_body(Full::new(Bytes::from(vec![7; 5_000])), None);
     let piece = answer.frame().await.expect("a frame").expect("no error").into_data().expect("data");
     drop(answer);
     assert_eq!(loads.taken(Resource::Calls), 0);
@@ -68,7 +68,7 @@ fn one_connection_leaves_room_for_others() {
 #[tokio::test(start_paused = true)]
 async fn many_greedy_connections_leave_room_for_others() {
     let loads = Loads::with_budget(16_000);
-    let mut greedy: Vec<(OpenLoad, Vec<MemoryPermit>)> = Vec::new();
+    let mut greedy: Vec<(Registration, Vec<MemoryPermit>)> = Vec::new();
     let mut closed = 0;
     for number in 0..100 {
         let open = loads.open(None);
@@ -96,7 +96,7 @@ async fn half_requests_leave_room_for_others() {
             let held = open.connection().take(Resource::Requests, 0, || Priority::Ordinary).expect("room for nothing");
             (open, held)
         };
-        let mut half: Vec<(OpenLoad, MemoryPermit)> = Vec::new();
+        let mut half: Vec<(Registration, MemoryPermit)> = Vec::new();
         let (other, mut put) = begun();
         for turn in 1..=begin + 8 {
             half.push(begun());
@@ -115,7 +115,7 @@ async fn half_requests_leave_room_for_others() {
 #[tokio::test(start_paused = true)]
 async fn equals_are_refused() {
     let loads = Loads::with_budget(160);
-    let crowd: Vec<(OpenLoad, MemoryPermit)> = (0..149)
+    let crowd: Vec<(Registration, MemoryPermit)> = (0..149)
         .map(|_| {
             let open = loads.open(None);
             let held = call(&open).expect("room");
@@ -124,7 +124,7 @@ async fn equals_are_refused() {
         .collect();
     let further = loads.open(None);
     assert!(call(&further).is_none() && !crowd.iter().any(|(open, _)| is_cut(open)));
-    assert_eq!(loads.heaviest.load(Relaxed), 1);
+    assert_eq!(loads.heaviest_bytes.load(Relaxed), 1);
     let vital = further.connection().take(Resource::Calls, 1, || Priority::Vital);
     assert!(vital.is_some(), "the last part is for administration, leases and members");
 }
@@ -146,13 +146,13 @@ fn numbers_are_given_again() {
 async fn a_connection_is_served_until_it_must_be_closed() {
     let loads = Loads::with_budget(100_000);
     let open = loads.open(None);
-    assert_eq!(open.connection().unless_cut(async { 7 }).await, Some(7));
+    assert_eq!(open.connection().until_closed(async { 7 }).await, Some(7));
     let serving = async {
         tokio::task::yield_now().await;
         let _held = [50_000; 3].map(|bytes| open.connection().waits(bytes));
         std::future::pending::<()>().await;
     };
-    assert_eq!(open.connection().unless_cut(serving).await, None);
+    assert_eq!(open.connection().until_closed(serving).await, None);
 }
 
 #[test]
@@ -184,16 +184,16 @@ async fn a_client_is_waited_for_as_long_as_it_reads() {
     let open = Loads::new().open(None);
     let connection = open.connection();
     let _some = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
-    assert!(!connection.awaits_reader());
+    assert!(!connection.is_backpressured());
 
     let _more = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
     for _ in 0..10 {
         connection.note_read();
-        assert!(connection.awaits_reader());
-        tokio::time::advance(READER_PATIENCE / 2).await;
+        assert!(connection.is_backpressured());
+        tokio::time::advance(READ_TIMEOUT / 2).await;
     }
-    tokio::time::advance(READER_PATIENCE).await;
-    assert!(!connection.awaits_reader());
+    tokio::time::advance(READ_TIMEOUT).await;
+    assert!(!connection.is_backpressured());
 }
 
 #[test]
@@ -207,10 +207,10 @@ fn watchers_leave_their_connection_room_to_call() {
 #[test]
 fn requests_that_wait_for_a_limit_keep_no_others_out() {
     let connection = Loads::new().unattributed();
-    let (_held, aside) = (connection.hold_request(300 << 20), connection.set_aside(300 << 20));
-    assert!(connection.invite(1 << 20).is_some());
-    drop(aside);
-    assert!(connection.invite(1 << 20).is_none());
+    let (_held, exempt) = (connection.hold_request(300 << 20), connection.set_aside(300 << 20));
+    assert!(connection.try_reserve_window(1 << 20).is_some());
+    drop(exempt);
+    assert!(connection.try_reserve_window(1 << 20).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,7 +218,7 @@ async fn an_answer_waits_for_room_as_long_as_its_client_reads() {
     let loads = Loads::new();
     let (slow, other) = (loads.unattributed(), loads.unattributed());
     let unread = slow.reserve_answer(400 << 20).await;
-    let pause = RESERVING_PATIENCE / 2;
+    let pause = RESERVATION_TIMEOUT / 2;
 
     let mut next = pin!(slow.reserve_answer(400 << 20));
     for _ in 0..10 {
@@ -234,34 +234,34 @@ async fn an_answer_waits_for_room_as_long_as_its_client_reads() {
 }
 
 /// A connection that holds `bytes`, and waits for its client.
-fn waiting(loads: &Arc<Loads>, direction: Direction, bytes: usize) -> (OpenLoad, impl Sized + use<>) {
+fn waiting(loads: &Arc<Loads>, direction: Direction, bytes: usize) -> (Registration, impl Sized + use<>) {
     let open = loads.open(None);
-    let what = if direction == Direction::Answers { Resource::Buffers } else { Resource::Requests };
-    let held = (open.connection().count(what, bytes), open.connection().awaiting(direction));
+    let resource = if direction == Direction::Responses { Resource::Buffers } else { Resource::Requests };
+    let held = (open.connection().count(resource, bytes), open.connection().wait_for_client(direction));
     (open, held)
 }
 
-fn count_cut<T>(crowd: &[(OpenLoad, T)]) -> usize {
+fn count_cut<T>(crowd: &[(Registration, T)]) -> usize {
     crowd.iter().filter(|(open, _)| open.connection().close_reason().is_some()).count()
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
     for (direction, wait_ms, read_bytes) in [
-        (Direction::Answers, 60_000, 16 << 10),
-        (Direction::Answers, 200, 16 << 10),
-        (Direction::Answers, 0, 10 << 20),
+        (Direction::Responses, 60_000, 16 << 10),
+        (Direction::Responses, 200, 16 << 10),
+        (Direction::Responses, 0, 10 << 20),
         (Direction::Requests, 200, 16 << 10),
         (Direction::Requests, 0, 0),
     ] {
         let loads = Loads::with_budget(16 << 20);
-        let (reader, _held) = waiting(&loads, Direction::Answers, 5 << 20);
+        let (reader, _held) = waiting(&loads, Direction::Responses, 5 << 20);
         let stalled: Vec<_> = (0..9).map(|_| waiting(&loads, direction, 1 << 20)).collect();
         tokio::time::advance(Duration::from_millis(wait_ms)).await;
 
-        reader.connection().note_moved(Direction::Answers, read_bytes);
+        reader.connection().record_progress(Direction::Responses, read_bytes);
         for (open, _) in &stalled {
-            open.connection().note_moved(direction, 100);
+            open.connection().record_progress(direction, 100);
         }
         let _more = reader.connection().waits(1 << 20);
         assert_eq!((is_cut(&reader), count_cut(&stalled)), (false, 1), "{direction:?} after {wait_ms} ms");
@@ -272,7 +272,7 @@ async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_pauses_briefly_is_not_closed_for_half_requests() {
     let loads = Loads::with_budget(16 << 20);
-    let (reader, _held) = waiting(&loads, Direction::Answers, 5 << 20);
+    let (reader, _held) = waiting(&loads, Direction::Responses, 5 << 20);
     let _halves: Vec<_> = (0..9).map(|_| waiting(&loads, Direction::Requests, 1 << 20)).collect();
     tokio::time::advance(Duration::from_millis(200)).await;
 
@@ -280,10 +280,10 @@ async fn a_reader_that_pauses_briefly_is_not_closed_for_half_requests() {
     assert!(!is_cut(&reader));
 }
 
-/// A connection that holds `bytes` of answers, and whose client has read as much before.
-fn reading(loads: &Arc<Loads>, bytes: usize) -> (OpenLoad, impl Sized + use<>) {
-    let reader = waiting(loads, Direction::Answers, bytes);
-    reader.0.connection().note_moved(Direction::Answers, bytes);
+/// A connection that holds `bytes` of responses, and whose client has read as much before.
+fn reading(loads: &Arc<Loads>, bytes: usize) -> (Registration, impl Sized + use<>) {
+    let reader = waiting(loads, Direction::Responses, bytes);
+    reader.0.connection().record_progress(Direction::Responses, bytes);
     reader
 }
 
@@ -295,7 +295,7 @@ async fn a_reader_outlasts_a_flood_unless_it_pauses_for_a_second() {
         let (reader, _held) = reading(&loads, 5 << 20);
         tokio::time::advance(Duration::from_millis(pause_ms)).await;
 
-        let flood: Vec<_> = (0..12).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+        let flood: Vec<_> = (0..12).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
         assert_eq!((is_cut(&reader), count_cut(&flood) == 0), (is_closed, is_closed), "after {pause_ms} ms");
     }
 }
@@ -305,7 +305,7 @@ async fn a_reader_outlasts_a_flood_unless_it_pauses_for_a_second() {
 async fn a_reader_is_not_closed_for_a_watcher_of_a_client_that_does_not_read() {
     let loads = Loads::with_budget(16 << 20);
     let (reader, _held) = reading(&loads, 5 << 20);
-    let flood: Vec<_> = (0..7).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+    let flood: Vec<_> = (0..7).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
 
     let watcher = flood[0].0.connection().take(Resource::Watchers, 640, || Priority::Ordinary);
     assert!(watcher.is_none() && !is_cut(&reader));
@@ -314,7 +314,7 @@ async fn a_reader_is_not_closed_for_a_watcher_of_a_client_that_does_not_read() {
 #[tokio::test(start_paused = true)]
 async fn readers_that_fill_the_budget_are_closed_before_a_small_client() {
     let loads = Loads::with_budget(16 << 20);
-    let (small, _held) = waiting(&loads, Direction::Answers, 100 << 10);
+    let (small, _held) = waiting(&loads, Direction::Responses, 100 << 10);
     let mut readers: Vec<_> = (0..7).map(|_| reading(&loads, 2 << 20)).collect();
     readers.push(reading(&loads, 3 << 20));
     assert_eq!((is_cut(&small), count_cut(&readers)), (false, 1));
@@ -341,19 +341,19 @@ async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
     let loads = Loads::new();
     let connection = loads.unattributed();
     let quiet = http_body_util::StreamBody::new(futures::stream::pending::<Result<http_body::Frame<Bytes>, ()>>());
-    let mut body = connection.uncounted().answer(quiet, None);
+    let mut body = connection.uncounted().attach_to_body(quiet, None);
     tokio::time::advance(Duration::from_secs(5)).await;
-    assert_eq!(connection.0.stalled_ms(Direction::Answers, loads.now_ms()), 5_000);
+    assert_eq!(connection.0.stalled_ms(Direction::Responses, loads.now_ms()), 5_000);
 
     assert!(body.frame().now_or_never().is_none());
-    assert_eq!(connection.0.stalled_ms(Direction::Answers, loads.now_ms()), 0);
+    assert_eq!(connection.0.stalled_ms(Direction::Responses, loads.now_ms()), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_connections_give_way_if_they_hold_more_together() {
     for (count, request_bytes, is_served) in [(13, 3 << 20, true), (2, 7 << 20, false)] {
         let loads = Loads::with_budget(16 << 20);
-        let stalled: Vec<_> = (0..count).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+        let stalled: Vec<_> = (0..count).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
         tokio::time::advance(Duration::from_secs(1)).await;
 
         let request = loads.open(None).connection().hold_request(request_bytes);
@@ -364,7 +364,7 @@ async fn stalled_connections_give_way_if_they_hold_more_together() {
 #[tokio::test(start_paused = true)]
 async fn an_answer_does_not_wait_for_room_that_stalled_connections_hold() {
     let loads = Loads::with_budget(16 << 20);
-    let mut stalled: Vec<_> = (0..13).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+    let mut stalled: Vec<_> = (0..13).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
     let reader = loads.open(None);
     let mut answer = pin!(reader.connection().reserve_answer(1 << 20));
     assert!(tokio::time::timeout(Duration::from_secs(2), &mut answer).await.is_err());

@@ -1,15 +1,15 @@
 //! The server's side of TLS: performs the handshake, and checks the client's certificate.
 
 use super::certificate::CertificateNames;
-use super::chain::Shown;
+use super::chain::Presenter;
 use super::credential::{Credential, are_related};
 use super::failure::{FailureLog, Rejected};
 use super::files::{self, CertificateAuthorities, TlsError};
-use super::handshakes::{Cut, Handshakes};
+use super::handshakes::{HandshakeCancelled, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
 use super::settings::{GeneratedCertificate, TlsSettings};
-use super::sources::{Own, Sources};
+use super::sources::{OwnKeyPair, Sources};
 use super::stream::Stream;
 use super::verify::{ClientVerifier, verify};
 use super::{generated, suites};
@@ -26,9 +26,9 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 /// The first byte of every TLS connection: a record that holds a handshake.
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// How long a connection that is turned away may take to hear it.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a self-made certificate's age is looked at.
+/// How long the TLS shutdown of a rejected connection may take.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the expiry of a generated certificate is checked.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The kind of port that a listener serves.
@@ -40,7 +40,7 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// What the log says of connections that were not let in; etcd has one text for all that clients connect to.
+    /// Returns the log message for a rejected connection. As in etcd, the client port and the metrics port share one.
     fn rejection(self) -> &'static str {
         match self {
             Self::Client | Self::Metrics => "rejected connection on client endpoint",
@@ -48,7 +48,7 @@ impl Endpoint {
         }
     }
 
-    /// What the other side may choose to speak.
+    /// Returns the ALPN protocols that the listener offers.
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Client | Self::Metrics => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
@@ -56,8 +56,8 @@ impl Endpoint {
         }
     }
 
-    /// Whether certificates must lead to the address that they come from. In etcd, only those of clients may come from
-    /// anywhere.
+    /// Returns whether a certificate must name the address from which it connects. In etcd, only the client port skips this
+    /// check.
     fn checks_addresses(self) -> bool {
         self != Self::Client
     }
@@ -91,8 +91,8 @@ impl Accepted {
 
 /// Performs the TLS handshakes for one kind of listener, with certificates that follow their files.
 pub struct TlsAcceptor {
-    sources: Sources<Made>,
-    has_names: bool,
+    sources: Sources<ListenerConfig>,
+    uses_common_name: bool,
     has_allowed_names: bool,
     checks_addresses: bool,
     handshakes: Handshakes,
@@ -100,7 +100,7 @@ pub struct TlsAcceptor {
     renewal: Option<Renewal>,
 }
 
-/// A self-made certificate of a server that runs for longer than it is valid.
+/// Renews the generated certificate of a server that runs for longer than the certificate is valid.
 struct Renewal {
     generated: GeneratedCertificate,
     next_check: Mutex<Instant>,
@@ -124,10 +124,10 @@ impl Renewal {
     }
 }
 
-/// What is made of the files.
-struct Made {
+/// The server configuration that is built from the TLS files.
+struct ListenerConfig {
     config: Arc<ServerConfig>,
-    /// When the server's certificate ends, seconds since 1970.
+    /// When the server's certificate expires, in seconds since 1970.
     not_after: i64,
     /// The server's certificate, with its chain.
     own: Vec<CertificateDer<'static>>,
@@ -143,17 +143,17 @@ impl TlsAcceptor {
         }
         let (certificate, key) = settings.server_files()?;
         let owned = settings.clone();
-        let own = Reloading::new(vec![certificate, key], move || read_own(&owned))?;
-        // It is not shown to anybody here, but etcd refuses a wrong one all the same.
+        let own = Reloading::new(vec![certificate, key], move || read_key_pair(&owned))?;
+        // A listener never presents the client certificate, but etcd refuses an invalid one all the same.
         if let Some((certificate, key)) = settings.client_files()? {
             files::key_pair(&certificate, &key)?;
         }
 
         let owned = settings.clone();
-        let build = move |own, authorities| make(endpoint, &owned, own, authorities);
+        let build = move |own, authorities| build_config(endpoint, &owned, own, authorities);
         Ok(Self {
             sources: Sources::new(settings, own, settings.asks_for_certificate(), build)?,
-            has_names: settings.client_cert_auth,
+            uses_common_name: settings.client_cert_auth,
             has_allowed_names: !settings.allowed_common_names.is_empty() || !settings.allowed_hostnames.is_empty(),
             checks_addresses: endpoint.checks_addresses() && !settings.skip_client_san_verification,
             handshakes: Handshakes::of_process(),
@@ -178,36 +178,43 @@ impl TlsAcceptor {
 
     /// Returns whether a CA of this listener vouches for a certificate, whatever its names are and even if it is revoked.
     pub fn trusts(&self, credential: &Credential) -> bool {
-        let (made, Credential { leaf, intermediates }) = (self.sources.config(), credential);
-        made.authorities.as_ref().is_some_and(|authorities| {
-            verify(authorities, made.config.crypto_provider(), leaf, intermediates, UnixTime::now(), Shown::ByClient)
-                .is_ok()
+        let (loaded, Credential { leaf, intermediates }) = (self.sources.config(), credential);
+        loaded.authorities.as_ref().is_some_and(|authorities| {
+            verify(
+                authorities,
+                loaded.config.crypto_provider(),
+                leaf,
+                intermediates,
+                UnixTime::now(),
+                Presenter::Client,
+            )
+            .is_ok()
         })
     }
 
     /// Returns whether a CA that this listener trusts is related to those of `other`. If `other` asks for no certificate, its CA
     /// is the one that has signed its own.
     pub fn shares_authority(&self, other: &Self) -> bool {
-        let (made, other) = (self.sources.config(), other.sources.config());
+        let (loaded, other) = (self.sources.config(), other.sources.config());
         let others = other.authorities.as_ref().map_or(&other.own[..], |authorities| &authorities.signers);
-        made.authorities.as_ref().is_some_and(|authorities| are_related(&authorities.signers, others))
+        loaded.authorities.as_ref().is_some_and(|authorities| are_related(&authorities.signers, others))
     }
 
     /// Performs the handshake and checks the client. On failure it logs the reason, closes the connection and returns
     /// `None`.
     pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
-        let cut = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
+        let rejection = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
         let rejected = match self.handshakes.run(self.handshake(socket, remote)).await {
             Ok(Ok(accepted)) => return Some(accepted),
             Ok(Err(rejected)) => rejected,
-            Err(Cut::TooSlow) => cut("i/o timeout"),
-            Err(Cut::Crowded) => cut("too many handshakes began after this one"),
+            Err(HandshakeCancelled::TimedOut) => rejection("i/o timeout"),
+            Err(HandshakeCancelled::Evicted) => rejection("too many handshakes began after this one"),
         };
         self.failures.write(remote, &rejected);
         None
     }
 
-    /// As [`Self::accept`], but what does not begin like TLS is let in as it is.
+    /// Works like [`Self::accept`], but accepts a connection as plaintext if it does not start with a TLS record.
     async fn accept_either(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
         match self.handshakes.run(socket.peek()).await {
             Ok(Ok(Some(HANDSHAKE_RECORD))) => self.accept(socket, remote).await,
@@ -224,33 +231,34 @@ impl TlsAcceptor {
         if let Some(renewal) = &self.renewal {
             renewal.renew_when_due();
         }
-        let made = self.sources.config();
+        let loaded = self.sources.config();
         let mut stream =
-            begun.into_stream(made.config.clone()).await.map_err(|error| Rejected::new(&server_name, &error))?;
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let names: Vec<CertificateNames> = shown.iter().filter_map(CertificateNames::read).collect();
-        let verdict = if names.len() == shown.len() {
+            begun.into_stream(loaded.config.clone()).await.map_err(|error| Rejected::new(&server_name, &error))?;
+        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let names: Vec<CertificateNames> = presented.iter().filter_map(CertificateNames::read).collect();
+        let verdict = if names.len() == presented.len() {
             self.check(&names, remote).await
         } else {
             Err("x509: malformed certificate".to_owned())
         };
         if let Err(reason) = verdict {
-            let _ = tokio::time::timeout(FAREWELL_TIMEOUT, stream.shutdown()).await;
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, stream.shutdown()).await;
             let certificate = names.into_iter().next();
-            return Err(Rejected { server_name, certificate, reason, is_end: false });
+            return Err(Rejected { server_name, certificate, reason, is_eof: false });
         }
-        let common_name = names.into_iter().next().filter(|_| self.has_names).map(|names| names.common_name.into());
+        let common_name =
+            names.into_iter().next().filter(|_| self.uses_common_name).map(|names| names.common_name.into());
         Ok(Accepted { stream: Stream::Tls(Box::new(TlsStream::Server(stream))), common_name, remote })
     }
 
-    /// What etcd checks once hands are shaken: where the certificate comes from, and the revocations.
-    async fn check(&self, shown: &[CertificateNames], remote: Remote) -> Result<(), String> {
-        let Some(own) = shown.first() else { return Ok(()) };
+    /// Performs etcd's checks after the handshake: the remote address, and the revocation list.
+    async fn check(&self, presented: &[CertificateNames], remote: Remote) -> Result<(), String> {
+        let Some(own) = presented.first() else { return Ok(()) };
         if self.checks_addresses {
             remote_address::check(own, remote, &SystemResolver).await?;
         }
         let revoked = self.sources.revoked();
-        match shown.iter().find(|names| revoked.contains(&names.serial)) {
+        match presented.iter().find(|names| revoked.contains(&names.serial)) {
             Some(names) => {
                 let serial = quorate_go_compat::hex(&names.serial);
                 Err(format!("transport: certificate serial {serial} revoked"))
@@ -260,7 +268,7 @@ impl TlsAcceptor {
     }
 }
 
-fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
+fn read_key_pair(settings: &TlsSettings) -> Result<OwnKeyPair, TlsError> {
     let (certificate, key) = settings.server_files()?;
     let own = files::key_pair(&certificate, &key)?;
     let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();
@@ -273,12 +281,12 @@ fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
     Ok(Some(own))
 }
 
-fn make(
+fn build_config(
     endpoint: Endpoint,
     settings: &TlsSettings,
-    own: Own,
+    own: OwnKeyPair,
     authorities: Option<CertificateAuthorities>,
-) -> Result<Made, TlsError> {
+) -> Result<ListenerConfig, TlsError> {
     let own = own.expect("a listener has a certificate");
     let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();
     let provider = Arc::new(suites::provider(settings));
@@ -294,10 +302,10 @@ fn make(
     let chain = own.cert.clone();
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.alpn_protocols = endpoint.protocols();
-    // A resumed session skips the checks of the certificate: nobody may outlive a revocation by that.
+    // Disable session resumption. It skips the checks of the certificate, so a revoked client could still connect.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Made { config: Arc::new(config), not_after: names.not_after, own: chain, authorities })
+    Ok(ListenerConfig { config: Arc::new(config), not_after: names.not_after, own: chain, authorities })
 }
 
 impl Security {

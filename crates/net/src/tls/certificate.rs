@@ -103,7 +103,7 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// `*` stands for a whole first label; case does not count.
+/// Matches a host name against a pattern, ignoring case. A `*` matches only the whole first label.
 fn matches(pattern: &str, host: &str) -> bool {
     if host.ends_with('.') && host.len() > 1 && pattern.eq_ignore_ascii_case(host) {
         return true;

@@ -2,7 +2,7 @@
 //! on the copies that [`super::relaxed`] makes. It ignores key usages and most fields of a root, so this module checks those.
 
 use super::files::CertificateAuthorities;
-use super::relaxed::{Change, Place, relax};
+use super::relaxed::{ChainPosition, Change, relax};
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, UnixTime,
 };
@@ -18,17 +18,17 @@ const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
 const SERVER_USAGE: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
 const CLIENT_USAGE: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 
-/// The side that shows a certificate.
+/// The side that presents a certificate.
 #[derive(Clone, Copy)]
-pub(super) enum Shown {
-    ByServer,
-    ByClient,
+pub(super) enum Presenter {
+    Server,
+    Client,
 }
 
-/// A chain that the library refuses for a reason that Go has no words for.
+/// A verification error for which Go has no message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Refusal(String);
+struct ChainError(String);
 
 /// Checks signatures, validity, usages and constraints. The names of the leaf are left to the caller.
 pub(super) fn verify(
@@ -37,14 +37,15 @@ pub(super) fn verify(
     authorities: &CertificateAuthorities,
     algorithms: &[&'static dyn SignatureVerificationAlgorithm],
     now: UnixTime,
-    shown: Shown,
+    presenter: Presenter,
 ) -> Result<(), CertificateError> {
-    let leaf = relax(leaf, Place::Leaf);
-    let relaxed = intermediates.iter().map(|certificate| relax(certificate, Place::Intermediate));
+    let leaf = relax(leaf, ChainPosition::Leaf);
+    let relaxed = intermediates.iter().map(|certificate| relax(certificate, ChainPosition::Intermediate));
     let (intermediates, changes): (Vec<_>, Vec<_>) = relaxed.map(|relaxed| (relaxed.der, relaxed.change)).unzip();
     let changes: Vec<Change<'_>> = leaf.change.into_iter().chain(changes.into_iter().flatten()).collect();
 
-    let algorithms: Vec<_> = algorithms.iter().map(|&inner| OverOriginal { inner, changes: &changes }).collect();
+    let algorithms: Vec<_> =
+        algorithms.iter().map(|&inner| OriginalBytesVerifier { inner, changes: &changes }).collect();
     let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|each| each as _).collect();
 
     let roots = &authorities.roots.roots;
@@ -54,7 +55,7 @@ pub(super) fn verify(
         let position = roots.iter().position(|root| std::ptr::eq(root, path.anchor()));
         let root = parse(&authorities.signers[position.ok_or(webpki::Error::UnknownIssuer)?])?;
         check_signer(&root)?;
-        check_trusted(&root, now, shown)?;
+        check_trusted(&root, now, presenter)?;
 
         let depth_max = root.basic_constraints().ok().flatten().and_then(|found| found.value.path_len_constraint);
         match depth_max {
@@ -66,7 +67,7 @@ pub(super) fn verify(
     };
 
     let end = EndEntityCert::try_from(&leaf.der).map_err(reason)?;
-    let path = end.verify_for_usage(&algorithms, roots, &intermediates, now, shown, None, Some(&check_signers));
+    let path = end.verify_for_usage(&algorithms, roots, &intermediates, now, presenter, None, Some(&check_signers));
     path.map(drop).map_err(|error| match reason(error) {
         CertificateError::UnknownIssuer if has_weak_signer(&leaf.der, &intermediates, &authorities.signers) => {
             refusal("the key of a CA is too small: use RSA of 2048 bits or more, P-256 or a larger curve")
@@ -79,9 +80,9 @@ pub(super) fn verify(
 pub(super) fn verify_trusted(
     certificate: &CertificateDer<'_>,
     now: UnixTime,
-    shown: Shown,
+    presenter: Presenter,
 ) -> Result<(), CertificateError> {
-    parse(certificate).and_then(|parsed| check_trusted(&parsed, now, shown)).map_err(reason)
+    parse(certificate).and_then(|parsed| check_trusted(&parsed, now, presenter)).map_err(reason)
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, webpki::Error> {
@@ -97,7 +98,7 @@ fn check_signer(certificate: &X509Certificate<'_>) -> Result<(), webpki::Error> 
 }
 
 /// Checks the validity, critical extensions and usage of a trusted certificate, which needs no signature.
-fn check_trusted(certificate: &X509Certificate<'_>, now: UnixTime, shown: Shown) -> Result<(), webpki::Error> {
+fn check_trusted(certificate: &X509Certificate<'_>, now: UnixTime, presenter: Presenter) -> Result<(), webpki::Error> {
     let (validity, now_s) = (certificate.validity(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now_s) {
         return Err(webpki::Error::InvalidCertValidity);
@@ -109,9 +110,9 @@ fn check_trusted(certificate: &X509Certificate<'_>, now: UnixTime, shown: Shown)
     }
 
     let usages = certificate.extended_key_usage().map_err(|_| webpki::Error::BadDer)?;
-    let is_for_this = usages.is_none_or(|usages| match shown {
-        Shown::ByServer => usages.value.any || usages.value.server_auth,
-        Shown::ByClient => usages.value.any || usages.value.client_auth,
+    let is_for_this = usages.is_none_or(|usages| match presenter {
+        Presenter::Server => usages.value.any || usages.value.server_auth,
+        Presenter::Client => usages.value.any || usages.value.client_auth,
     });
     if is_for_this { Ok(()) } else { Err(wrong_usage()) }
 }
@@ -137,11 +138,11 @@ fn wrong_usage() -> webpki::Error {
     webpki::Error::RequiredEkuNotFound
 }
 
-impl ExtendedKeyUsageValidator for Shown {
+impl ExtendedKeyUsageValidator for Presenter {
     fn validate(&self, usages: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
         let own = match self {
-            Self::ByServer => SERVER_USAGE,
-            Self::ByClient => CLIENT_USAGE,
+            Self::Server => SERVER_USAGE,
+            Self::Client => CLIENT_USAGE,
         };
         let usages = usages.collect::<Result<Vec<_>, _>>()?;
         if usages.is_empty() || [own, ANY_USAGE].iter().any(|usage| usages.contains(&KeyPurposeId::new(usage))) {
@@ -153,12 +154,12 @@ impl ExtendedKeyUsageValidator for Shown {
 
 /// Checks the signature of a copy against the bytes of its original.
 #[derive(Debug)]
-struct OverOriginal<'a> {
+struct OriginalBytesVerifier<'a> {
     inner: &'static dyn SignatureVerificationAlgorithm,
     changes: &'a [Change<'a>],
 }
 
-impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let change = self.changes.iter().find(|change| change.copy == message);
         self.inner.verify_signature(key, change.map_or(message, |change| change.original), signature)
@@ -181,7 +182,7 @@ fn reason(error: webpki::Error) -> CertificateError {
             return CertificateError::Expired;
         }
         Error::UnknownIssuer => return CertificateError::UnknownIssuer,
-        // A stranger's CA may have the name of a trusted one.
+        // A foreign CA may have the name of a trusted one.
         Error::InvalidSignatureForPublicKey | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             return CertificateError::UnknownIssuer;
         }
@@ -208,5 +209,5 @@ fn reason(error: webpki::Error) -> CertificateError {
 }
 
 fn refusal(text: impl Into<String>) -> CertificateError {
-    CertificateError::Other(OtherError(Arc::new(Refusal(text.into()))))
+    CertificateError::Other(OtherError(Arc::new(ChainError(text.into()))))
 }

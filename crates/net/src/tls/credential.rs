@@ -1,7 +1,7 @@
 //! Checks whether a certificate could serve a host, and whether two lists of CAs are related.
 
 use super::certificate::CertificateNames;
-use super::chain::{self, Shown};
+use super::chain::{self, Presenter};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::error::X509Error;
@@ -22,7 +22,7 @@ impl Credential {
     /// Returns whether the certificate's names, validity and usage fit a server at `host`.
     pub fn serves(&self, host: &str) -> bool {
         CertificateNames::read(&self.leaf).is_some_and(|names| names.check_host(host).is_ok())
-            && chain::verify_trusted(&self.leaf, UnixTime::now(), Shown::ByServer).is_ok()
+            && chain::verify_trusted(&self.leaf, UnixTime::now(), Presenter::Server).is_ok()
     }
 
     /// Returns a text that identifies the certificate.

@@ -5,7 +5,7 @@ use super::credential::Credential;
 use super::files::{self, CertificateAuthorities, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
-use super::sources::{Own, Sources};
+use super::sources::{OwnKeyPair, Sources};
 use super::stream::Stream;
 use super::verify::ServerVerifier;
 use super::{generated, suites};
@@ -33,27 +33,27 @@ pub enum Protocol {
 pub struct TlsDialer {
     settings: TlsSettings,
     protocol: Protocol,
-    made: OnceLock<Result<Sources<ClientConfig>, TlsError>>,
+    sources: OnceLock<Result<Sources<ClientConfig>, TlsError>>,
 }
 
 impl TlsDialer {
     /// Reads the configured files. If there are none, the system's CAs are read at the first TLS connection.
     pub fn new(settings: &TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
-        let dialer = Self { settings: settings.clone(), protocol, made: OnceLock::new() };
+        let dialer = Self { settings: settings.clone(), protocol, sources: OnceLock::new() };
         if !settings.is_empty() || settings.trusted_ca_file.is_some() {
-            dialer.made().map_err(Clone::clone)?;
+            dialer.sources().map_err(Clone::clone)?;
         }
         Ok(dialer)
     }
 
-    fn made(&self) -> Result<&Sources<ClientConfig>, &TlsError> {
-        self.made.get_or_init(|| load(&self.settings, self.protocol)).as_ref()
+    fn sources(&self) -> Result<&Sources<ClientConfig>, &TlsError> {
+        self.sources.get_or_init(|| load(&self.settings, self.protocol)).as_ref()
     }
 
     /// Performs the handshake with the server `host`. [`super::handshake_text`] formats the error.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
-        let config = self.made().map_err(|error| io::Error::other(error.clone()))?.config();
+        let config = self.sources().map_err(|error| io::Error::other(error.clone()))?.config();
         client_handshake(config, socket, host).await
     }
 
@@ -64,17 +64,17 @@ impl TlsDialer {
 
     /// Returns the certificate with which this side connects, if it has one.
     pub fn certificate(&self) -> Option<Credential> {
-        Credential::of_chain(&Option::as_ref(&self.made().ok()?.own())?.cert)
+        Credential::of_chain(&Option::as_ref(&self.sources().ok()?.own())?.cert)
     }
 
     /// Returns whether the server's certificate is revoked. [`Self::connect`] does not check this, so a caller must ask
     /// before it trusts data from the server.
     pub fn is_revoked(&self, stream: &Stream) -> bool {
-        let (Stream::Tls(stream), Ok(made)) = (stream, self.made()) else { return false };
-        let revoked = made.revoked();
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        shown.iter().any(|certificate| {
-            // One that cannot be read is as bad.
+        let (Stream::Tls(stream), Ok(sources)) = (stream, self.sources()) else { return false };
+        let revoked = sources.revoked();
+        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        presented.iter().any(|certificate| {
+            // A certificate that cannot be parsed counts as revoked.
             CertificateNames::read(certificate).is_none_or(|names| revoked.contains(&names.serial))
         })
     }
@@ -97,13 +97,15 @@ fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Sources<ClientConf
         files.extend([certificate, key]);
     }
     let owned = settings.clone();
-    let own = Reloading::new(files, move || read_own(&owned))?;
+    let own = Reloading::new(files, move || read_key_pair(&owned))?;
 
     let owned = settings.clone();
-    Sources::new(settings, own, verifies(settings), move |own, authorities| make(&owned, protocol, own, authorities))
+    Sources::new(settings, own, verifies(settings), move |own, authorities| {
+        build_config(&owned, protocol, own, authorities)
+    })
 }
 
-fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
+fn read_key_pair(settings: &TlsSettings) -> Result<OwnKeyPair, TlsError> {
     settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key)).transpose()
 }
 
@@ -125,10 +127,10 @@ impl ToolConfig {
         }
 
         let load = move || {
-            let own = read_own(&settings)?;
+            let own = read_key_pair(&settings)?;
             let authorities =
                 verifies(&settings).then(|| CertificateAuthorities::of_tool(settings.trusted_ca_file.as_deref()));
-            make(&settings, protocol, own, authorities.transpose()?)
+            build_config(&settings, protocol, own, authorities.transpose()?)
         };
         Reloading::new(files, load).map(Self)
     }
@@ -139,10 +141,10 @@ impl ToolConfig {
     }
 }
 
-fn make(
+fn build_config(
     settings: &TlsSettings,
     protocol: Protocol,
-    own: Own,
+    own: OwnKeyPair,
     authorities: Option<CertificateAuthorities>,
 ) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(suites::provider(settings));

@@ -9,7 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// Lines about failed handshakes in a second at the most, for one kind of listener.
+/// Maximum number of log lines per second about failed handshakes, for one kind of listener.
 const LINES_PER_SECOND_MAX: u32 = 10;
 
 /// A rejected connection.
@@ -21,7 +21,7 @@ pub(super) struct Rejected {
     pub certificate: Option<CertificateNames>,
     pub reason: String,
     /// Whether the client merely disconnected. That is logged only at the debug level.
-    pub is_end: bool,
+    pub is_eof: bool,
 }
 
 impl Rejected {
@@ -30,7 +30,7 @@ impl Rejected {
             server_name: server_name.to_owned(),
             certificate: None,
             reason: handshake_text(error),
-            is_end: error.kind() == io::ErrorKind::UnexpectedEof,
+            is_eof: error.kind() == io::ErrorKind::UnexpectedEof,
         }
     }
 }
@@ -74,7 +74,7 @@ fn tls_text(error: &Error) -> String {
 
 fn certificate_text(error: &CertificateError) -> String {
     let reason = match error {
-        // The only check of names while a client's certificate is judged is that of the allowed ones.
+        // For a client's certificate, this error can come only from the list of allowed names.
         CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),
         CertificateError::NotValidForNameContext { expected, presented } => name_text(&expected.to_str(), presented),
         CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".to_owned(),
@@ -94,34 +94,34 @@ fn certificate_text(error: &CertificateError) -> String {
 /// Logs at most [`LINES_PER_SECOND_MAX`] failures per second.
 #[derive(Debug)]
 pub(super) struct FailureLog {
-    /// Begins every line.
+    /// The message of every log line.
     message: &'static str,
-    state: Mutex<Second>,
+    state: Mutex<RateWindow>,
 }
 
 #[derive(Debug)]
-struct Second {
+struct RateWindow {
     began: Instant,
     lines: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl FailureLog {
     pub(super) fn new(message: &'static str) -> Self {
-        Self { message, state: Mutex::new(Second { began: Instant::now(), lines: 0, left_out: 0 }) }
+        Self { message, state: Mutex::new(RateWindow { began: Instant::now(), lines: 0, suppressed: 0 }) }
     }
 
     pub(super) fn write(&self, remote: Remote, rejected: &Rejected) {
-        let Rejected { server_name, certificate, reason, is_end } = rejected;
+        let Rejected { server_name, certificate, reason, is_eof } = rejected;
         let message = self.message;
         let remote = remote.to_string();
-        if *is_end {
+        if *is_eof {
             tracing::debug!("remote-addr" = remote, "server-name" = server_name, error = reason, "{message}");
             return;
         }
-        let Some(left_out) = self.room(Instant::now()) else { return };
-        if left_out > 0 {
-            tracing::warn!(lines = left_out, "{message}: lines about further connections were left out");
+        let Some(suppressed) = self.try_admit(Instant::now()) else { return };
+        if suppressed > 0 {
+            tracing::warn!(lines = suppressed, "{message}: lines about further connections were left out");
         }
         let addresses = |names: &CertificateNames| names.ip_addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>();
         tracing::warn!(
@@ -134,19 +134,19 @@ impl FailureLog {
         );
     }
 
-    /// Whether one more line may be written, and how many were left out before it.
-    fn room(&self, now: Instant) -> Option<u64> {
-        let mut second = self.state.lock();
-        if now.saturating_duration_since(second.began) >= Duration::from_secs(1) {
-            second.began = now;
-            second.lines = 0;
+    /// Returns the number of lines that were suppressed since the last one, or `None` if this line must be suppressed too.
+    fn try_admit(&self, now: Instant) -> Option<u64> {
+        let mut window = self.state.lock();
+        if now.saturating_duration_since(window.began) >= Duration::from_secs(1) {
+            window.began = now;
+            window.lines = 0;
         }
-        if second.lines >= LINES_PER_SECOND_MAX {
-            second.left_out += 1;
+        if window.lines >= LINES_PER_SECOND_MAX {
+            window.suppressed += 1;
             return None;
         }
-        second.lines += 1;
-        Some(std::mem::take(&mut second.left_out))
+        window.lines += 1;
+        Some(std::mem::take(&mut window.suppressed))
     }
 }
 
@@ -158,10 +158,10 @@ mod tests {
     fn lines_are_bounded_and_counted() {
         let log = FailureLog::new("rejected");
         let now = Instant::now();
-        let written = (0..25).filter(|_| log.room(now).is_some()).count();
+        let written = (0..25).filter(|_| log.try_admit(now).is_some()).count();
         assert_eq!(written, LINES_PER_SECOND_MAX as usize);
-        assert_eq!(log.room(now + Duration::from_secs(2)), Some(15));
-        assert_eq!(log.room(now + Duration::from_secs(2)), Some(0));
+        assert_eq!(log.try_admit(now + Duration::from_secs(2)), Some(15));
+        assert_eq!(log.try_admit(now + Duration::from_secs(2)), Some(0));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Reads certificates, keys, CAs and revocation lists from files. Every error names its file.
 
-use super::relaxed::{Place, relax};
+use super::relaxed::{ChainPosition, relax};
 use quorate_go_compat::io_text;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
@@ -12,26 +12,26 @@ use std::path::Path;
 use std::sync::Arc;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-/// Files longer than this are refused, bytes.
+/// Maximum size of a TLS file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// An error in a TLS file or setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}{text}")]
+#[error("{paths}{text}")]
 pub struct TlsError {
-    /// The files that it is about, with a colon; or empty.
-    place: String,
+    /// The paths of the affected files followed by a colon, or an empty string.
+    paths: String,
     /// The reason alone, which is all that etcd's tools print.
     pub text: String,
 }
 
 impl TlsError {
     pub fn new(text: impl Into<String>) -> Self {
-        Self { place: String::new(), text: text.into() }
+        Self { paths: String::new(), text: text.into() }
     }
 
     fn of_file(path: &Path, reason: impl std::fmt::Display) -> Self {
-        Self { place: format!("{}: ", path.display()), text: reason.to_string() }
+        Self { paths: format!("{}: ", path.display()), text: reason.to_string() }
     }
 }
 
@@ -83,13 +83,13 @@ pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKe
     });
     let signing = signing.map_err(|reason| TlsError::of_file(key, reason))?;
 
-    let readable = CertifiedKey::new(vec![relax(&chain[0], Place::Leaf).der.into_owned()], signing.clone());
+    let readable = CertifiedKey::new(vec![relax(&chain[0], ChainPosition::Leaf).der.into_owned()], signing.clone());
     let pair = CertifiedKey::new(chain, signing);
     match readable.keys_match() {
-        // A kind of key that cannot tell its public half is taken as it is.
+        // A key whose public part cannot be derived is accepted unchecked.
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError {
-            place: format!("{} and {}: ", certificate.display(), key.display()),
+            paths: format!("{} and {}: ", certificate.display(), key.display()),
             text: "tls: private key does not match public key".to_owned(),
         }),
         Err(error) if format!("{error:?}").contains("UnsupportedCriticalExtension") => {

@@ -17,9 +17,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Time left at which a certificate is renewed; it is valid for a year at least.
+/// A certificate is renewed this long before it expires. It is valid for at least a year.
 const RENEW_BEFORE: Duration = DAY;
-/// A longer validity than etcd's own dates can hold is refused, years.
+/// The longest validity. etcd's own dates cannot hold much more.
 const VALIDITY_YEARS_MAX: u64 = 200;
 
 /// Makes the certificate if there is none, or if it expires within a day.
@@ -31,12 +31,12 @@ pub(super) fn ensure(generated: &GeneratedCertificate, now: SystemTime) -> Resul
     {
         return Ok(());
     }
-    make(generated, now).map_err(|reason| {
+    generate(generated, now).map_err(|reason| {
         TlsError::new(format!("cannot make a certificate in {}: {reason}", generated.directory.display()))
     })
 }
 
-fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()> {
+fn generate(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()> {
     // The same bounds as the check of the flag; a directory must not hold a key that nothing can use.
     anyhow::ensure!(
         (1..=VALIDITY_YEARS_MAX).contains(&generated.validity_years),
@@ -48,8 +48,8 @@ fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()>
     parameters.not_after = not_after.into();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::OrganizationName, "etcd");
-    // etcd's calls itself a CA, for which some libraries do not take it from a server. All of them take one that does not, when
-    // they are told to trust it.
+    // etcd marks its certificate as a CA, and some libraries refuse such a certificate from a server. All of them accept a
+    // trusted certificate without that mark.
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -68,23 +68,23 @@ fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()>
     let certificate = parameters.self_signed(&key)?;
     let (certificate_path, key_path) = generated.files();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&generated.directory)?;
-    // The key first: a certificate that was renewed halfway is made again at the next start.
+    // Write the certificate last. If the renewal is interrupted, the next start finds no certificate and repeats it.
     let _ = fs::remove_file(&certificate_path);
-    write_whole(&key_path, &key.serialize_pem(), 0o600)?;
+    write_atomically(&key_path, &key.serialize_pem(), 0o600)?;
     tracing::info!(path = key_path.display().to_string(), "created key file");
-    write_whole(&certificate_path, &certificate.pem(), 0o644)?;
+    write_atomically(&certificate_path, &certificate.pem(), 0o644)?;
     tracing::info!(path = certificate_path.display().to_string(), "created cert file");
     Ok(())
 }
 
-/// The file appears whole or not at all.
-fn write_whole(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let aside = path.with_extension("new");
-    let _ = fs::remove_file(&aside);
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&aside)?;
+/// Writes a file atomically, through a temporary file and a rename.
+fn write_atomically(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let _ = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&aside, path)
+    fs::rename(&temporary, path)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// Handshakes in progress at the most; fewer where few files may be open.
+/// Maximum number of concurrent handshakes. A low limit of open files reduces it.
 const HANDSHAKES_MAX: u64 = 1024;
 /// A handshake takes no longer than this, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,11 +22,11 @@ pub fn handshakes_max(files: u64) -> u64 {
 
 /// Why a handshake was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut {
+pub enum HandshakeCancelled {
     /// The handshake timed out.
-    TooSlow,
-    /// Newer handshakes needed its place.
-    Crowded,
+    TimedOut,
+    /// A newer handshake evicted this one at the limit.
+    Evicted,
 }
 
 /// The handshakes in progress.
@@ -40,8 +40,8 @@ pub struct Handshakes {
 #[derive(Debug, Default)]
 struct InProgress {
     next: u64,
-    /// By age; dropping a sender cuts its handshake.
-    cutters: BTreeMap<u64, oneshot::Sender<()>>,
+    /// The handshakes from the oldest to the newest. Dropping a sender cancels its handshake.
+    cancellers: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Handshakes {
@@ -57,26 +57,26 @@ impl Handshakes {
     }
 
     /// Runs a handshake within the bounds.
-    pub async fn run<T>(&self, handshake: impl Future<Output = T>) -> Result<T, Cut> {
-        let (cutter, cut) = oneshot::channel();
+    pub async fn run<T>(&self, handshake: impl Future<Output = T>) -> Result<T, HandshakeCancelled> {
+        let (canceller, cancelled) = oneshot::channel();
         let number = {
             let mut state = self.state.lock();
-            if state.cutters.len() >= self.max {
-                state.cutters.pop_first();
+            if state.cancellers.len() >= self.max {
+                state.cancellers.pop_first();
             }
             let number = state.next;
             state.next += 1;
-            state.cutters.insert(number, cutter);
+            state.cancellers.insert(number, canceller);
             number
         };
-        // Given back when the handshake ends, also when its task is dropped.
+        // Unregister the handshake when it ends, also if its task is dropped.
         scopeguard::defer! {
-            self.state.lock().cutters.remove(&number);
+            self.state.lock().cancellers.remove(&number);
         }
         tokio::select! {
             biased;
-            _ = cut => Err(Cut::Crowded),
-            outcome = timeout(self.timeout, handshake) => outcome.map_err(|_| Cut::TooSlow),
+            _ = cancelled => Err(HandshakeCancelled::Evicted),
+            outcome = timeout(self.timeout, handshake) => outcome.map_err(|_| HandshakeCancelled::TimedOut),
         }
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn the_oldest_makes_room_and_the_slow_are_cut() {
+    async fn the_oldest_handshake_is_evicted_and_slow_ones_time_out() {
         let handshakes = Arc::new(Handshakes::with_bounds(2, Duration::from_millis(50)));
         let silent = || {
             let handshakes = handshakes.clone();
@@ -97,9 +97,9 @@ mod tests {
         let (first, second) = (silent(), silent());
         tokio::task::yield_now().await;
         assert_eq!(handshakes.run(async { 7 }).await, Ok(7), "a newcomer is served at once");
-        assert_eq!(first.await.expect("joined"), Err(Cut::Crowded));
+        assert_eq!(first.await.expect("joined"), Err(HandshakeCancelled::Evicted));
         assert_eq!(handshakes.run(async { 8 }).await, Ok(8), "its place is free again");
-        assert_eq!(second.await.expect("joined"), Err(Cut::TooSlow));
-        assert!(handshakes.state.lock().cutters.is_empty());
+        assert_eq!(second.await.expect("joined"), Err(HandshakeCancelled::TimedOut));
+        assert!(handshakes.state.lock().cancellers.is_empty());
     }
 }

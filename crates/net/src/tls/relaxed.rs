@@ -16,7 +16,7 @@ const VERSION_3: [u8; 5] = [0xa0, 0x03, 0x02, 0x01, 0x02];
 
 /// A certificate's place in its chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ChainPosition {
     Leaf,
     Intermediate,
 }
@@ -36,11 +36,11 @@ pub(super) struct Change<'a> {
 }
 
 /// Makes a copy if webpki needs one.
-pub(super) fn relax<'a>(certificate: &'a CertificateDer<'_>, place: Place) -> Relaxed<'a> {
-    changed(certificate, place).unwrap_or(Relaxed { der: certificate[..].into(), change: None })
+pub(super) fn relax<'a>(certificate: &'a CertificateDer<'_>, position: ChainPosition) -> Relaxed<'a> {
+    changed(certificate, position).unwrap_or(Relaxed { der: certificate[..].into(), change: None })
 }
 
-fn changed(certificate: &[u8], place: Place) -> Option<Relaxed<'_>> {
+fn changed(certificate: &[u8], position: ChainPosition) -> Option<Relaxed<'_>> {
     let ([], parsed) = X509Certificate::from_der(certificate).ok()? else { return None };
     let parts = Any::from_der(certificate).ok()?.1.data;
     let (signature, signed) = Any::from_der(parts).ok()?;
@@ -52,7 +52,7 @@ fn changed(certificate: &[u8], place: Place) -> Option<Relaxed<'_>> {
         let is_true = |bytes: &[u8]| bytes == TRUE;
         let mark = match extension.parsed_extension() {
             // The mark is the first field of the value.
-            ParsedExtension::BasicConstraints(constraints) if constraints.ca && place == Place::Leaf => {
+            ParsedExtension::BasicConstraints(constraints) if constraints.ca && position == ChainPosition::Leaf => {
                 start + extension.value.windows(TRUE.len()).position(is_true)?
             }
             // The mark stands before the value. Go accepts every policy unless the chain has policy constraints.
@@ -63,7 +63,7 @@ fn changed(certificate: &[u8], place: Place) -> Option<Relaxed<'_>> {
         };
         *fields.get_mut(mark + TRUE.len() - 1)? = 0;
     }
-    if parsed.version() == X509Version::V1 && place == Place::Leaf && parsed.extensions().is_empty() {
+    if parsed.version() == X509Version::V1 && position == ChainPosition::Leaf && parsed.extensions().is_empty() {
         fields.splice(..0, VERSION_3);
     }
 

@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Files are looked at no more often than this.
+/// The minimum interval between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// A file that changed this short a time ago may change again without its times telling so: clocks of file systems tick
-/// every few milliseconds.
-const UNSETTLED: Duration = Duration::from_millis(100);
+/// A file that changed this recently may change again without a new ctime, because the clocks of file systems tick only every
+/// few milliseconds.
+const CTIME_GRANULARITY: Duration = Duration::from_millis(100);
 
-/// What tells one state of a file from another; none for a file that cannot be looked at.
+/// The metadata that identifies a version of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stamp {
     device: u64,
@@ -39,15 +39,15 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
 
 fn are_settled(stamps: &[Option<Stamp>]) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    stamps.iter().flatten().all(|stamp| stamp.changed + UNSETTLED < now || stamp.changed > now)
+    stamps.iter().flatten().all(|stamp| stamp.changed + CTIME_GRANULARITY < now || stamp.changed > now)
 }
 
-type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
+type Loader<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
 /// A value that follows its files.
 pub(super) struct Reloading<T> {
     files: Vec<PathBuf>,
-    load: Load<T>,
+    load: Loader<T>,
     state: Mutex<State<T>>,
 }
 
@@ -81,7 +81,7 @@ impl<T> Reloading<T> {
         }
         state.checked = now;
         let stamps = stamps(&self.files);
-        // A read may fail for a passing reason, such as too many open files.
+        // A failed load is retried even if no file changed, because the error may be transient, such as too many open files.
         if state.is_settled && state.stamps == stamps && state.failure.is_none() {
             return state.value.clone();
         }

@@ -49,7 +49,7 @@ pub(super) async fn check(names: &CertificateNames, remote: Remote, resolver: &i
             Err(_) => {}
         }
     }
-    let mut trouble = String::new();
+    let mut lookup_error = String::new();
     let known_as = resolver.names_of(remote).await;
     for known in &known_as {
         let known = known.strip_suffix('.').unwrap_or(known);
@@ -65,11 +65,11 @@ pub(super) async fn check(names: &CertificateNames, remote: Remote, resolver: &i
         match resolver.addresses_of(name).await {
             Ok(addresses) if addresses.iter().any(|address| address.to_canonical() == remote) => return Ok(()),
             Ok(_) => {}
-            Err(reason) => trouble = format!(" ({reason})"),
+            Err(reason) => lookup_error = format!(" ({reason})"),
         }
     }
     let quoted: Vec<String> = names.dns_names.iter().map(|name| format!("{name:?}")).collect();
-    Err(format!("tls: {host:?} does not match any of DNSNames [{}]{trouble}", quoted.join(" ")))
+    Err(format!("tls: {host:?} does not match any of DNSNames [{}]{lookup_error}", quoted.join(" ")))
 }
 
 #[cfg(test)]

@@ -129,7 +129,7 @@ impl TlsSettings {
         match (&self.client_cert_file, &self.client_key_file) {
             (Some(certificate), Some(key)) => Ok(Some((certificate.clone(), key.clone()))),
             (None, None) => Ok(Some(server)),
-            // etcd's words, its missing bracket included.
+            // The text is etcd's, including its unmatched bracket.
             (certificate, key) => Err(TlsError::new(format!(
                 "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}]",
                 text(key),
@@ -151,7 +151,7 @@ impl TlsSettings {
 }
 
 impl fmt::Display for TlsSettings {
-    /// As etcd writes it into its log.
+    /// Formats the settings as etcd logs them.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (made_certificate, made_key) = self.generated.as_ref().map(GeneratedCertificate::files).unzip();
         write!(

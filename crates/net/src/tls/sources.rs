@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// This side's certificate and key, if it has any.
-pub(super) type Own = Option<Arc<CertifiedKey>>;
+pub(super) type OwnKeyPair = Option<Arc<CertifiedKey>>;
 
-type Build<C> = Box<dyn Fn(Own, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync>;
+type Build<C> = Box<dyn Fn(OwnKeyPair, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync>;
 
 /// The files, and the configuration `C` that is built from them.
 pub(super) struct Sources<C> {
-    own: Reloading<Own>,
+    own: Reloading<OwnKeyPair>,
     authorities: Reloading<Option<CertificateAuthorities>>,
     revoked: Reloading<RevokedSerials>,
     build: Build<C>,
@@ -26,7 +26,7 @@ pub(super) struct Sources<C> {
 
 /// A configuration, and the parts that it was built from.
 struct Built<C> {
-    own: Arc<Own>,
+    own: Arc<OwnKeyPair>,
     authorities: Arc<Option<CertificateAuthorities>>,
     config: Arc<C>,
 }
@@ -35,9 +35,9 @@ impl<C> Sources<C> {
     /// Reads the CAs and the revocations. The CAs are skipped unless `verifies` is set.
     pub(super) fn new(
         settings: &TlsSettings,
-        own: Reloading<Own>,
+        own: Reloading<OwnKeyPair>,
         verifies: bool,
-        build: impl Fn(Own, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync + 'static,
+        build: impl Fn(OwnKeyPair, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
         let path = settings.trusted_ca_file.clone();
         let authorities = Reloading::new(Vec::from_iter(path.clone()), move || {
@@ -46,7 +46,7 @@ impl<C> Sources<C> {
 
         let now = Instant::now();
         let (first_own, first_authorities) = (own.current(now), authorities.current(now));
-        let config = Arc::new(build(Own::clone(&first_own), Option::clone(&first_authorities))?);
+        let config = Arc::new(build(OwnKeyPair::clone(&first_own), Option::clone(&first_authorities))?);
         let built = Mutex::new(Built { own: first_own, authorities: first_authorities, config });
 
         let path = settings.crl_file.clone();
@@ -65,7 +65,7 @@ impl<C> Sources<C> {
             return built.config.clone();
         }
 
-        match (self.build)(Own::clone(&own), Option::clone(&authorities)) {
+        match (self.build)(OwnKeyPair::clone(&own), Option::clone(&authorities)) {
             Ok(config) => built.config = Arc::new(config),
             Err(error) => tracing::error!(error = error.to_string(), "cannot use the changed TLS files together"),
         }
@@ -73,7 +73,7 @@ impl<C> Sources<C> {
         built.config.clone()
     }
 
-    pub(super) fn own(&self) -> Arc<Own> {
+    pub(super) fn own(&self) -> Arc<OwnKeyPair> {
         self.own.current(Instant::now())
     }
 

@@ -6,7 +6,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite as ring;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-/// What can be offered. The last two are old names that etcd takes too.
+/// The supported cipher suites. The last two are old names that etcd also accepts.
 const SUPPORTED: [(&str, SupportedCipherSuite); 11] = [
     ("TLS_AES_128_GCM_SHA256", ring::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", ring::TLS13_AES_256_GCM_SHA384),
@@ -21,7 +21,8 @@ const SUPPORTED: [(&str, SupportedCipherSuite); 11] = [
     ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", ring::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// What Go knows besides: without forward secrecy, or with ciphers that are broken or easily misused.
+/// The suites that Go has but Quorate does not offer. They lack forward secrecy, or have ciphers that are broken or easily
+/// misused.
 const KNOWN_TO_GO_ONLY: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
@@ -48,12 +49,12 @@ fn find(name: &str) -> Option<SupportedCipherSuite> {
 /// Returns the suites in `names` that Go knows but Quorate does not offer. Fails if a name is unknown, or if no listed
 /// suite is offered.
 pub fn check_names(names: &[String]) -> Result<Vec<&str>, String> {
-    let unserved: Vec<&str> = names.iter().map(String::as_str).filter(|name| find(name).is_none()).collect();
-    if let Some(unknown) = unserved.iter().find(|name| !KNOWN_TO_GO_ONLY.contains(name)) {
+    let unsupported: Vec<&str> = names.iter().map(String::as_str).filter(|name| find(name).is_none()).collect();
+    if let Some(unknown) = unsupported.iter().find(|name| !KNOWN_TO_GO_ONLY.contains(name)) {
         return Err(format!("unexpected TLS cipher suite {unknown:?}"));
     }
-    match unserved.first() {
-        Some(name) if unserved.len() == names.len() => {
+    match unsupported.first() {
+        Some(name) if unsupported.len() == names.len() => {
             let supported: Vec<&str> = SUPPORTED.iter().map(|&(name, _)| name).take(SUPPORTED.len() - 2).collect();
             Err(format!(
                 "TLS cipher suite {name:?} is not served by Quorate, since it has no forward secrecy or no authenticated \
@@ -61,7 +62,7 @@ pub fn check_names(names: &[String]) -> Result<Vec<&str>, String> {
                 supported.join(", ")
             ))
         }
-        _ => Ok(unserved),
+        _ => Ok(unsupported),
     }
 }
 

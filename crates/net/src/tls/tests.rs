@@ -155,7 +155,7 @@ fn unwanted(text: &str) -> Result<String, String> {
 }
 
 #[tokio::test]
-async fn anybody_is_let_in_where_no_certificate_is_asked_for() {
+async fn any_client_is_accepted_if_no_certificate_is_required() {
     let room = Room::new("anybody");
     let server = Server::start(Endpoint::Client, &room.settings).await;
     let trusts = room.authority.pem();
@@ -171,7 +171,7 @@ async fn anybody_is_let_in_where_no_certificate_is_asked_for() {
 }
 
 #[tokio::test]
-async fn only_good_certificates_are_let_in() {
+async fn only_valid_certificates_are_accepted() {
     let room = Room::new("good");
     let server = Server::start(Endpoint::Client, &room.demanding()).await;
     let trusts = room.authority.pem();
@@ -263,7 +263,7 @@ async fn revocations_count_as_soon_as_they_are_written() {
 
 /// A member judges by it whom it opens reverse connections for.
 #[tokio::test]
-async fn who_connects_can_tell_a_revoked_certificate() {
+async fn a_dialer_detects_a_revoked_certificate() {
     let room = Room::new("dialed");
     let (shown, other) = (room.authority.sign(&Wanted::new("server", &["127.0.0.1"])), room.client("other"));
     room.put(&shown);
@@ -319,7 +319,7 @@ async fn versions_and_suites_are_bounded() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_files_is_told_with_their_names() {
+async fn file_errors_name_the_file() {
     let room = Room::new("wrong");
     let directory = room.directory.path().display().to_string();
     let told =
@@ -365,7 +365,7 @@ async fn what_is_wrong_with_files_is_told_with_their_names() {
 }
 
 #[tokio::test]
-async fn thousands_that_say_nothing_starve_nobody() {
+async fn silent_connections_do_not_starve_handshakes() {
     let room = Room::new("silent");
     let server = Server::start(Endpoint::Client, &room.settings).await;
     let trusts = room.authority.pem();
@@ -388,7 +388,7 @@ async fn thousands_that_say_nothing_starve_nobody() {
 }
 
 #[tokio::test]
-async fn plain_talk_on_an_encrypted_port_is_cut_and_on_a_mixed_one_served() {
+async fn plaintext_is_rejected_on_a_tls_port_and_served_on_a_mixed_port() {
     let room = Room::new("plain");
     let server = Server::start(Endpoint::Client, &room.settings).await;
     let talk = async |server: &Server| {

@@ -4,9 +4,9 @@
 //! of CAs is trusted, and the operator may restrict common names or host names.
 
 use super::certificate::CertificateNames;
-use super::chain::{self, Shown};
+use super::chain::{self, Presenter};
 use super::files::{CertificateAuthorities, TlsError};
-use super::relaxed::{Place, relax};
+use super::relaxed::{ChainPosition, relax};
 use super::settings::TlsSettings;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -15,14 +15,14 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::sync::Arc;
 
-/// Names of which one must be the certificate's.
+/// The allow list of names. A certificate must match one entry, unless the list is empty.
 #[derive(Clone, Debug, Default)]
-struct Allowed {
+struct AllowedNames {
     common_names: Vec<String>,
     hostnames: Vec<String>,
 }
 
-impl Allowed {
+impl AllowedNames {
     fn new(settings: &TlsSettings) -> Result<Self, TlsError> {
         let (common_names, hostnames) = (&settings.allowed_common_names, &settings.allowed_hostnames);
         if !common_names.is_empty() && !hostnames.is_empty() {
@@ -58,17 +58,17 @@ pub(super) fn verify(
     certificate: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
-    shown: Shown,
+    presenter: Presenter,
 ) -> Result<CertificateNames, CertificateError> {
     let names = CertificateNames::read(certificate).ok_or(CertificateError::BadEncoding)?;
     if !authorities.certificates.contains(certificate) {
         let algorithms = provider.signature_verification_algorithms.all;
-        chain::verify(certificate, intermediates, authorities, algorithms, now, shown)?;
+        chain::verify(certificate, intermediates, authorities, algorithms, now, presenter)?;
         return Ok(names);
     }
 
-    // One of the CAs needs no signature, but must be valid and meant for this.
-    chain::verify_trusted(certificate, now, shown).map(|()| names)
+    // A certificate that is itself in the file of CAs needs no signature check, but its validity and key usage must fit.
+    chain::verify_trusted(certificate, now, presenter).map(|()| names)
 }
 
 /// The methods that the verifiers of both sides have in common: the provider checks the signatures of a handshake.
@@ -82,7 +82,7 @@ macro_rules! signatures_by_provider {
         ) -> Result<HandshakeSignatureValid, Error> {
             verify_tls12_signature(
                 message,
-                &relax(certificate, Place::Leaf).der,
+                &relax(certificate, ChainPosition::Leaf).der,
                 signed,
                 &self.provider.signature_verification_algorithms,
             )
@@ -96,7 +96,7 @@ macro_rules! signatures_by_provider {
         ) -> Result<HandshakeSignatureValid, Error> {
             verify_tls13_signature(
                 message,
-                &relax(certificate, Place::Leaf).der,
+                &relax(certificate, ChainPosition::Leaf).der,
                 signed,
                 &self.provider.signature_verification_algorithms,
             )
@@ -114,7 +114,7 @@ pub(super) struct ClientVerifier {
     /// The names of the CAs, by which a client chooses its certificate.
     subjects: Vec<DistinguishedName>,
     authorities: CertificateAuthorities,
-    allowed: Allowed,
+    allowed: AllowedNames,
     provider: Arc<CryptoProvider>,
 }
 
@@ -124,7 +124,12 @@ impl ClientVerifier {
         authorities: CertificateAuthorities,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
-        Ok(Self { subjects: authorities.roots.subjects(), authorities, allowed: Allowed::new(settings)?, provider })
+        Ok(Self {
+            subjects: authorities.roots.subjects(),
+            authorities,
+            allowed: AllowedNames::new(settings)?,
+            provider,
+        })
     }
 }
 
@@ -139,7 +144,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        verify(&self.authorities, &self.provider, certificate, intermediates, now, Shown::ByClient)?;
+        verify(&self.authorities, &self.provider, certificate, intermediates, now, Presenter::Client)?;
         self.allowed.check(certificate)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -150,9 +155,10 @@ impl ClientCertVerifier for ClientVerifier {
 /// Verifies the server's certificate on outgoing connections.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    /// `None`: members that make their own certificates cannot know each other's. As in etcd, traffic is only encrypted.
+    /// It is `None` if verification is off, as for members with generated certificates. As in etcd, traffic is then only
+    /// encrypted.
     authorities: Option<CertificateAuthorities>,
-    allowed: Allowed,
+    allowed: AllowedNames,
     provider: Arc<CryptoProvider>,
 }
 
@@ -163,7 +169,7 @@ impl ServerVerifier {
         authorities: Option<CertificateAuthorities>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
-        Ok(Self { authorities, allowed: Allowed::new(settings)?, provider })
+        Ok(Self { authorities, allowed: AllowedNames::new(settings)?, provider })
     }
 }
 
@@ -177,7 +183,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if let Some(authorities) = &self.authorities {
-            let names = verify(authorities, &self.provider, certificate, intermediates, now, Shown::ByServer)?;
+            let names = verify(authorities, &self.provider, certificate, intermediates, now, Presenter::Server)?;
             names.check_host(&server_name.to_str()).map_err(|presented| CertificateError::NotValidForNameContext {
                 expected: server_name.to_owned(),
                 presented,

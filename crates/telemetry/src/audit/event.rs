@@ -115,7 +115,7 @@ impl<'a> Event<'a> {
     }
 
     /// Returns whether the call was refused, or ended before it had a user or had proposed anything. Anybody can cause such calls.
-    pub(super) fn is_futile(&self) -> bool {
+    pub(super) fn is_unprivileged_failure(&self) -> bool {
         match self.outcome {
             Outcome::Done => false,
             Outcome::Refused(_) => true,
@@ -154,7 +154,7 @@ impl<'a> Event<'a> {
     }
 
     fn put_keys(&self, line: &mut Vec<u8>) {
-        let bytes_max = if self.is_futile() { REFUSAL_BYTES_MAX } else { LINE_BYTES_MAX };
+        let bytes_max = if self.is_unprivileged_failure() { REFUSAL_BYTES_MAX } else { LINE_BYTES_MAX };
         let mut written = 0;
         for key in &self.keys {
             if line.len() >= bytes_max {

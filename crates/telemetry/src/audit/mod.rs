@@ -3,16 +3,15 @@
 //! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. So no call ever waits for that disk. Each
 //! line takes a sequence number even if it is dropped, and a later line counts the dropped ones, so a reader sees every gap.
 
-mod allowance;
 mod event;
 mod rules;
+mod token_bucket;
 
 pub use event::{Event, KeyUse, Kind, Outcome};
 pub use rules::Rules;
 
 use crate::logging::{LogRotation, RotatingFile};
 use crate::metrics::Metrics;
-use allowance::Allowance;
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
 use quorate_go_compat::Timestamp;
@@ -23,13 +22,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
+use token_bucket::TokenBucket;
 
 /// The most bytes of lines that wait. The writer holds at most as many again.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 /// The log counts as failing when this many bytes wait. The rest of the buffer is for the calls that are under way.
 const BEHIND_BYTES: usize = BUFFER_BYTES_MAX / 4;
 /// Lines gather for this long, so that one write serves many calls.
-const GATHER_TIME: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// This much of the file's end is searched for the last sequence number. It is more than two lines can have.
 const TAIL_BYTES: u64 = 256 << 10;
@@ -58,8 +58,8 @@ pub struct AuditLog {
     is_failing: AtomicBool,
     /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
     /// a bound of their own, so they cannot hide the refusals of users.
-    failures_of_users: Mutex<Allowance>,
-    failures_of_others: Mutex<Allowance>,
+    authenticated_failures: Mutex<TokenBucket>,
+    anonymous_failures: Mutex<TokenBucket>,
 }
 
 struct Buffer {
@@ -100,8 +100,8 @@ impl AuditLog {
             buffer: Mutex::new(buffer),
             changed: Condvar::new(),
             is_failing: AtomicBool::new(false),
-            failures_of_users: Mutex::new(Allowance::new(Instant::now())),
-            failures_of_others: Mutex::new(Allowance::new(Instant::now())),
+            authenticated_failures: Mutex::new(TokenBucket::new(Instant::now())),
+            anonymous_failures: Mutex::new(TokenBucket::new(Instant::now())),
         });
         let gap = if tail.is_incomplete { ",\"after_gap\":true" } else { "" };
         log.append(format!(",\"event\":\"start\"{gap}").as_bytes());
@@ -127,17 +127,17 @@ impl AuditLog {
             return;
         }
 
-        if !event.is_futile() {
+        if !event.is_unprivileged_failure() {
             return self.append(&event.fields());
         }
 
         // Refusals can come without end. They must leave the buffer and the files to the calls that change something.
-        let allowance = if event.user.is_some() { &self.failures_of_users } else { &self.failures_of_others };
-        if self.refuses_writes() || allowance.lock().is_spent(Instant::now()) {
+        let token_bucket = if event.user.is_some() { &self.authenticated_failures } else { &self.anonymous_failures };
+        if self.refuses_writes() || token_bucket.lock().is_empty(Instant::now()) {
             return self.drop_line(&mut self.buffer.lock());
         }
         let fields = event.fields();
-        allowance.lock().spend(fields.len());
+        token_bucket.lock().spend(fields.len());
         self.append(&fields);
     }
 
@@ -208,7 +208,7 @@ impl AuditLog {
     fn write_forever(&self, mut file: RotatingFile) {
         loop {
             self.changed.wait_while(&mut self.buffer.lock(), |buffer| buffer.lines.is_empty());
-            std::thread::sleep(GATHER_TIME);
+            std::thread::sleep(BATCH_DELAY);
             let (lines, newest) = {
                 let mut buffer = self.buffer.lock();
                 buffer.is_writing = true;

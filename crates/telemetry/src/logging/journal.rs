@@ -1,6 +1,6 @@
 //! The journal of systemd as an output: one datagram a line, with the fields that etcd sends.
 //!
-//! The invariant: what the journal does not take goes to stderr, so that no line is lost.
+//! Invariant: a line that the journal does not accept goes to stderr, so that no line is lost.
 
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 /// Where the journal listens.
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// A way to the journal.
+/// A connection to the journal.
 pub(super) struct Journal {
     socket: UnixDatagram,
     /// The program's name.
@@ -16,7 +16,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Fails, in etcd's words, where there is no journal.
+    /// Connects to the journal. Fails with etcd's message if there is none.
     pub(super) fn open() -> Result<Self, String> {
         Self::open_at(SOCKET)
     }

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Behind the name of a file that was compressed.
+/// The suffix of a compressed file.
 const COMPRESSED: &str = ".gz";
 /// Mode of a new log file: programs that collect logs run as other users and must be able to read it. A file that exists
 /// keeps its mode.
@@ -28,43 +28,43 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)
 }
 
-/// Makes a file, or goes on in it, that belongs to those whom another file belongs to.
+/// Opens or creates a file for appending, and gives it the owner and the mode in `other`.
 fn open_like(path: &Path, other: &Metadata) -> io::Result<File> {
     let mode = other.permissions().mode() & 0o777;
     let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
-    // A log goes on where owners can't be given, or are not known at all.
+    // Logging continues even if the owner or the mode cannot be set.
     let _ = fchown(&file, Some(other.uid()), Some(other.gid()));
     let _ = file.set_permissions(Permissions::from_mode(mode));
     Ok(file)
 }
 
-/// The file and what is known of it.
+/// A log file that is rotated when it is full.
 pub struct RotatingFile {
     path: PathBuf,
     rotation: LogRotation,
     file: File,
-    /// How long it is.
+    /// The size of the file.
     bytes: u64,
-    /// Whether a thread looks after the files set aside. One that finds this set leaves it to the next.
-    is_tidying: Arc<AtomicBool>,
+    /// Whether a thread is pruning the rotated files. A rotation that finds this set leaves the work to the next rotation.
+    is_pruning: Arc<AtomicBool>,
 }
 
 impl RotatingFile {
-    /// Opens the file to append to it. If the path is a link, its target is the file that is set aside later.
+    /// Opens the file for appending. If the path is a symbolic link, its target is the file that is rotated.
     pub fn open(path: PathBuf, rotation: LogRotation) -> io::Result<Self> {
         let file = open(&path)?;
         let path = if path.is_symlink() { fs::canonicalize(&path).unwrap_or(path) } else { path };
         let bytes = file.metadata()?.len();
-        let opened = Self { path, rotation, file, bytes, is_tidying: Arc::default() };
-        opened.tidy_aside();
+        let opened = Self { path, rotation, file, bytes, is_pruning: Arc::default() };
+        opened.spawn_prune();
         Ok(opened)
     }
 
-    /// Appends a line; before that the file is set aside if it would grow too long.
+    /// Appends a line. Rotates the file first if it would grow too large.
     pub(super) fn write(&mut self, line: &[u8], now: SystemTime) -> io::Result<()> {
         let length = line.len() as u64;
-        if self.bytes > 0 && self.bytes + length > self.rotation.bytes_max && self.set_aside(now).is_ok() {
-            self.tidy_aside();
+        if self.bytes > 0 && self.bytes + length > self.rotation.bytes_max && self.rotate(now).is_ok() {
+            self.spawn_prune();
         }
         self.file.write_all(line)?;
         self.bytes += length;
@@ -83,41 +83,41 @@ impl RotatingFile {
         self.write(lines, now).inspect_err(|_| drop(self.file.set_len(self.bytes)))
     }
 
-    fn set_aside(&mut self, now: SystemTime) -> io::Result<()> {
-        let aside = name_aside(&self.path, now);
+    fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
+        let rotated = rotated_path(&self.path, now);
         let full = self.file.metadata()?;
-        fs::rename(&self.path, &aside)?;
+        fs::rename(&self.path, &rotated)?;
         match open_like(&self.path, &full) {
             Ok(file) => {
                 (self.file, self.bytes) = (file, 0);
                 Ok(())
             }
             Err(error) => {
-                // The open file goes on under its old name, if it can have it back.
-                let _ = fs::rename(&aside, &self.path);
+                // Continue with the open file, and try to restore its name.
+                let _ = fs::rename(&rotated, &self.path);
                 Err(error)
             }
         }
     }
 
-    /// Removes and compresses on a thread of its own: whoever logs does not wait for it.
-    fn tidy_aside(&self) {
-        if self.is_tidying.swap(true, Ordering::AcqRel) {
+    /// Removes and compresses rotated files on a separate thread, so that logging does not wait.
+    fn spawn_prune(&self) {
+        if self.is_pruning.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (path, rotation, is_tidying) = (self.path.clone(), self.rotation, self.is_tidying.clone());
+        let (path, rotation, is_pruning) = (self.path.clone(), self.rotation, self.is_pruning.clone());
         let run = move || {
-            // What cannot be removed or compressed stays, and is tried again with the next file.
-            let _ = tidy(&path, &rotation, SystemTime::now());
-            is_tidying.store(false, Ordering::Release);
+            // A file that cannot be removed or compressed is tried again at the next rotation.
+            let _ = prune(&path, &rotation, SystemTime::now());
+            is_pruning.store(false, Ordering::Release);
         };
         if std::thread::Builder::new().name("log-files".to_owned()).spawn(run).is_err() {
-            self.is_tidying.store(false, Ordering::Release);
+            self.is_pruning.store(false, Ordering::Release);
         }
     }
 }
 
-/// What is in front of the time, and what is behind it.
+/// Returns the parts of a rotated file's name before and after its timestamp.
 fn parts(path: &Path) -> (String, String) {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     match name.rfind('.') {
@@ -133,13 +133,13 @@ fn directory(path: &Path) -> PathBuf {
     }
 }
 
-fn name_aside(path: &Path, now: SystemTime) -> PathBuf {
+fn rotated_path(path: &Path, now: SystemTime) -> PathBuf {
     let (before, after) = parts(path);
     directory(path).join(format!("{before}{}{after}", Timestamp::of(now).for_file_name()))
 }
 
-/// Files set aside, oldest first: their names sort by time.
-fn aside(path: &Path) -> io::Result<Vec<String>> {
+/// Returns the names of the rotated files, oldest first. The names sort by time.
+fn rotated_files(path: &Path) -> io::Result<Vec<String>> {
     let (before, after) = parts(path);
     let mut names = Vec::new();
     for entry in fs::read_dir(directory(path))? {
@@ -154,10 +154,10 @@ fn aside(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Removes what is too old or too much, compresses the rest if that is wanted.
-fn tidy(path: &Path, rotation: &LogRotation, now: SystemTime) -> io::Result<()> {
+/// Removes the rotated files beyond the limits on age and number, and compresses the rest if that is configured.
+fn prune(path: &Path, rotation: &LogRotation, now: SystemTime) -> io::Result<()> {
     let directory = directory(path);
-    let mut names = aside(path)?;
+    let mut names = rotated_files(path)?;
     if rotation.files_max > 0 {
         for name in names.drain(..names.len().saturating_sub(rotation.files_max)) {
             fs::remove_file(directory.join(name))?;
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_set_aside_with_whole_lines() {
+    fn a_full_file_is_rotated_between_lines() {
         let directory = Directory::new("aside");
         let path = directory.0.join("etcd.log");
         let mut file = RotatingFile::open(path.clone(), ROTATION).expect("open");
@@ -263,7 +263,7 @@ mod tests {
 
     /// Collectors of logs run as other users: they must be able to read the next file, too.
     #[test]
-    fn who_may_read_a_file_may_read_the_next() {
+    fn rotation_keeps_the_permissions() {
         let directory = Directory::new("mode");
         let path = directory.0.join("etcd.log");
         let mode = |path: &Path| fs::metadata(path).expect("a file").permissions().mode() & 0o777;
@@ -275,33 +275,33 @@ mod tests {
         fs::set_permissions(&path, Permissions::from_mode(0o660)).expect("its owner");
         file.write(b"a long line\n", at(0)).expect("write");
         file.write(b"another one\n", at(1)).expect("write");
-        assert_eq!((mode(&path), aside(&path).expect("names").len()), (0o660, 1));
-        tidy(&path, &LogRotation { compress: true, ..ROTATION }, at(2)).expect("tidy");
-        let packed = directory.0.join(&aside(&path).expect("names")[0]);
+        assert_eq!((mode(&path), rotated_files(&path).expect("names").len()), (0o660, 1));
+        prune(&path, &LogRotation { compress: true, ..ROTATION }, at(2)).expect("tidy");
+        let packed = directory.0.join(&rotated_files(&path).expect("names")[0]);
         assert!(packed.extension().is_some_and(|end| end == "gz"), "{packed:?}");
         assert_eq!(mode(&packed), 0o660);
     }
 
     #[test]
-    fn what_is_too_much_or_too_old_goes() {
+    fn excess_and_old_files_are_removed() {
         let directory = Directory::new("tidy");
         let path = directory.0.join("etcd.log");
         for seconds in [0, 3600, 90_000, 180_000] {
-            fs::write(name_aside(&path, at(seconds)), "a line\n").expect("write");
+            fs::write(rotated_path(&path, at(seconds)), "a line\n").expect("write");
         }
         for other in ["etcd-other.log", "etcd.log", "etcd-2026-11-21T14-30-01.000.txt"] {
             fs::write(directory.0.join(other), "").expect("write");
         }
-        tidy(&path, &LogRotation { files_max: 3, ..ROTATION }, at(180_000)).expect("tidy");
-        assert_eq!(aside(&path).expect("names").len(), 3);
-        tidy(&path, &LogRotation { days_max: 2, compress: true, ..ROTATION }, at(180_000)).expect("tidy");
-        let names = aside(&path).expect("names");
+        prune(&path, &LogRotation { files_max: 3, ..ROTATION }, at(180_000)).expect("tidy");
+        assert_eq!(rotated_files(&path).expect("names").len(), 3);
+        prune(&path, &LogRotation { days_max: 2, compress: true, ..ROTATION }, at(180_000)).expect("tidy");
+        let names = rotated_files(&path).expect("names");
         assert_eq!(names, ["etcd-2026-11-22T15-30-01.000.log.gz", "etcd-2026-11-23T16-30-01.000.log.gz"]);
         let mut text = String::new();
         GzDecoder::new(File::open(directory.0.join(&names[0])).expect("open")).read_to_string(&mut text).expect("gzip");
         assert_eq!(text, "a line\n");
-        tidy(&path, &LogRotation { files_max: 1, compress: true, ..ROTATION }, at(180_000)).expect("tidy");
-        assert_eq!(aside(&path).expect("names"), ["etcd-2026-11-23T16-30-01.000.log.gz"]);
+        prune(&path, &LogRotation { files_max: 1, compress: true, ..ROTATION }, at(180_000)).expect("tidy");
+        assert_eq!(rotated_files(&path).expect("names"), ["etcd-2026-11-23T16-30-01.000.log.gz"]);
         assert_eq!(directory.names().len(), 4, "files of other names stay");
     }
 }

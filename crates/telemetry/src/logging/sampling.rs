@@ -8,14 +8,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::Metadata;
 
-/// Equal lines of one second that are all written.
+/// In each second, this many lines of a call site are written before sampling starts.
 const FIRST: u64 = 100;
-/// Of those behind them every so many.
+/// After that, one of this many lines is written.
 const THEREAFTER: u64 = 100;
-/// Two places in the program share a counter if their hashes do.
+/// The number of counters. Call sites whose hashes collide share one.
 const COUNTERS: usize = 1024;
 
-/// Counts lines by the place in the program that says them.
+/// Counts the log lines of each call site.
 pub(super) struct Sampler([Counter; COUNTERS]);
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Default for Sampler {
 }
 
 impl Sampler {
-    /// Whether the line that is said there now is written.
+    /// Counts a line of this call site, and returns whether it is written.
     pub(super) fn passes(&self, metadata: &Metadata<'_>, now: SystemTime) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(metadata.callsite());
         self.0[hash as usize % COUNTERS].passes(now.duration_since(UNIX_EPOCH).unwrap_or_default())
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_thinned_out_and_each_second_begins_anew() {
+    fn repeated_lines_are_sampled_in_each_second() {
         let counter = Counter::default();
         let written = |second| (0..1_000).filter(|_| counter.passes(Duration::from_secs(second))).count();
         assert_eq!(written(5), 109);

@@ -11,11 +11,11 @@ use std::time::Duration;
 /// How long a caller waits for a file that has taken all earlier lines.
 const TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a caller waits for the line that says why the process ends.
-const LAST_TIMEOUT: Duration = Duration::from_secs(2);
+const FATAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes of lines that wait for the file.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// The way to the thread, which runs until the process ends.
+/// A handle to the writer thread, which runs until the process exits.
 pub(super) struct Writer(Arc<Shared>);
 
 #[derive(Default)]
@@ -31,9 +31,9 @@ struct State {
     /// The bytes of all lines that were ever queued, and of those that are written.
     queued_bytes: u64,
     written_bytes: u64,
-    /// Whether a caller has waited in vain, and the thread has not caught up since.
-    hangs: bool,
-    lines_missing: u64,
+    /// Whether a caller has timed out, and the thread has not caught up since.
+    is_stalled: bool,
+    lines_dropped: u64,
 }
 
 impl Writer {
@@ -49,33 +49,33 @@ impl Writer {
 
                 MutexGuard::unlocked(&mut state, || lines.iter().for_each(|line| write(line)));
                 state.written_bytes = end;
-                state.hangs &= !state.lines.is_empty();
+                state.is_stalled &= !state.lines.is_empty();
                 shared.written.notify_all();
             }
         })?;
         Ok(writer)
     }
 
-    /// Writes a line, or leaves it out. `is_last` says that the process ends after it. `gap` makes the line that says how
+    /// Writes a line, or leaves it out. `is_fatal` says that the process ends after it. `gap` makes the line that says how
     /// many are missing.
-    pub(super) fn write(&self, line: &[u8], is_last: bool, gap: impl FnOnce(u64) -> String) {
+    pub(super) fn write(&self, line: &[u8], is_fatal: bool, gap: impl FnOnce(u64) -> String) {
         let mut state = self.0.state.lock();
-        if state.queued_bytes - state.written_bytes >= QUEUED_BYTES_MAX as u64 && !is_last {
-            state.lines_missing += 1;
+        if state.queued_bytes - state.written_bytes >= QUEUED_BYTES_MAX as u64 && !is_fatal {
+            state.lines_dropped += 1;
             return;
         }
 
-        let missing = std::mem::take(&mut state.lines_missing);
+        let missing = std::mem::take(&mut state.lines_dropped);
         for line in (missing > 0).then(|| gap(missing).into_bytes()).into_iter().chain([line.to_vec()]) {
             state.queued_bytes += line.len() as u64;
             state.lines.push(line);
         }
         self.0.queued.notify_one();
 
-        if is_last || !state.hangs {
-            let (end, timeout) = (state.queued_bytes, if is_last { LAST_TIMEOUT } else { TIMEOUT });
+        if is_fatal || !state.is_stalled {
+            let (end, timeout) = (state.queued_bytes, if is_fatal { FATAL_TIMEOUT } else { TIMEOUT });
             self.0.written.wait_while_for(&mut state, |state| state.written_bytes < end, timeout);
-            state.hangs |= state.written_bytes < end;
+            state.is_stalled |= state.written_bytes < end;
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
         assert!(taken.iter().take(4).all(|written| written == line));
 
         let mut state = writer.0.state.lock();
-        writer.0.written.wait_while(&mut state, |state| state.hangs);
+        writer.0.written.wait_while(&mut state, |state| state.is_stalled);
         drop(state);
         writer.write(b"next", false, |count| format!("{count} missing"));
         assert_eq!(taken.iter().take(2).collect::<Vec<_>>(), [&b"3 missing"[..], b"next"]);

@@ -3,89 +3,84 @@
 use super::Counter;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Over how long rates are taken at the least.
+/// The minimum interval over which rates are measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Raft's messages that carry the log, in one direction.
+/// Counts Raft's append messages in one direction.
 #[derive(Debug, Default)]
 pub struct Appends {
-    /// How many.
     pub messages: Counter,
-    /// Their bytes.
     pub bytes: Counter,
 }
 
-/// The same in a second.
+/// Append messages and bytes per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Rate {
-    /// How many.
     pub messages: f64,
-    /// Their bytes.
     pub bytes: f64,
 }
 
 impl Appends {
-    /// Counts one.
     pub fn count(&self, bytes: usize) {
         self.messages.increment();
         self.bytes.add(bytes as u64);
     }
 }
 
-/// The rate of one direction.
+/// Computes the rate of one direction from successive samples of its counters.
 #[derive(Debug, Default)]
-struct Pace {
+struct RateMeter {
     messages: u64,
     bytes: u64,
     rate: Rate,
 }
 
-impl Pace {
-    fn take(&mut self, appends: &Appends, passed: Duration) {
+impl RateMeter {
+    fn sample(&mut self, appends: &Appends, elapsed: Duration) {
         let (messages, bytes) = (appends.messages.get(), appends.bytes.get());
-        let each_second = |now: u64, before: u64| (now - before) as f64 / passed.as_secs_f64();
+        let each_second = |now: u64, before: u64| (now - before) as f64 / elapsed.as_secs_f64();
         let rate = Rate { messages: each_second(messages, self.messages), bytes: each_second(bytes, self.bytes) };
         *self = Self { messages, bytes, rate };
     }
 }
 
-/// What is seen by looking from time to time.
+/// The statistics of `/v2/stats/self` that are updated by periodic sampling.
 #[derive(Debug)]
 pub struct OwnView {
     /// When the member started.
     pub started: SystemTime,
-    /// The last leader; 0: none yet.
+    /// The last known leader, or 0 if there has been none.
     pub leader: u64,
-    /// Since when it leads.
+    /// When this member first saw that leader.
     pub leader_since: SystemTime,
-    looked: Instant,
-    sent: Pace,
-    received: Pace,
+    sampled: Instant,
+    sent: RateMeter,
+    received: RateMeter,
 }
 
 impl Default for OwnView {
     fn default() -> Self {
         let started = SystemTime::now();
         let (sent, received) = Default::default();
-        Self { started, leader: 0, leader_since: started, looked: Instant::now(), sent, received }
+        Self { started, leader: 0, leader_since: started, sampled: Instant::now(), sent, received }
     }
 }
 
 impl OwnView {
-    /// Looks again; `leader` is 0 while there is none.
-    pub fn look(&mut self, leader: u64, sent: &Appends, received: &Appends) {
+    /// Takes a sample. `leader` is 0 while there is none.
+    pub fn sample(&mut self, leader: u64, sent: &Appends, received: &Appends) {
         if leader != 0 && leader != self.leader {
             (self.leader, self.leader_since) = (leader, SystemTime::now());
         }
-        let passed = self.looked.elapsed();
-        if passed >= RATE_INTERVAL {
-            self.looked = Instant::now();
-            self.sent.take(sent, passed);
-            self.received.take(received, passed);
+        let elapsed = self.sampled.elapsed();
+        if elapsed >= RATE_INTERVAL {
+            self.sampled = Instant::now();
+            self.sent.sample(sent, elapsed);
+            self.received.sample(received, elapsed);
         }
     }
 
-    /// Of what was sent, and what was received.
+    /// Returns the send rate and the receive rate.
     pub fn rates(&self) -> [Rate; 2] {
         [self.sent.rate, self.received.rate]
     }
@@ -97,22 +92,22 @@ mod tests {
 
     #[test]
     fn rates_are_of_what_is_new() {
-        let (mut pace, appends) = (Pace::default(), Appends::default());
+        let (mut pace, appends) = (RateMeter::default(), Appends::default());
         appends.count(100);
         appends.count(300);
-        pace.take(&appends, Duration::from_secs(2));
+        pace.sample(&appends, Duration::from_secs(2));
         assert_eq!(pace.rate, Rate { messages: 1.0, bytes: 200.0 });
-        pace.take(&appends, Duration::from_secs(2));
+        pace.sample(&appends, Duration::from_secs(2));
         assert_eq!(pace.rate, Rate::default());
     }
 
     #[test]
     fn the_last_leader_stays_while_there_is_none() {
         let (mut view, none) = (OwnView::default(), Appends::default());
-        view.look(7, &none, &none);
+        view.sample(7, &none, &none);
         let since = view.leader_since;
-        view.look(0, &none, &none);
-        view.look(7, &none, &none);
+        view.sample(0, &none, &none);
+        view.sample(7, &none, &none);
         assert_eq!((view.leader, view.leader_since), (7, since));
     }
 }

@@ -5,17 +5,17 @@
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Versions at the most: more are not named.
+/// Maximum number of versions that the gauge lists.
 const VERSIONS_MAX: usize = 64;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub struct ClusterVersions {
     seen: Mutex<BTreeSet<String>>,
 }
 
 impl ClusterVersions {
-    /// Notes the current version (`major.minor`, not empty); all of them, and which one is current.
+    /// Records the current version, which is a non-empty `major.minor`. Returns all known versions, and for each whether it
+    /// is current.
     pub fn see(&self, current: &str) -> Vec<(String, bool)> {
         let mut seen = self.seen.lock();
         if seen.len() < VERSIONS_MAX {

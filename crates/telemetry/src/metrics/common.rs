@@ -23,7 +23,7 @@ pub fn client_memory(out: &mut Exposition, loads: &Loads) {
         .show_each(kinds.map(|(name, bytes)| (label("kind", name), bytes as u64)));
 }
 
-/// What any process of this program can say of itself. `tasks`: those of its clients' threads.
+/// Writes the metrics of the process. `tasks` is the number of tasks on the client threads.
 pub fn figures(out: &mut Exposition, tasks: usize) {
     let figures = process::figures();
     out.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.")

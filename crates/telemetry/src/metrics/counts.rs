@@ -37,7 +37,7 @@ macro_rules! counted {
         }
 
         impl $group {
-            /// Writes all of it into the page.
+            /// Writes all metrics of this group into the page.
             pub fn show(&self, out: &mut Exposition) {
                 $(self.$field.show($name, $help, out);)*
             }
@@ -48,7 +48,7 @@ macro_rules! counted {
 }
 
 counted! {
-    /// What is counted under one name each.
+    /// The member's metrics that have no labels.
     Counts {
         client_connections: Gauge, "quorate_client_connections",
             "Client connections that are open.";
@@ -135,7 +135,7 @@ counted! {
 }
 
 counted! {
-    /// Of reading everything in the background.
+    /// The counters of the scrub.
     ScrubCounters {
         broken: Counter, "quorate_scrub_broken_total",
             "Passes that ended at a corrupt record.";
@@ -147,7 +147,7 @@ counted! {
 }
 
 counted! {
-    /// Of what other members gave to repair this one's data, or to bring it up to date.
+    /// The counters of the data that other members sent to repair this member or to bring it up to date.
     RepairCounters {
         bytes: Counter, "quorate_repair_record_bytes_total",
             "Bytes of records that other members sent for that.";
@@ -161,7 +161,7 @@ counted! {
 }
 
 counted! {
-    /// Of spans.
+    /// The counters of exported and dropped spans.
     SpanCounters {
         dropped: Counter, "quorate_trace_spans_dropped_total",
             "Spans lost because their queue was full or the collector did not take them.";
@@ -171,7 +171,7 @@ counted! {
 }
 
 counted! {
-    /// How long the log's disk takes.
+    /// The latencies of writes and syncs of the write-ahead log.
     DiskTimes {
         sync_seconds: Histogram(0.001, 14), "etcd_disk_wal_fsync_duration_seconds",
             "The latency distributions of fsync called by WAL.";

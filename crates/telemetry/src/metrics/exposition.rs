@@ -77,7 +77,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &str, histogram: &Hist
     write_number(text, &format!("{name}_count"), labels, count);
 }
 
-/// What a metric may be. Prometheus' numbers are floating.
+/// A type that converts to a Prometheus value, which is a float.
 pub trait Value {
     fn value(&self) -> f64;
 }

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Between two rows.
+/// The interval between two rows.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// An hour.
 const ROWS_MAX: usize = 360;
@@ -40,7 +40,7 @@ impl MetricsHistory {
     }
 }
 
-/// What was counted until a look.
+/// A sample of the cumulative counters.
 struct Totals {
     requests: u64,
     failed: u64,
@@ -75,7 +75,8 @@ fn buckets<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Vec<(f64,
     sum
 }
 
-/// The 99th percentile of what was counted between two looks, as Prometheus estimates it. `None`: nothing was.
+/// Returns the 99th percentile of the values between two samples, as Prometheus estimates it, or `None` if there were no
+/// values.
 fn percentile_99(before: &[(f64, u64)], after: &[(f64, u64)]) -> Option<f64> {
     let grown: Vec<(f64, u64)> =
         before.iter().zip(after).map(|(before, after)| (after.0, after.1.saturating_sub(before.1))).collect();
@@ -92,11 +93,11 @@ fn percentile_99(before: &[(f64, u64)], after: &[(f64, u64)]) -> Option<f64> {
     None
 }
 
-/// Adds a row every ten seconds for as long as the member runs, and looks how much room there is on the disk of its data.
+/// Adds a row every ten seconds for as long as the member runs, and updates the free space of the data directory's disk.
 pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, directory: PathBuf) {
     let mut before = Totals::of(&metrics);
     loop {
-        // On a thread that may wait: a disk that hangs holds nothing else up.
+        // Use a blocking thread, so that a hanging disk does not stall other tasks.
         let directory = directory.clone();
         let free = tokio::task::spawn_blocking(move || {
             rustix::fs::statvfs(&directory).map(|disk| disk.f_bavail * disk.f_frsize)
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_is_of_what_happened_between_two_looks() {
+    fn a_percentile_covers_the_values_between_two_samples() {
         let histogram = Histogram::exponential(1.0, 2.0, 3);
         histogram.observe_times(100.0, 1_000);
         let before = buckets([&histogram]);

@@ -90,7 +90,7 @@ pub struct MethodCounters {
     pub messages_received: Counter,
     pub messages_sent: Counter,
     pub handled: [Counter; Code::COUNT],
-    /// Of calls that went well, in seconds; filled for the requests that etcd times.
+    /// The latency of successful calls. It is recorded only for the requests that etcd times.
     pub succeeded_seconds: Histogram,
     /// Of calls that failed, in seconds.
     pub failed_seconds: Histogram,
@@ -108,7 +108,8 @@ pub struct ApplyTimes {
     pub failed_seconds: Histogram,
 }
 
-/// Which stream of clients broke while it was read. What goes out is the connection's: it fails with the connection.
+/// The kind of client stream that failed to receive. Send failures are not counted here, because they are failures of the
+/// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamFailure {
     WatchReceive,
@@ -135,7 +136,7 @@ pub struct ClientVersions {
     unknown: [Counter; 2],
 }
 
-/// Different versions told apart at the most; all others count as unknown.
+/// Maximum number of distinct client versions. All further ones count as unknown.
 const CLIENT_VERSIONS_MAX: usize = 16;
 
 /// The name of a client that does not tell its version.
@@ -163,20 +164,20 @@ impl ClientVersions {
     }
 }
 
-/// All that is counted. One per server.
+/// All metrics of a server.
 #[derive(Debug)]
 pub struct Metrics {
     methods: Vec<MethodCounters>,
     pub client_versions: ClientVersions,
     pub peers: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
     pub cluster_versions: ClusterVersions,
-    /// What has one name each.
+    /// The metrics that have no labels.
     pub counts: Counts,
     /// To other members.
     pub appends_sent: Appends,
     /// From other members.
     pub appends_received: Appends,
-    /// Looked at twice a second.
+    /// It is sampled twice a second.
     pub own_view: Mutex<OwnView>,
     /// Writes and syncs of the log's files.
     pub wal_times: Arc<DiskTimes>,
@@ -184,18 +185,18 @@ pub struct Metrics {
     pub backend_commit_seconds: Histogram,
     /// By the number of the command's kind.
     pub apply_times: Vec<ApplyTimes>,
-    /// Answers about keys of the v2 API: those that did what was asked, and the others.
+    /// The numbers of successful and of failed v2 key requests.
     pub v2_requests: [Counter; 2],
-    /// Ranges that were answered, seconds until the answer or its first piece.
+    /// The time of range requests until the response or its first chunk.
     pub range_times: ApplyTimes,
     /// Transactions that could write nothing, seconds until their answer.
     pub reading_txn_times: ApplyTimes,
-    /// Of reading everything in the background.
+    /// The counters of the scrub.
     pub scrub: ScrubCounters,
     /// Of repairing single records.
     pub repair: RepairCounters,
     pub stream_failures: [Counter; StreamFailure::ALL.len()],
-    /// Pages of metrics asked for.
+    /// The number of requests for the metrics page.
     pub scrapes: Counter,
     /// Spans that were sent to the collector, and those that were lost.
     pub spans: SpanCounters,
@@ -203,7 +204,7 @@ pub struct Metrics {
     pub wal_latest_microseconds: Gauge,
     /// Promotions through this member that were refused.
     pub refused_promotions: RefusedPromotions,
-    /// What the last hour was like.
+    /// The dashboard's time series of the last hour.
     pub history: history::MetricsHistory,
     /// By page and check; both are names of this program.
     pub health_checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
@@ -274,7 +275,7 @@ impl Metrics {
         }
     }
 
-    /// Writes what has one name each into the page.
+    /// Writes the metrics that have no labels into the page.
     pub fn show(&self, out: &mut Exposition) {
         self.counts.show(out);
         self.scrub.show(out);
@@ -308,7 +309,7 @@ impl Metrics {
         self.stream_failures[failure as usize].increment();
     }
 
-    /// A check of a page came to a result.
+    /// Records the result of a health check.
     pub fn checked(&self, page: &'static str, check: &'static str, healthy: bool) {
         let mut checks = self.health_checks.lock();
         let results = checks.entry((page, check)).or_default();
@@ -316,9 +317,9 @@ impl Metrics {
         *if healthy { &mut results.successes } else { &mut results.failures } += 1;
     }
 
-    /// Looks who leads, and how much of the log goes from member to member.
+    /// Samples the leader and the rates of append messages for `/v2/stats/self`.
     pub fn look(&self, leader: u64) {
-        self.own_view.lock().look(leader, &self.appends_sent, &self.appends_received);
+        self.own_view.lock().sample(leader, &self.appends_sent, &self.appends_received);
     }
 
     /// The counters of a member; resolve once per connection.

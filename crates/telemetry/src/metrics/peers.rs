@@ -29,7 +29,8 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    /// Counts one that is under way until the answer is ended or dropped, which is a failure.
+    /// Counts a transfer as in flight until the result is dropped. It counts as failed unless [`Transfer::succeeded`] is
+    /// called.
     pub fn begin(&self) -> Transfer<'_> {
         self.inflight.add(1);
         Transfer { transfers: self, started: std::time::Instant::now(), ended: false }
@@ -63,14 +64,13 @@ impl Drop for Transfer<'_> {
     }
 }
 
-/// Round trips in figures that do not forget: for `/v2/stats/leader`. Milliseconds.
+/// Statistics of all round trips since the start, in milliseconds, for `/v2/stats/leader`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RoundTrips {
     /// How many were measured.
     pub count: u64,
     /// The newest.
     pub current_ms: f64,
-    /// Of all.
     pub average_ms: f64,
     /// The shortest; 0 before the first.
     pub minimum_ms: f64,
@@ -80,7 +80,6 @@ pub struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Counts one.
     pub fn observe(&mut self, took: Duration) {
         let took_ms = took.as_secs_f64() * 1e3;
         self.minimum_ms = if self.count == 0 { took_ms } else { self.minimum_ms.min(took_ms) };
@@ -92,7 +91,6 @@ impl RoundTrips {
         self.average_square += (took_ms * took_ms - self.average_square) * share;
     }
 
-    /// How far they lie apart.
     pub fn standard_deviation_ms(&self) -> f64 {
         (self.average_square - self.average_ms * self.average_ms).max(0.0).sqrt()
     }
@@ -115,7 +113,7 @@ pub struct PeerCounters {
     pub active: Gauge,
     /// Seconds from a probe to its answer.
     pub round_trip_seconds: Histogram,
-    /// The same in figures.
+    /// The same round trips as summary statistics.
     pub round_trips: Mutex<RoundTrips>,
     /// How far its clock is ahead of this member's; negative: behind.
     pub clock_ahead_microseconds: Gauge,

@@ -4,7 +4,7 @@
 
 use super::Counter;
 
-/// What a caller is told, and how etcd's metric calls it.
+/// Pairs of the error message that the caller gets, and the reason in etcd's metric.
 const REASONS: [(&str, &str); 4] = [
     (
         "etcdserver: can only promote a learner member which is in sync with leader",
@@ -18,10 +18,9 @@ const REASONS: [(&str, &str); 4] = [
     ),
 ];
 
-/// The reason of all that has nothing to do with the learner, such as a cluster without a leader.
+/// The reason for every failure that has nothing to do with the learner, such as a cluster without a leader.
 const OTHER: &str = "other";
 
-/// See the module.
 #[derive(Debug, Default)]
 pub struct RefusedPromotions {
     known: [Counter; REASONS.len()],
@@ -29,13 +28,13 @@ pub struct RefusedPromotions {
 }
 
 impl RefusedPromotions {
-    /// A caller was told this message instead.
+    /// Counts a promotion that was refused with this error message.
     pub fn count(&self, message: &str) {
         let counter = REASONS.iter().position(|(told, _)| *told == message).map_or(&self.other, |at| &self.known[at]);
         counter.increment();
     }
 
-    /// Reasons that occurred, each with how often.
+    /// Returns each reason that has occurred, with its count.
     pub fn occurring(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let names = REASONS.iter().map(|(_, name)| *name).chain([OTHER]);
         names.zip(self.known.iter().chain([&self.other]).map(Counter::get)).filter(|(_, count)| *count > 0)

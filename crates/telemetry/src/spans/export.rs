@@ -18,21 +18,21 @@ use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;
 
-/// OpenTelemetry's variables for what the collector wants to be told with each request, a key for example: `NAME=VALUE`s with
-/// commas in between.
+/// OpenTelemetry's environment variables for the headers of each export, such as an API key. They hold comma-separated
+/// `NAME=VALUE` pairs.
 const HEADER_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
-/// Spans of one request at the most.
+/// Maximum number of spans in one export request.
 const BATCH_SPANS_MAX: usize = 512;
-/// A message of the collector at the most, bytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// How long spans gather.
-const GATHER: Duration = Duration::from_secs(5);
+/// Maximum size of a response from the collector.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// How long a batch waits for more spans.
+const BATCH_DELAY: Duration = Duration::from_secs(5);
 /// Longest wait for the collector, from the connection to its answer.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for what is left when the server stops.
+/// The timeout of the last export, when the server stops.
 const LAST_EXPORT_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Sends spans until the server stops; then what is left, if that is quick.
+/// Exports spans until the server stops, and then makes one quick attempt to export the rest.
 pub async fn run(
     config: TracingConfig,
     mut spans: Receiver<Span>,
@@ -53,7 +53,7 @@ pub async fn run(
             _ = stopped.wait_for(|stopped| *stopped) => break,
         }
         tokio::select! {
-            () = gather(&mut spans, &mut batch) => {}
+            () = fill_batch(&mut spans, &mut batch) => {}
             _ = stopped.wait_for(|stopped| *stopped) => break,
         }
         exporter.export(&mut batch, EXPORT_TIMEOUT).await;
@@ -69,8 +69,8 @@ pub async fn run(
 }
 
 /// Waits for more until a request is full or time is up.
-async fn gather(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
-    let deadline = tokio::time::Instant::now() + GATHER;
+async fn fill_batch(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
+    let deadline = tokio::time::Instant::now() + BATCH_DELAY;
     while batch.len() < BATCH_SPANS_MAX {
         match tokio::time::timeout_at(deadline, spans.recv()).await {
             Ok(Some(span)) => batch.push(span),
@@ -79,7 +79,7 @@ async fn gather(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
     }
 }
 
-/// What cannot be a header is passed over. Values are secrets: they are in no line of the log.
+/// Parses the headers, and skips invalid ones. The values are secrets, and are never logged.
 fn headers(given: &str) -> HeaderMap {
     let pairs = given.split(',').filter_map(|pair| pair.split_once('='));
     let headers = pairs.filter_map(|(name, value)| {
@@ -94,7 +94,7 @@ struct Exporter {
     headers: HeaderMap,
     metrics: Arc<Metrics>,
     connection: Option<Sender>,
-    /// What is told once, not with each request.
+    /// The last error, so that a repeated error is logged only once.
     last_error: String,
 }
 
@@ -143,7 +143,7 @@ impl Exporter {
         request.headers_mut().extend(self.headers.clone());
         let response = connection.send_request(request).await.context("the request broke")?;
         let answer = async {
-            let mut messages = CallResponse::new(response)?.messages(ANSWER_BYTES_MAX);
+            let mut messages = CallResponse::new(response)?.messages(RESPONSE_BYTES_MAX);
             while messages.next().await?.is_some() {}
             Ok(())
         };

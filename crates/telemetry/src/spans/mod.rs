@@ -1,9 +1,9 @@
 //! Spans of calls for a collector of traces (`--enable-distributed-tracing`), in OpenTelemetry's terms.
 //!
-//! Owns the choice which calls have a span, and the bounded queue to the exporter. The exporter is this crate's own, a
-//! request of three nested messages over hyper, which is linked anyway: OpenTelemetry's crates bring some thirty more and
-//! a second gRPC stack for it. The invariants: a call never waits for the collector; without the flag a call costs one
-//! look at an empty option; a span holds names and times, never a key or a value.
+//! This module decides which calls are sampled, and owns the bounded queue to the exporter. The exporter sends three nested
+//! messages over hyper, because OpenTelemetry's crates would add some thirty dependencies and a second gRPC stack.
+//! Invariants: a call never waits for the collector. Without the flag, a call only tests an empty option. A span holds names
+//! and times, never a key or a value.
 
 mod export;
 mod otlp;
@@ -34,14 +34,14 @@ pub struct TracingConfig {
     pub server: (String, u16),
 }
 
-/// Spans that wait for the exporter at the most; more are dropped and counted.
+/// Maximum number of spans that wait for the exporter. Further spans are dropped and counted.
 const QUEUE_SPANS_MAX: usize = 2_048;
-/// Requests of which `--distributed-tracing-sampling-rate` is counted.
+/// The denominator of `--distributed-tracing-sampling-rate`.
 const SAMPLING_SCALE: u64 = 1_000_000;
 /// The header of the W3C's trace context.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Who began a trace, as a caller tells it.
+/// The caller's trace context, from the `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Parent {
     trace_id: [u8; 16],
@@ -73,14 +73,14 @@ enum Subject {
 /// Decides which calls have a span.
 #[derive(Debug)]
 pub struct Tracer {
-    /// Of 2^63 traces that begin here this many are sampled.
+    /// A new trace is sampled if 63 random bits of its id are below this number.
     sampled_below: u64,
     queue: Sender<Span>,
     metrics: Arc<Metrics>,
 }
 
 impl Tracer {
-    /// A tracer, and what the exporter is to take the spans from.
+    /// Returns a tracer, and the receiver from which the exporter reads its spans.
     pub fn new(config: &TracingConfig, metrics: Arc<Metrics>) -> (Self, Receiver<Span>) {
         let (queue, spans) = channel(QUEUE_SPANS_MAX);
         let share = (1 << 63) / SAMPLING_SCALE;
@@ -91,8 +91,8 @@ impl Tracer {
         (Self { sampled_below, queue, metrics }, spans)
     }
 
-    /// A call begins: its span, if it is to have one. A caller's own trace is followed as the caller says; else one
-    /// begins here, by chance.
+    /// Starts the span of a call, or returns `None` if the call is not sampled. A caller's trace context decides that.
+    /// Without one, the sampling rate decides.
     pub fn begin(self: &Arc<Self>, method: Method, traceparent: Option<&[u8]>) -> Option<Box<OpenSpan>> {
         let parent = traceparent.and_then(parse_traceparent);
         let trace_id = match parent {
@@ -119,7 +119,7 @@ impl Tracer {
     }
 }
 
-/// The span of a call that goes on.
+/// The span of a call in progress.
 #[derive(Debug)]
 pub struct OpenSpan {
     tracer: Arc<Tracer>,
@@ -132,15 +132,15 @@ pub struct OpenSpan {
 }
 
 impl OpenSpan {
-    /// Where the parts of the call are told.
+    /// Returns the recorder for the call's stages.
     pub fn stages(&self) -> Arc<Stages> {
         self.stages.clone()
     }
 
-    /// The call is over: its span goes to the exporter, behind those of its parts.
+    /// Ends the call. Queues the spans of its stages for the exporter, and then its own span.
     pub fn end(self, code: Code) {
-        let stages::Known { operation, stages, mut events } = self.stages.take();
-        // What was refused for its form never was an operation.
+        let stages::Recorded { operation, stages, mut events } = self.stages.take();
+        // A request that failed validation gets no span for its operation.
         let was_refused = code == Code::InvalidArgument && events.is_empty();
         let operation = operation.filter(|_| !was_refused);
         let part = |stage: &stages::Stage, span_id, parent_span_id, events| Span {
@@ -181,7 +181,7 @@ fn now_nanoseconds() -> u64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()).unsigned_abs()
 }
 
-/// `00-<trace id>-<span id>-<flags>`, in small hex. A later version may go on behind that.
+/// Parses `00-<trace id>-<span id>-<flags>`, in lower-case hexadecimal. A later version may have more parts.
 fn parse_traceparent(value: &[u8]) -> Option<Parent> {
     let mut parts = std::str::from_utf8(value).ok()?.split('-');
     let version: [u8; 1] = hex(parts.next()?)?;

@@ -10,16 +10,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Stages of one call at the most; a call that proposes again and again (a lock) shows its first ones.
+/// Maximum number of stages of one call. A call that proposes repeatedly, such as a lock, shows only its first ones.
 const STAGES_MAX: usize = 32;
-/// Commands that are followed at a time.
+/// Maximum number of commands that are traced at once.
 const COMMANDS_MAX: usize = 1_024;
 
 /// etcd's name of the wait for a linearizable read.
 pub const READ_BARRIER: &str = "agreement among raft nodes before linearized reading";
 /// etcd's events around a command.
 const PROPOSED: &str = "Send raft proposal";
-const ANSWERED: &str = "Receive raft result";
+const RESULT_RECEIVED: &str = "Receive raft result";
 
 tokio::task_local! {
     static CURRENT: Arc<Stages>;
@@ -40,20 +40,20 @@ pub(super) struct Event {
     pub(super) nanoseconds: u64,
 }
 
-/// What is known of one call.
+/// Records the stages and events of one call.
 #[derive(Debug, Default)]
 pub struct Stages {
-    known: Mutex<Known>,
+    recorded: Mutex<Recorded>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct Recorded {
     pub(super) operation: Option<Stage>,
     pub(super) stages: Vec<Stage>,
     pub(super) events: Vec<Event>,
 }
 
-impl Known {
+impl Recorded {
     fn stage(&mut self, name: &'static str, begin_nanoseconds: u64, end_nanoseconds: u64) {
         if self.stages.len() < STAGES_MAX {
             self.stages.push(Stage { name, begin_nanoseconds, end_nanoseconds });
@@ -68,17 +68,18 @@ impl Known {
 }
 
 impl Stages {
-    /// Runs what answers the call: whatever is told meanwhile belongs to it. `operation`: etcd's name of what it does.
-    pub async fn run<T>(self: Arc<Self>, operation: Option<&'static str>, answer: impl Future<Output = T>) -> T {
+    /// Runs the call's handler, and attributes the stages that it records to this call. `operation` is etcd's name for the
+    /// work.
+    pub async fn run<T>(self: Arc<Self>, operation: Option<&'static str>, handler: impl Future<Output = T>) -> T {
         let begin_nanoseconds = now_nanoseconds();
-        let answer = CURRENT.scope(self.clone(), answer).await;
+        let result = CURRENT.scope(self.clone(), handler).await;
         let end_nanoseconds = now_nanoseconds();
-        self.known.lock().operation = operation.map(|name| Stage { name, begin_nanoseconds, end_nanoseconds });
-        answer
+        self.recorded.lock().operation = operation.map(|name| Stage { name, begin_nanoseconds, end_nanoseconds });
+        result
     }
 
-    pub(super) fn take(&self) -> Known {
-        std::mem::take(&mut self.known.lock())
+    pub(super) fn take(&self) -> Recorded {
+        std::mem::take(&mut self.recorded.lock())
     }
 }
 
@@ -97,14 +98,14 @@ pub struct OpenStage {
 
 impl Drop for OpenStage {
     fn drop(&mut self) {
-        self.stages.known.lock().stage(self.name, self.begin_nanoseconds, now_nanoseconds());
+        self.stages.recorded.lock().stage(self.name, self.begin_nanoseconds, now_nanoseconds());
     }
 }
 
-/// The times of one command; 0: not reached, or at another member.
+/// The timestamps of one command. A timestamp is 0 if the step was not reached, or happened on another member.
 #[derive(Clone, Copy, Debug)]
-struct Instants {
-    handed_on: u64,
+struct CommandTimes {
+    submitted: u64,
     taken: u64,
     applying: u64,
     applied: u64,
@@ -114,47 +115,47 @@ struct Instants {
 #[derive(Debug, Default)]
 pub struct FollowedCommands {
     count: AtomicUsize,
-    moments: Mutex<HashMap<u64, Instants>>,
+    times: Mutex<HashMap<u64, CommandTimes>>,
 }
 
 impl FollowedCommands {
     /// Follows a command from here on, if its call is sampled.
     pub fn follow(self: &Arc<Self>, id: u64) -> Option<Box<FollowedCommand>> {
         let stages = CURRENT.try_with(Arc::clone).ok()?;
-        let handed_on = now_nanoseconds();
-        let mut moments = self.moments.lock();
-        if moments.len() >= COMMANDS_MAX {
+        let submitted = now_nanoseconds();
+        let mut times = self.times.lock();
+        if times.len() >= COMMANDS_MAX {
             return None;
         }
-        moments.insert(id, Instants { handed_on, taken: 0, applying: 0, applied: 0 });
-        self.count.store(moments.len(), Ordering::Release);
-        drop(moments);
+        times.insert(id, CommandTimes { submitted, taken: 0, applying: 0, applied: 0 });
+        self.count.store(times.len(), Ordering::Release);
+        drop(times);
         Some(Box::new(FollowedCommand { commands: self.clone(), stages, id }))
     }
 
-    /// Consensus took these commands up.
+    /// Records that the node has taken these commands from its mailbox.
     pub fn taken(&self, ids: impl IntoIterator<Item = u64>) {
-        self.record(ids, |moments, now| moments.taken = now);
+        self.record(ids, |times, now| times.taken = now);
     }
 
     /// The entry that holds these commands was applied, which took this long.
     pub fn applied(&self, ids: impl IntoIterator<Item = u64>, took: std::time::Duration) {
         let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        self.record(ids, |moments, now| {
-            moments.applying = now.saturating_sub(nanoseconds);
-            moments.applied = now;
+        self.record(ids, |times, now| {
+            times.applying = now.saturating_sub(nanoseconds);
+            times.applied = now;
         });
     }
 
-    fn record(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut Instants, u64)) {
+    fn record(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut CommandTimes, u64)) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
         let now = now_nanoseconds();
-        let mut moments = self.moments.lock();
+        let mut times = self.times.lock();
         for id in ids {
-            if let Some(moments) = moments.get_mut(&id) {
-                note(moments, now);
+            if let Some(times) = times.get_mut(&id) {
+                note(times, now);
             }
         }
     }
@@ -170,23 +171,23 @@ pub struct FollowedCommand {
 impl Drop for FollowedCommand {
     fn drop(&mut self) {
         let now = now_nanoseconds();
-        let mut all = self.commands.moments.lock();
-        let moments = all.remove(&self.id);
+        let mut all = self.commands.times.lock();
+        let times = all.remove(&self.id);
         self.commands.count.store(all.len(), Ordering::Release);
         drop(all);
-        let Some(Instants { handed_on, taken, applying, applied }) = moments else { return };
-        let mut known = self.stages.known.lock();
-        known.event(PROPOSED, handed_on);
-        known.event(ANSWERED, now);
+        let Some(CommandTimes { submitted, taken, applying, applied }) = times else { return };
+        let mut recorded = self.stages.recorded.lock();
+        recorded.event(PROPOSED, submitted);
+        recorded.event(RESULT_RECEIVED, now);
         // A stage begins where the one before it ended; what was not reached is not shown.
         for (name, begin, end) in [
-            ("queue", handed_on, taken),
+            ("queue", submitted, taken),
             ("log", taken, applying),
             ("apply", applying, applied),
             ("deliver", applied, now),
         ] {
             if begin > 0 && end > 0 {
-                known.stage(name, begin, end.max(begin));
+                recorded.stage(name, begin, end.max(begin));
             }
         }
     }
@@ -212,16 +213,16 @@ mod tests {
             drop(followed);
             drop(stage(READ_BARRIER).expect("sampled"));
         }));
-        let known = stages.take();
-        let operation = known.operation.expect("an operation");
+        let recorded = stages.take();
+        let operation = recorded.operation.expect("an operation");
         assert_eq!(operation.name, "put");
-        let names: Vec<&str> = known.stages.iter().map(|stage| stage.name).collect();
+        let names: Vec<&str> = recorded.stages.iter().map(|stage| stage.name).collect();
         assert_eq!(names, ["queue", "log", "apply", "deliver", READ_BARRIER]);
-        for pair in known.stages[..4].windows(2) {
+        for pair in recorded.stages[..4].windows(2) {
             assert!(pair[0].begin_nanoseconds <= pair[0].end_nanoseconds);
             assert_eq!(pair[0].end_nanoseconds, pair[1].begin_nanoseconds.max(pair[0].end_nanoseconds));
         }
-        assert_eq!(known.events.iter().map(|event| event.name).collect::<Vec<_>>(), [PROPOSED, ANSWERED]);
+        assert_eq!(recorded.events.iter().map(|event| event.name).collect::<Vec<_>>(), [PROPOSED, RESULT_RECEIVED]);
         assert_eq!(commands.count.load(Ordering::Relaxed), 0);
     }
 
@@ -253,7 +254,7 @@ mod tests {
             assert_eq!(followed.len(), COMMANDS_MAX);
             commands.taken(0..COMMANDS_MAX as u64);
         }));
-        let known = stages.take();
-        assert_eq!((known.stages.len(), known.events.len()), (STAGES_MAX, STAGES_MAX));
+        let recorded = stages.take();
+        assert_eq!((recorded.stages.len(), recorded.events.len()), (STAGES_MAX, STAGES_MAX));
     }
 }

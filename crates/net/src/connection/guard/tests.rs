@@ -21,7 +21,7 @@ fn pings_are_counted_as_grpc_go_counts_them() {
     busy.received(head(HEADERS, 4, 1));
     assert!((0..100).all(|number| busy.allows(at(5 * number))));
     assert!(busy.allows(at(496)) && busy.allows(at(497)), "two strikes");
-    busy.was_sent(head(DATA, 0, 1));
+    busy.record_sent(head(DATA, 0, 1));
     assert!(busy.allows(at(498)) && busy.allows(at(499)) && busy.allows(at(500)), "what was sent forgives");
     assert!(!busy.allows(at(501)));
 
@@ -30,12 +30,12 @@ fn pings_are_counted_as_grpc_go_counts_them() {
     ended.received(head(HEADERS, 5, 1));
     ended.received(head(HEADERS, 5, 3));
     ended.received(head(RST_STREAM, 0, 3));
-    ended.was_sent(head(HEADERS, END_STREAM, 1));
+    ended.record_sent(head(HEADERS, END_STREAM, 1));
     assert!(ended.streams.is_empty());
 }
 
 #[test]
-fn what_is_incomplete_is_held() {
+fn an_incomplete_frame_is_buffered() {
     let headers = [0, 0, 2, HEADERS, 4, 0, 0, 0, 1, 0x83, 0x82];
     let data = [0, 0, 4, DATA, 0, 0, 0, 0, 1, 1, 2, 3, 4];
     let mut wire = [PREFACE, &headers[..], &data[..]].concat();
@@ -51,10 +51,10 @@ fn what_is_incomplete_is_held() {
         (data_at + 11, data_at + 11),
     ] {
         let mut inbound = Inbound::new(PingPolicy::new(Duration::ZERO));
-        let as_it_is = |complete| Some(Looked { complete, incomplete_at: complete, is_more: false });
-        assert_eq!(inbound.look(&mut wire[..cut]), as_it_is(complete), "cut at {cut}");
+        let as_it_is = |complete| Some(Scanned { complete, incomplete_at: complete, has_unscanned: false });
+        assert_eq!(inbound.scan(&mut wire[..cut]), as_it_is(complete), "cut at {cut}");
         let rest = wire.len() - complete;
-        assert_eq!(inbound.look(&mut wire[complete..]), as_it_is(rest), "cut at {cut}");
+        assert_eq!(inbound.scan(&mut wire[complete..]), as_it_is(rest), "cut at {cut}");
     }
 }
 
@@ -170,7 +170,7 @@ async fn a_held_ping_is_kept_from_the_library_and_answered_by_the_guard() {
 /// What is ready on the thread runs between a few hundred calls, however many a client begins at once.
 #[tokio::test]
 async fn others_run_while_calls_begin() {
-    const CALLS: usize = 20 * CALLS_A_TURN;
+    const CALLS: usize = 20 * CALLS_PER_YIELD;
     let head = [0, 0, 1, HEADERS, 4, 0, 0, 0, 1, 0x82];
     let wire = [PREFACE, &head.repeat(CALLS)].concat();
     let mut guard = Guard::new(tokio::io::join(&wire[..], tokio::io::sink()), Duration::ZERO);

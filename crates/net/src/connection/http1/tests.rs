@@ -137,7 +137,7 @@ async fn a_request_may_come_in_pieces() {
 /// A client may send further requests behind a v2 watch. The bytes that hyper has not read must survive the end of the watch:
 /// without them the rest of a value would be read as a request.
 #[tokio::test]
-async fn nothing_is_lost_behind_an_answer_that_lasts() {
+async fn no_request_is_lost_after_a_streaming_response() {
     let value = "x".repeat(9_000);
     let large = format!("PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: 9000\r\n\r\n{value}");
     // More than hyper reads at once.

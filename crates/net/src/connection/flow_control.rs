@@ -1,9 +1,9 @@
 //! Makes large requests wait in the client, by HTTP/2's flow control, while the memory for them is scarce.
 //!
-//! A client sends its simultaneous requests interleaved, so none is complete before nearly all have arrived. Leaving
-//! some unread would not help: they would use up the connection's window, and stop the others too. So the client is
-//! told a narrow window for each stream, and a stream that needs more is widened when there is room. The HTTP/2 library
-//! has no windows for single streams, and takes all of them to be wide.
+//! A client sends its simultaneous requests interleaved, so none is complete before nearly all have arrived. Leaving some
+//! unread would not help: they would use up the connection's window, and stop the others too. So the server announces a
+//! narrow window for each stream, and widens a stream that needs more when the budget allows it. The HTTP/2 library cannot
+//! set the window of a single stream, and assumes that all of them are wide.
 
 use super::STREAM_WINDOW_BYTES;
 use super::frames::{DATA, END_STREAM, HEAD_BYTES, HEADERS, Head, RST_STREAM};
@@ -21,13 +21,14 @@ const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
 /// The window with which a stream begins. It is HTTP/2's default, and etcd's.
 const NARROW_BYTES: u32 = 65_535;
-/// Without room, a connection's large requests are let in one after the other. A slow one holds up the next for so long.
-const LONE_WAIT_MAX: Duration = Duration::from_millis(250);
-/// A client that takes a frame of this size is reading a large answer.
+/// While memory is scarce, a connection's large requests are admitted one at a time. A slow one delays the next by at most
+/// this.
+const SERIAL_WAIT_MAX: Duration = Duration::from_millis(250);
+/// A client that accepts a frame of this size is reading a large response.
 const LARGE_FRAME_BYTES: usize = 16_000;
 
 /// The flow control of one connection's requests.
-pub(super) struct Intake {
+pub(super) struct FlowControl {
     connection: Opened,
     is_announced: bool,
     /// The streams that have sent data, and have more to send.
@@ -36,24 +37,26 @@ pub(super) struct Intake {
     waiting: BTreeSet<u32>,
     /// How many streams have ended while they waited. The next oldest are about to, so for each the newest goes first.
     expired: usize,
-    /// The streams that need one and are being answered. Their handlers take one message at a time, so they do not wait.
-    conversing: Vec<u32>,
-    /// The stream that was let in without room, until it is answered.
-    lone: Option<(u32, Pin<Box<Sleep>>)>,
+    /// The streams that need a wide window and whose response has begun. Their handlers read one message at a time, so they
+    /// are widened at once.
+    responding: Vec<u32>,
+    /// The stream that was admitted without a permit, and the time for which it blocks the next one. Cleared when the stream
+    /// closes.
+    serial: Option<(u32, Pin<Box<Sleep>>)>,
 }
 
 #[derive(Default)]
 struct Stream {
     received: usize,
-    is_answered: bool,
-    /// The room for what the client may still send.
-    _invited: Option<MemoryPermit>,
+    has_response: bool,
+    /// The permit for the bytes that the client may still send.
+    _permit: Option<MemoryPermit>,
 }
 
-impl Intake {
+impl FlowControl {
     pub(super) fn new(connection: Opened) -> Self {
-        let (streams, waiting, conversing) = Default::default();
-        Self { connection, is_announced: false, streams, waiting, expired: 0, conversing, lone: None }
+        let (streams, waiting, responding) = Default::default();
+        Self { connection, is_announced: false, streams, waiting, expired: 0, responding, serial: None }
     }
 
     pub(super) fn connection(&self) -> &Opened {
@@ -73,19 +76,20 @@ impl Intake {
         Some(frame)
     }
 
-    /// Notes a frame of the client. `is_open` tells whether its stream is.
+    /// Records a frame from the client. `is_open` returns whether the frame's stream is open.
     pub(super) fn received(&mut self, head: Head, is_open: impl FnOnce() -> bool) {
         match head.kind {
             RST_STREAM => self.close(head.stream),
             DATA | HEADERS if head.has(END_STREAM) => self.forget(head.stream),
             DATA if is_open() => {
-                // The stream asks at half of its window, so that it rarely has to stop.
+                // A stream needs a wide window once it has used half of the narrow one, so that the client rarely has to
+                // stop.
                 let (stream, half) = (self.streams.entry(head.stream).or_default(), NARROW_BYTES as usize / 2);
-                let asks = stream.received < half && stream.received + head.length >= half;
+                let needs_window = stream.received < half && stream.received + head.length >= half;
                 stream.received = stream.received.saturating_add(head.length);
-                if asks && stream.is_answered {
-                    self.conversing.push(head.stream);
-                } else if asks {
+                if needs_window && stream.has_response {
+                    self.responding.push(head.stream);
+                } else if needs_window {
                     self.waiting.insert(head.stream);
                 }
             }
@@ -93,7 +97,7 @@ impl Intake {
         }
     }
 
-    /// Notes a frame of the server.
+    /// Records a frame from the server.
     pub(super) fn sent(&mut self, head: Head) {
         if head.kind == DATA && head.length >= LARGE_FRAME_BYTES {
             self.connection.note_read();
@@ -104,8 +108,8 @@ impl Intake {
             DATA | HEADERS if head.has(END_STREAM) => self.close(head.stream),
             DATA | HEADERS => {
                 if let Some(stream) = self.streams.get_mut(&head.stream) {
-                    (stream.is_answered, stream._invited) = (true, None);
-                    self.conversing.extend(self.waiting.take(&head.stream));
+                    (stream.has_response, stream._permit) = (true, None);
+                    self.responding.extend(self.waiting.take(&head.stream));
                 }
             }
             _ => {}
@@ -121,29 +125,29 @@ impl Intake {
     fn close(&mut self, stream: u32) {
         self.expired += usize::from(self.waiting.contains(&stream));
         self.forget(stream);
-        self.lone.take_if(|(lone, _)| *lone == stream);
+        self.serial.take_if(|(serial, _)| *serial == stream);
     }
 
-    /// Appends the frames that widen the streams which may go on. Wakes the task when another one may.
+    /// Appends a WINDOW_UPDATE frame for each stream that may continue. Wakes the task when the next stream may.
     pub(super) fn widen(&mut self, cx: &mut Context<'_>, frames: &mut BytesMut) {
         let mut widen = |stream: u32| {
             frames.put_slice(&[0, 0, 4, WINDOW_UPDATE, 0]);
             frames.put_u32(stream);
             frames.put_u32(STREAM_WINDOW_BYTES - NARROW_BYTES);
         };
-        self.conversing.drain(..).for_each(&mut widen);
+        self.responding.drain(..).for_each(&mut widen);
 
         while let Some(&next) = if self.expired > 0 { self.waiting.last() } else { self.waiting.first() } {
-            let invited = self.connection.invite(STREAM_WINDOW_BYTES as usize);
-            if invited.is_none() {
-                if self.lone.as_mut().is_some_and(|(_, wait)| wait.as_mut().poll(cx).is_pending()) {
+            let permit = self.connection.try_reserve_window(STREAM_WINDOW_BYTES as usize);
+            if permit.is_none() {
+                if self.serial.as_mut().is_some_and(|(_, wait)| wait.as_mut().poll(cx).is_pending()) {
                     return;
                 }
-                self.lone = Some((next, Box::pin(sleep(LONE_WAIT_MAX))));
+                self.serial = Some((next, Box::pin(sleep(SERIAL_WAIT_MAX))));
             }
 
             self.waiting.remove(&next);
-            self.streams.get_mut(&next).expect("a waiting stream is known")._invited = invited;
+            self.streams.get_mut(&next).expect("a waiting stream is known")._permit = permit;
             self.expired = self.expired.saturating_sub(1);
             widen(next);
         }
@@ -157,34 +161,34 @@ mod tests {
     use crate::load::Loads;
     use std::task::Waker;
 
-    fn widened(intake: &mut Intake) -> Vec<u32> {
+    fn widened(flow_control: &mut FlowControl) -> Vec<u32> {
         let mut frames = BytesMut::new();
-        intake.widen(&mut Context::from_waker(Waker::noop()), &mut frames);
+        flow_control.widen(&mut Context::from_waker(Waker::noop()), &mut frames);
         frames.chunks(HEAD_BYTES + 4).map(|frame| Head::read(frame.first_chunk().unwrap()).stream).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_room_large_requests_go_one_after_the_other() {
+    async fn large_requests_are_serialized_while_memory_is_scarce() {
         let connection = Loads::new().unattributed();
         let held = connection.hold_request(200 << 20);
-        let mut intake = Intake::new(connection);
+        let mut flow_control = FlowControl::new(connection);
         let frame = |kind, flags, stream| Head { length: 16_384, kind, flags, stream };
         for stream in [1, 3, 5, 7, 9, 11, 13, 15].repeat(3) {
-            intake.received(frame(DATA, 0, stream), || true);
+            flow_control.received(frame(DATA, 0, stream), || true);
         }
-        assert_eq!(widened(&mut intake), [1]);
+        assert_eq!(widened(&mut flow_control), [1]);
 
-        intake.received(frame(DATA, END_STREAM, 1), || true);
-        intake.sent(frame(HEADERS, 0, 9));
-        assert_eq!(widened(&mut intake), [9], "a watch does not wait");
+        flow_control.received(frame(DATA, END_STREAM, 1), || true);
+        flow_control.sent(frame(HEADERS, 0, 9));
+        assert_eq!(widened(&mut flow_control), [9], "a watch does not wait");
 
-        intake.sent(frame(HEADERS, END_STREAM, 1));
-        assert_eq!(widened(&mut intake), [3]);
-        tokio::time::advance(2 * LONE_WAIT_MAX).await;
-        assert_eq!(widened(&mut intake), [5], "a request that hangs stops no other");
+        flow_control.sent(frame(HEADERS, END_STREAM, 1));
+        assert_eq!(widened(&mut flow_control), [3]);
+        tokio::time::advance(2 * SERIAL_WAIT_MAX).await;
+        assert_eq!(widened(&mut flow_control), [5], "a request that hangs stops no other");
 
-        intake.received(frame(RST_STREAM, 0, 7), || true);
+        flow_control.received(frame(RST_STREAM, 0, 7), || true);
         drop(held);
-        assert_eq!(widened(&mut intake), [15, 11, 13], "the oldest has expired");
+        assert_eq!(widened(&mut flow_control), [15, 11, 13], "the oldest has expired");
     }
 }

@@ -11,32 +11,32 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
-/// How long a reader that has always read is waited for.
+/// How long a write waits for a reader that has not stalled yet.
 const TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-/// A pipe that is ready has room for so much: a write of more could wait.
-const PIECE_BYTES: usize = 4_096;
+/// A writable pipe accepts this many bytes. A larger write could block.
+const CHUNK_BYTES: usize = 4_096;
 
 #[derive(Debug)]
-pub(super) struct ReadOutput {
+pub(super) struct PipeOutput {
     file: File,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The end of a line whose beginning is out.
+    /// The unwritten rest of a partly written line.
     rest: Vec<u8>,
-    stands_still: bool,
-    lines_missing: u64,
+    is_stalled: bool,
+    lines_dropped: u64,
 }
 
-impl ReadOutput {
+impl PipeOutput {
     /// Writes through another descriptor of the same output.
     pub(super) fn new(output: &impl AsFd) -> io::Result<Self> {
         let output_fd = output.as_fd();
-        // A terminal that is ready may have room for one byte. Opened anew it is one that nobody else writes to, and can be
-        // told not to wait.
+        // A writable terminal may accept only one byte. Reopen it to get a private file description, which can be made
+        // non-blocking without an effect on other writers.
         let opened = output_fd.is_terminal().then(|| {
             let path = format!("/proc/self/fd/{}", output_fd.as_raw_fd());
             OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path).ok()
@@ -48,61 +48,61 @@ impl ReadOutput {
         Ok(Self { file, state: Mutex::default() })
     }
 
-    /// Writes a line, or leaves it out. `gap`: the line that says how many are missing.
+    /// Writes a line, or drops it if the reader has stalled. `gap` returns the line that reports the number of dropped lines.
     pub(super) fn write(&self, line: &[u8], gap: impl FnOnce(u64) -> String) {
         let mut state = self.state.lock();
         let begun = std::mem::take(&mut state.rest);
         let mut sent = self.send(&mut state, &begun);
-        if sent == Sent::Nothing {
+        if sent == Written::Nothing {
             state.rest = begun;
         }
-        if sent == Sent::Whole && state.lines_missing > 0 {
-            let gap = gap(state.lines_missing);
+        if sent == Written::Whole && state.lines_dropped > 0 {
+            let gap = gap(state.lines_dropped);
             sent = self.send(&mut state, gap.as_bytes());
-            if sent != Sent::Nothing {
-                state.lines_missing = 0;
+            if sent != Written::Nothing {
+                state.lines_dropped = 0;
             }
         }
-        let sent = if sent == Sent::Whole { self.send(&mut state, line) } else { Sent::Nothing };
-        if sent == Sent::Nothing {
-            state.lines_missing += 1;
+        let sent = if sent == Written::Whole { self.send(&mut state, line) } else { Written::Nothing };
+        if sent == Written::Nothing {
+            state.lines_dropped += 1;
         }
-        state.stands_still = sent != Sent::Whole;
+        state.is_stalled = sent != Written::Whole;
     }
 
-    /// Writes as much as the reader takes, and keeps the rest of what was begun.
-    fn send(&self, state: &mut State, text: &[u8]) -> Sent {
+    /// Writes as much as the reader accepts, and keeps the rest of a partly written text.
+    fn send(&self, state: &mut State, text: &[u8]) -> Written {
         let mut left = text;
         while !left.is_empty() {
-            let timeout = if state.stands_still { &NO_WAIT } else { &TIMEOUT };
-            // The signal of a CPU profile must not pass for a reader that stands still.
+            let timeout = if state.is_stalled { &NO_WAIT } else { &TIMEOUT };
+            // The signal of a CPU profile must not be mistaken for a stalled reader.
             let polled = retry_on_intr(|| poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(timeout)));
             let is_ready = matches!(polled, Ok(1..));
-            let piece = &left[..left.len().min(PIECE_BYTES)];
-            match if is_ready { (&self.file).write(piece) } else { Err(ErrorKind::WouldBlock.into()) } {
+            let chunk = &left[..left.len().min(CHUNK_BYTES)];
+            match if is_ready { (&self.file).write(chunk) } else { Err(ErrorKind::WouldBlock.into()) } {
                 Ok(written) => left = &left[written..],
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    state.stands_still = true;
+                    state.is_stalled = true;
                     if left.len() == text.len() {
-                        return Sent::Nothing;
+                        return Written::Nothing;
                     }
                     state.rest = left.to_vec();
-                    return Sent::Begun;
+                    return Written::Partial;
                 }
-                // Nobody will read it, and there is nowhere to say so.
-                Err(_) => return Sent::Whole,
+                // The output is broken, and the error cannot be logged.
+                Err(_) => return Written::Whole,
             }
         }
-        Sent::Whole
+        Written::Whole
     }
 }
 
 /// How much of a text the reader took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sent {
+enum Written {
     Whole,
-    Begun,
+    Partial,
     Nothing,
 }
 
@@ -113,10 +113,10 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn a_reader_that_stands_still_misses_lines_and_learns_how_many() {
+    fn a_stalled_reader_gets_the_count_of_dropped_lines() {
         const LINES: usize = 3_000;
         let (reader, writer) = pipe().expect("a pipe");
-        let output = ReadOutput::new(&writer).expect("another descriptor");
+        let output = PipeOutput::new(&writer).expect("another descriptor");
         drop(writer);
         let gap = |count| format!("{count} missing\n");
         let line = |number: usize| format!("{number} {}\n", "x".repeat(100));

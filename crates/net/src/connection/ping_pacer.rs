@@ -21,15 +21,15 @@ const SENT_BYTES_MAX: usize = 32 << 10;
 
 /// The answers of one connection.
 #[derive(Default)]
-pub(super) struct Pongs {
+pub(super) struct PingPacer {
     /// When the previous ping was answered.
-    answered: Option<Instant>,
+    acknowledged: Option<Instant>,
     /// The bytes of data that were sent since then.
     sent_bytes: usize,
     held: Option<(Ping, Pin<Box<Sleep>>)>,
 }
 
-impl Pongs {
+impl PingPacer {
     /// Notes a data frame of the server.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.sent_bytes = self.sent_bytes.saturating_add(bytes);
@@ -43,10 +43,10 @@ impl Pongs {
 
         // A ping that follows no data is no measurement.
         let now = Instant::now();
-        let due = self.answered.map(|answered| answered + INTERVAL);
+        let due = self.acknowledged.map(|acknowledged| acknowledged + INTERVAL);
         match due.filter(|&due| now < due && (1..SENT_BYTES_MAX).contains(&self.sent_bytes)) {
             Some(due) => self.held = Some((ping, Box::pin(sleep_until(due)))),
-            None => (self.answered, self.sent_bytes) = (Some(now), 0),
+            None => (self.acknowledged, self.sent_bytes) = (Some(now), 0),
         }
         self.held.is_some()
     }
@@ -58,7 +58,7 @@ impl Pongs {
 
         frames.put_slice(&[0, 0, ping.len() as u8, PING, ACK, 0, 0, 0, 0]);
         frames.put_slice(&ping);
-        (self.answered, self.sent_bytes) = (Some(Instant::now()), 0);
+        (self.acknowledged, self.sent_bytes) = (Some(Instant::now()), 0);
     }
 }
 
@@ -67,15 +67,15 @@ mod tests {
     use super::*;
     use std::task::Waker;
 
-    fn released(pongs: &mut Pongs) -> Vec<u8> {
+    fn released(pongs: &mut PingPacer) -> Vec<u8> {
         let mut frames = BytesMut::new();
         pongs.release(&mut Context::from_waker(Waker::noop()), &mut frames);
         frames.to_vec()
     }
 
     /// Returns a connection that holds the second of two pings, each of which followed a small reply.
-    fn holding() -> Pongs {
-        let mut pongs = Pongs::default();
+    fn holding() -> PingPacer {
+        let mut pongs = PingPacer::default();
         pongs.sent(100);
         assert!(!pongs.hold([1; 8]));
         pongs.sent(100);
@@ -100,7 +100,7 @@ mod tests {
     async fn other_pings_are_answered_at_once() {
         assert!(!holding().hold([3; 8]), "a keepalive beside the measurement");
 
-        let mut pongs = Pongs::default();
+        let mut pongs = PingPacer::default();
         assert!(!pongs.hold([1; 8]) && !pongs.hold([2; 8]), "without data");
         pongs.sent(SENT_BYTES_MAX);
         assert!(!pongs.hold([3; 8]), "during a large reply");

@@ -1,7 +1,7 @@
 //! Escapes each `#` in the target of an HTTP/1 request for a v2 key, before hyper sees it.
 //!
-//! At etcd the sign belongs to the key. hyper would cut the path there, and the request would change another key.
-//! Only heads are changed. After a request whose end is not plain to see, all further bytes pass as they are.
+//! In etcd, the `#` is a part of the key. hyper would cut the path there, and the request would change another key. Only
+//! request heads are changed. After a request of unknown length, all further bytes pass unchanged.
 
 use crate::socket::forward_writes;
 use bytes::{Buf, BytesMut};
@@ -15,7 +15,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 32;
 const ALL: usize = usize::MAX;
 
-pub(super) struct NumberSigns<S> {
+pub(super) struct HashEscaper<S> {
     stream: S,
     /// Bytes that were read and not passed on.
     held: BytesMut,
@@ -23,7 +23,7 @@ pub(super) struct NumberSigns<S> {
     passing: usize,
 }
 
-impl<S> NumberSigns<S> {
+impl<S> HashEscaper<S> {
     pub(super) fn new(stream: S) -> Self {
         Self { stream, held: BytesMut::new(), passing: 0 }
     }
@@ -55,7 +55,7 @@ fn body_length(headers: &[httparse::Header<'_>]) -> Option<usize> {
     find("content-length").map_or(Some(0), |header| str::from_utf8(header.value).ok()?.parse().ok())
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for NumberSigns<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HashEscaper<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, held, passing } = self.get_mut();
         loop {
@@ -91,7 +91,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for NumberSigns<S> {
     }
 }
 
-forward_writes!(NumberSigns<S>: Self { stream, .. } => stream);
+forward_writes!(HashEscaper<S>: Self { stream, .. } => stream);
 
 #[cfg(test)]
 mod tests {
@@ -110,7 +110,7 @@ mod tests {
         let sent = wire("#");
         for cut in 0..sent.len() {
             let ((first, second), mut seen) = (sent.as_bytes().split_at(cut), String::new());
-            NumberSigns::new(AsyncReadExt::chain(first, second)).read_to_string(&mut seen).await.unwrap();
+            HashEscaper::new(AsyncReadExt::chain(first, second)).read_to_string(&mut seen).await.unwrap();
             assert_eq!(seen, wire("%23"), "cut at {cut}");
         }
     }
