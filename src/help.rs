@@ -63,15 +63,15 @@ pub(crate) fn unknown_command(word: &str) -> String {
     let advice = if recovery_guide::is_sought_by(word) {
         format!("\n\n{GUIDE}")
     } else if word == "snapshot" {
-        format!("{}\n{GUIDE}", did_you_mean(&meant_by(word)))
+        format!("{}\n{GUIDE}", did_you_mean(&suggestions(word)))
     } else {
-        did_you_mean(&meant_by(word))
+        did_you_mean(&suggestions(word))
     };
     format!("quorate: unknown command {word:?}{advice}\nRun 'quorate --help' for usage.\n")
 }
 
 /// Lists the tools that take a word, or else those whose names are close to it.
-fn meant_by(word: &str) -> Vec<String> {
+fn suggestions(word: &str) -> Vec<String> {
     let is_server_flag = entry::offered(&[], "").0.iter().any(|(flag, _)| flag == word);
     let takers =
         [("ctl", quorate_cli_ctl::knows(word)), ("utl", quorate_cli_utl::knows(word)), ("server", is_server_flag)];

@@ -1,11 +1,11 @@
 //! The entry point, which chooses the tool: `quorate server`, `ctl`, `utl`, `bench` and the others. Called as `etcd`,
 //! `etcdctl` or `etcdutl`, it behaves as those do, so three symbolic links make a drop-in replacement.
 
+mod completion;
 mod help;
-mod offer;
-mod process_one;
+mod pid1;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-mod static_names;
+mod static_resolver;
 
 use quorate_cli_common::{Called, Page};
 use quorate_profile::heap::Sampled;
@@ -17,16 +17,16 @@ use std::process::ExitCode;
 static ALLOCATOR: Sampled<mimalloc::MiMalloc> = Sampled(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    process_one::end_on_signals();
+    pid1::exit_on_signals();
     let report = std::panic::take_hook();
     quorate_net::thread::abort_on_panic(move |panic| {
         quorate_cli_common::output::exit_if_print_failed(panic);
         report(panic);
     });
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    static_names::use_built_in_sources();
+    static_resolver::use_built_in_sources();
 
-    // Keys and values may hold any bytes; the command line's crate knows how they travel.
+    // Keys and values may hold any bytes, so `argument` encodes those that are not UTF-8 without loss.
     let mut arguments = std::env::args_os().map(|argument| quorate_cli_common::argument(&argument));
     let program = arguments.next().unwrap_or_default();
     let mut arguments: Vec<String> = arguments.collect();
@@ -54,24 +54,24 @@ fn serve(arguments: &[String], called: entry::Called) -> i32 {
 }
 
 /// Answers a shell that completes the words of `quorate`.
-fn complete(question: &str, mut words: Vec<String>) -> i32 {
+fn complete(request: &str, mut words: Vec<String>) -> i32 {
     let (typed, before) = words.split_last().map_or(("", &[][..]), |(typed, before)| (typed.as_str(), before));
     // Some shells cannot pass an empty word.
     let typed = if typed == "\"\"" { "" } else { typed };
-    if let Some(offer) = offer::of(before, typed) {
-        print!("{}", offer.answer(question, typed));
+    if let Some(completions) = completion::complete(before, typed) {
+        print!("{}", completions.render(request, typed));
         return 0;
     }
 
-    let tool = std::mem::replace(&mut words[0], question.to_owned());
+    let tool = std::mem::replace(&mut words[0], request.to_owned());
     run(&tool, words)
 }
 
-/// Whether `--v2` stands among the flags, which it takes out, or the environment asks for it as of etcdctl.
-fn speaks_v2(arguments: &mut Vec<String>) -> bool {
+/// Returns whether `--v2` or `ETCDCTL_API=2` selects the v2 API, and removes the flag from `arguments`.
+fn take_v2_flag(arguments: &mut Vec<String>) -> bool {
     let flags = arguments.iter().take_while(|argument| *argument != "--");
-    let place = flags.into_iter().position(|argument| argument == "--v2" || argument == "--v2=true");
-    place.map(|place| arguments.remove(place)).is_some()
+    let index = flags.into_iter().position(|argument| argument == "--v2" || argument == "--v2=true");
+    index.map(|index| arguments.remove(index)).is_some()
         || std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2")
 }
 
@@ -122,7 +122,7 @@ fn write_manual(arguments: &[String]) -> i32 {
 fn run(command: &str, mut arguments: Vec<String>) -> i32 {
     match command {
         "server" => serve(&arguments, entry::Called::AsQuorate),
-        "ctl" if speaks_v2(&mut arguments) => quorate_cli_ctl_v2::main(&arguments, Called::AsQuorate),
+        "ctl" if take_v2_flag(&mut arguments) => quorate_cli_ctl_v2::main(&arguments, Called::AsQuorate),
         "ctl" => quorate_cli_ctl::main(arguments, Called::AsQuorate),
         "utl" => quorate_cli_utl::main(arguments, Called::AsQuorate),
         "backup" => quorate_cli_utl::backup_main(arguments),
@@ -136,7 +136,9 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
             serve(&arguments, entry::Called::AsQuorate)
         }
         "man" => write_manual(&arguments),
-        quorate_cli_common::QUESTION | quorate_cli_common::BRIEF_QUESTION => complete(command, arguments),
+        quorate_cli_common::COMPLETE_COMMAND | quorate_cli_common::COMPLETE_NO_DESCRIPTIONS_COMMAND => {
+            complete(command, arguments)
+        }
         "--version" | "-V" | "version" => {
             println!("{}", entry::version_text());
             0

@@ -1,11 +1,11 @@
 //! The options that the subcommands of `quorate bench` share, and their checks.
 //!
-//! The checks give a valid [`Work`] and [`Load`], so later code checks nothing again. Invariant: no options make the
+//! The checks give a valid [`Workload`] and [`Load`], so later code checks nothing again. Invariant: no options make the
 //! generator's memory or connections exceed the bounds in this file.
 
 mod kubernetes;
 
-use super::payload::{STAMP_BYTES, Shape, digits};
+use super::payload::{PayloadSpec, STAMP_BYTES, digits};
 use super::schedule::{Limit, Pace};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, ValueEnum};
@@ -37,7 +37,7 @@ pub(crate) enum Format {
 }
 
 #[derive(Subcommand, Clone, Debug)]
-pub(super) enum WorkArguments {
+pub(super) enum WorkloadArguments {
     /// Write single keys
     Put {
         #[command(flatten)]
@@ -241,8 +241,8 @@ pub(crate) struct StartArguments {
     #[arg(long = "server-argument", value_name = "ARGUMENT", allow_hyphen_values = true)]
     pub(super) server_arguments: Vec<String>,
     /// The directory for the clusters' temporary data. Choose one on the disk that you want to measure [default: the system's]
-    #[arg(long, value_name = "FOLDER")]
-    pub(super) folder: Option<PathBuf>,
+    #[arg(long = "folder", value_name = "FOLDER")]
+    pub(super) parent_directory: Option<PathBuf>,
     /// Processors that the servers run on, such as 0 or 0,2-3; start this program with `taskset -c` on others
     #[arg(long, value_name = "LIST")]
     pub(super) server_cpus: Option<String>,
@@ -252,9 +252,9 @@ pub(crate) struct StartArguments {
 }
 
 impl StartArguments {
-    /// Where the temporary directories go.
-    pub(super) fn folder(&self) -> PathBuf {
-        self.folder.clone().unwrap_or_else(std::env::temp_dir)
+    /// Returns the parent of the temporary data directories.
+    pub(super) fn parent_directory(&self) -> PathBuf {
+        self.parent_directory.clone().unwrap_or_else(std::env::temp_dir)
     }
 }
 
@@ -263,16 +263,16 @@ pub(super) fn program(path: &Path) -> Result<PathBuf, String> {
     if path.is_file() { Ok(path.to_owned()) } else { Err(format!("{} is not a file", path.display())) }
 }
 
-/// What each call does.
+/// The kind of calls that a run makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     Put,
     /// Writes key number `n` in call number `n`.
     Fill,
     Range {
         consistency: Consistency,
         extent: Extent,
-        answer: RangeContent,
+        content: RangeContent,
     },
     Txn,
     /// At least as many watchers as connections.
@@ -293,7 +293,7 @@ pub(crate) enum Work {
     Kubernetes(Kubernetes),
 }
 
-/// The Kubernetes cluster that is played.
+/// The simulated Kubernetes cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kubernetes {
     pub(crate) nodes: u64,
@@ -339,15 +339,15 @@ pub(crate) enum Preparation {
     Fill,
 }
 
-/// How much of the work there is and how it is offered. All numbers are at least 1, and `clients >= connections` unless
-/// the work is [`Work::Watch`]. The sizes of keys and values are 0 for [`Work::Kubernetes`].
+/// The amount, rate and concurrency of a workload. All numbers are at least 1, and `clients >= connections` unless the workload
+/// is [`Workload::Watch`]. The sizes of keys and values are 0 for [`Workload::Kubernetes`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Load {
     pub(crate) connections: usize,
     pub(crate) clients: usize,
     pub(crate) limit: Limit,
     pub(crate) pace: Pace,
-    pub(crate) shape: Shape,
+    pub(crate) payload_spec: PayloadSpec,
     pub(crate) preparation: Preparation,
     pub(crate) timeout: Duration,
     pub(crate) threads: usize,
@@ -360,7 +360,7 @@ enum Options<'a> {
     Kubernetes(&'a KubernetesArguments),
 }
 
-impl WorkArguments {
+impl WorkloadArguments {
     pub(super) fn endpoints(&self) -> &[String] {
         match self.options() {
             Options::Load(load) => &load.endpoints,
@@ -383,49 +383,49 @@ impl WorkArguments {
         }
     }
 
-    fn work(&self) -> Work {
+    fn workload(&self) -> Workload {
         match self {
-            Self::Put { .. } => Work::Put,
-            Self::Range { consistency, prefix, limit, count_only, .. } => Work::Range {
+            Self::Put { .. } => Workload::Put,
+            Self::Range { consistency, prefix, limit, count_only, .. } => Workload::Range {
                 consistency: consistency.consistency,
                 extent: if *prefix { Extent::Prefix { limit: *limit as i64 } } else { Extent::Key },
-                answer: if *count_only { RangeContent::Count } else { RangeContent::Pairs },
+                content: if *count_only { RangeContent::Count } else { RangeContent::Pairs },
             },
-            Self::Txn { .. } => Work::Txn,
-            Self::Watch { watchers, .. } => Work::Watch { watchers: *watchers as usize },
-            Self::WatchLatency { .. } => Work::WatchLatency,
-            Self::Lease { ttl, .. } => Work::Lease { ttl_s: *ttl as i64 },
+            Self::Txn { .. } => Workload::Txn,
+            Self::Watch { watchers, .. } => Workload::Watch { watchers: *watchers as usize },
+            Self::WatchLatency { .. } => Workload::WatchLatency,
+            Self::Lease { ttl, .. } => Workload::Lease { ttl_s: *ttl as i64 },
             Self::Mixed { reads, writes, consistency, .. } => {
-                Work::Mixed { reads: *reads, writes: *writes, consistency: consistency.consistency }
+                Workload::Mixed { reads: *reads, writes: *writes, consistency: consistency.consistency }
             }
-            Self::V2Set { .. } => Work::V2(V2Call::Set),
-            Self::V2Get { .. } => Work::V2(V2Call::Get),
-            Self::Kubernetes(cluster) => cluster.work(),
+            Self::V2Set { .. } => Workload::V2(V2Call::Set),
+            Self::V2Get { .. } => Workload::V2(V2Call::Get),
+            Self::Kubernetes(cluster) => cluster.workload(),
         }
     }
 }
 
-pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), String> {
-    let work = arguments.work();
+pub(super) fn checked_workload(arguments: &WorkloadArguments) -> Result<(Workload, Load), String> {
+    let workload = arguments.workload();
     let load = match arguments.options() {
-        Options::Load(load) => checked_load(work, load)?,
+        Options::Load(load) => checked_load(workload, load)?,
         Options::Kubernetes(cluster) => cluster.checked()?,
     };
-    Ok((work, load))
+    Ok((workload, load))
 }
 
-fn checked_load(work: Work, load: &LoadArguments) -> Result<Load, String> {
-    let clients = load.clients.unwrap_or(match work {
-        Work::Watch { .. } => 8,
-        Work::WatchLatency => 1,
+fn checked_load(workload: Workload, load: &LoadArguments) -> Result<Load, String> {
+    let clients = load.clients.unwrap_or(match workload {
+        Workload::Watch { .. } => 8,
+        Workload::WatchLatency => 1,
         _ => CLIENTS_DEFAULT,
     });
-    let (users, users_name) = match work {
-        Work::Watch { watchers } => (watchers as u64, "watchers"),
+    let (users, users_name) = match workload {
+        Workload::Watch { watchers } => (watchers as u64, "watchers"),
         _ => (clients, "clients"),
     };
-    let connections = match work {
-        Work::V2(_)
+    let connections = match workload {
+        Workload::V2(_)
             if clients > CONNECTIONS_MAX || load.connections.is_some_and(|connections| connections != clients) =>
         {
             return Err(format!(
@@ -433,7 +433,7 @@ fn checked_load(work: Work, load: &LoadArguments) -> Result<Load, String> {
                  {CONNECTIONS_MAX} clients"
             ));
         }
-        Work::V2(_) => clients,
+        Workload::V2(_) => clients,
         _ => load.connections.unwrap_or(users.min(CONNECTIONS_DEFAULT_MAX)),
     };
     if connections > users {
@@ -446,14 +446,14 @@ fn checked_load(work: Work, load: &LoadArguments) -> Result<Load, String> {
             load.key_size
         ));
     }
-    let stamped = matches!(work, Work::Watch { .. } | Work::WatchLatency);
+    let stamped = matches!(workload, Workload::Watch { .. } | Workload::WatchLatency);
     if stamped && load.value_size < STAMP_BYTES {
         return Err(format!("--value-size must be at least {STAMP_BYTES}: values carry the time they were sent"));
     }
-    if work == Work::WatchLatency && clients > load.key_space {
+    if workload == Workload::WatchLatency && clients > load.key_space {
         return Err(format!("{clients} clients need as many keys, but --key-space is {}", load.key_space));
     }
-    if matches!(work, Work::Mixed { reads: 0, writes: 0, .. }) {
+    if matches!(workload, Workload::Mixed { reads: 0, writes: 0, .. }) {
         return Err("--reads and --writes must not both be 0".to_owned());
     }
     Ok(Load {
@@ -464,7 +464,7 @@ fn checked_load(work: Work, load: &LoadArguments) -> Result<Load, String> {
             None => Limit::Calls(load.total.unwrap_or(TOTAL_DEFAULT)),
         },
         pace: if load.rate > 0.0 { Pace::PerSecond(load.rate) } else { Pace::Unpaced },
-        shape: Shape {
+        payload_spec: PayloadSpec {
             key_prefix: prefix.to_owned(),
             key_size: load.key_size as usize,
             key_space: load.key_space,
@@ -494,7 +494,7 @@ pub(super) fn endpoint_urls(endpoints: &[String], access: &Access) -> Result<Vec
     endpoints.iter().map(|endpoint| endpoint_url(endpoint, access)).collect()
 }
 
-/// `host:port`, which is spoken to over TLS if anything is said about TLS, or a URL.
+/// Converts an endpoint to a URL. A bare `host:port` gets `https` if any TLS flag is given.
 pub(super) fn endpoint_url(endpoint: &str, access: &Access) -> Result<String, String> {
     let endpoint = endpoint.trim().trim_end_matches('/');
     let (scheme, address) = match endpoint.split_once("://") {
@@ -515,7 +515,7 @@ pub(super) fn ranged(from: u64, to: u64) -> RangedU64ValueParser<u64> {
 
 pub(super) fn parse_rate(text: &str) -> Result<f64, String> {
     let rate: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    // Slower than one call in a thousand seconds is a slip, and would overflow the clock.
+    // A rate below one call in a thousand seconds is a typing error, and would overflow the clock.
     if rate == 0.0 || (0.001..=RATE_MAX).contains(&rate) {
         Ok(rate)
     } else {

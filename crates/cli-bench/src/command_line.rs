@@ -1,7 +1,7 @@
 //! The whole command line of `quorate bench`: its subcommands, its help, and the environment variables that stand for
 //! flags.
 
-use super::arguments::{Format, Load, Work, WorkArguments, checked_work, endpoint_url, endpoint_urls};
+use super::arguments::{Format, Load, Workload, WorkloadArguments, checked_workload, endpoint_url, endpoint_urls};
 use super::bulk::{self, BULK_EXAMPLES, BulkArguments};
 use super::compare::{COMPARE_EXAMPLES, CompareArguments, Plan};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -64,7 +64,7 @@ pub(crate) struct CommandLine {
 #[expect(clippy::large_enum_variant, reason = "there is one for each process")]
 enum ActionArguments {
     #[command(flatten)]
-    Work(WorkArguments),
+    Workload(WorkloadArguments),
     /// Run the same work in turn on two servers or two server programs and print the ratios
     #[command(after_help = COMPARE_EXAMPLES, subcommand_value_name = "WORK", subcommand_help_heading = "Work")]
     Compare(CompareArguments),
@@ -84,7 +84,7 @@ pub(crate) struct Request {
 
 #[derive(Debug)]
 pub(crate) enum Action {
-    Measure { work: Work, load: Load, endpoints: Vec<String> },
+    Measure { workload: Workload, load: Load, endpoints: Vec<String> },
     Compare(Plan),
     Bulk(bulk::Plan),
 }
@@ -98,10 +98,10 @@ impl Action {
     }
 }
 
-/// The flags that say which server is measured, and how it is spoken to. Those with a value come first.
+/// The flags that select the server and the credentials. Those with a value come first.
 const SERVER_FLAGS: [&str; 7] = ["endpoints", "cacert", "cert", "key", "user", "password", "insecure-skip-tls-verify"];
 
-/// The arguments with what `quorate ctl` would read from `variable`, for flags that are not given.
+/// Adds the flags that are not given and that `quorate ctl` would read from the environment (`variable`).
 fn with_variables(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut all = arguments.to_vec();
     for (position, flag) in SERVER_FLAGS.iter().enumerate() {
@@ -124,18 +124,18 @@ fn with_variables(arguments: &[String], variable: impl Fn(&str) -> Option<String
 /// Wrong usage, and the help texts, both ready to be printed.
 pub(crate) fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Result<Request, clap::Error> {
     let mut line = CommandLine::try_parse_from(arguments)?;
-    if matches!(line.action, ActionArguments::Work(_)) {
+    if matches!(line.action, ActionArguments::Workload(_)) {
         line = CommandLine::try_parse_from(with_variables(arguments, variable))?;
     }
     let refuse = |reason| CommandLine::command().error(clap::error::ErrorKind::ValueValidation, reason);
     let action = match &line.action {
-        ActionArguments::Work(arguments) => {
-            let (work, load) = checked_work(arguments).map_err(refuse)?;
+        ActionArguments::Workload(arguments) => {
+            let (workload, load) = checked_workload(arguments).map_err(refuse)?;
             let endpoints = match arguments.endpoints() {
                 [] => vec![endpoint_url(ENDPOINT_DEFAULT, &load.access).map_err(refuse)?],
                 some => endpoint_urls(some, &load.access).map_err(refuse)?,
             };
-            Action::Measure { work, load, endpoints }
+            Action::Measure { workload, load, endpoints }
         }
         ActionArguments::Compare(arguments) => Action::Compare(arguments.checked().map_err(refuse)?),
         ActionArguments::Bulk(arguments) => Action::Bulk(arguments.checked().map_err(refuse)?),

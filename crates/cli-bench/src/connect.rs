@@ -81,7 +81,7 @@ pub(crate) async fn connect(
     Ok(connections)
 }
 
-/// The user's token; None of a cluster that asks nobody who he is.
+/// Logs in, and returns the user's token. Returns `None` if authentication is disabled.
 async fn log_in(
     connection: &Connection,
     name: &str,

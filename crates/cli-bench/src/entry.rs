@@ -23,7 +23,7 @@ pub fn main(arguments: Vec<String>) -> i32 {
     let request = match parse(&arguments, |name| std::env::var(name).ok()) {
         Ok(request) => request,
         Err(error) => {
-            // The message goes where it can; its exit code says the same.
+            // If the message cannot be printed, the exit code still reports the error.
             let _ = error.print();
             return error.exit_code();
         }
@@ -38,8 +38,7 @@ pub fn main(arguments: Vec<String>) -> i32 {
 }
 
 fn run_request(request: Request) -> anyhow::Result<i32> {
-    // One thread without the hand-over between threads costs the least, which is what a generator beside its server
-    // should cost.
+    // The current-thread runtime uses the least CPU, which matters when the generator shares a machine with its server.
     let mut builder = match request.action.load().threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         threads => {
@@ -54,12 +53,12 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
     };
     runtime.block_on(async {
         match &request.action {
-            Action::Measure { work, load, endpoints } => {
-                let progress = progress(&report::describe(*work));
-                let prepared = prepare(*work, load, endpoints, &progress).await?;
+            Action::Measure { workload, load, endpoints } => {
+                let progress = progress(&report::describe(*workload));
+                let prepared = prepare(*workload, load, endpoints, &progress).await?;
                 let measurement = prepared.measure(load, endpoints, &progress).await?;
                 write_out(&report::print(&measurement, request.format))?;
-                Ok(if measurement.is_sound() { MEASURED } else { FAILED })
+                Ok(if measurement.is_valid() { MEASURED } else { FAILED })
             }
             Action::Compare(plan) => {
                 let comparison = unless_interrupted(compare::run(plan, &progress("compare"))).await?;
@@ -68,7 +67,7 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
                     Format::Markdown => compare::markdown(&comparison),
                     Format::Json => format!("{:#}\n", compare::json(&comparison)),
                 })?;
-                Ok(if comparison.is_sound() { MEASURED } else { FAILED })
+                Ok(if comparison.is_valid() { MEASURED } else { FAILED })
             }
             Action::Bulk(plan) => {
                 let found = unless_interrupted(bulk::run(plan, &progress("bulk"))).await?;

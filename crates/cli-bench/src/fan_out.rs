@@ -3,10 +3,10 @@
 //! This file reads the watch streams; the writers are ordinary clients. Each event of the run counts once for each
 //! watcher that received it. Repeated and reordered revisions are detected.
 
-use super::answers::Watches;
 use super::connect::Connection;
 use super::payload::read_stamp;
-use super::tally::Series;
+use super::recorder::CallStats;
+use super::responses::Watches;
 use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use std::collections::{HashMap, HashSet};
@@ -25,29 +25,29 @@ pub(crate) struct Stamps {
 
 /// What one watcher has seen.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct WatcherState {
     events: u64,
     mod_revision_last: i64,
 }
 
 /// What the watchers of one stream have seen.
 #[derive(Debug)]
-struct Watched {
-    by_watch: HashMap<i64, Seen>,
-    events: Series,
+struct StreamState {
+    by_watch: HashMap<i64, WatcherState>,
+    events: CallStats,
     misordered: u64,
     last_event: Option<Instant>,
 }
 
 /// The sums over all watchers.
 #[derive(Debug)]
-pub(crate) struct Delivered {
+pub(crate) struct DeliveryStats {
     /// Latencies from when a put was sent, or due, to the arrival of its event; failures are broken streams.
-    pub(crate) events: Series,
+    pub(crate) events: CallStats,
     /// Events that should have come and did not.
     pub(crate) lost: u64,
     /// The part of `lost` that belongs to broken streams. A client that resumed them might have got these events.
-    pub(crate) cut_off: u64,
+    pub(crate) lost_on_broken_streams: u64,
     /// Events whose revision was not above that of the event before.
     pub(crate) misordered: u64,
     /// When the last event came.
@@ -58,14 +58,14 @@ pub(crate) struct Delivered {
 #[derive(Debug)]
 pub(crate) struct WatchStream {
     stamps: Stamps,
-    watched: Arc<Mutex<Watched>>,
+    watched: Arc<Mutex<StreamState>>,
     watches: Watches,
 }
 
 /// The counters of all streams of a run. Other tasks read the streams.
 #[derive(Debug)]
 pub(crate) struct FanOut {
-    streams: Vec<Arc<Mutex<Watched>>>,
+    streams: Vec<Arc<Mutex<StreamState>>>,
     watchers: u64,
 }
 
@@ -79,8 +79,8 @@ impl FanOut {
         timeout: Duration,
     ) -> Result<(Self, Vec<WatchStream>), Status> {
         let mut streams = Vec::with_capacity(channels.len());
-        for (place, channel) in channels.iter().enumerate() {
-            let share = watchers / channels.len() + usize::from(place < watchers % channels.len());
+        for (index, channel) in channels.iter().enumerate() {
+            let share = watchers / channels.len() + usize::from(index < watchers % channels.len());
             let (watches, ids) = Watches::open(channel.clone(), create.clone(), share, timeout).await?;
             streams.push(WatchStream::new(watches, ids, stamps));
         }
@@ -95,13 +95,13 @@ impl FanOut {
         })
     }
 
-    /// Waits until every watcher has seen `puts` events, or until for the length of the timeout nothing came.
+    /// Waits until every watcher has seen `puts` events, or until no event has arrived for `timeout`.
     pub(crate) async fn wait_for(&self, puts: u64, timeout: Duration) {
-        /// Short beside any run; the end of a run is taken from the last event, not from here.
-        const LOOK_EVERY: Duration = Duration::from_millis(5);
+        /// This interval does not distort the result, because a run ends with its last event.
+        const POLL_INTERVAL: Duration = Duration::from_millis(5);
         let (mut before, mut since) = (self.counts().0, Instant::now());
         while before < puts.saturating_mul(self.watchers) && since.elapsed() < timeout {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let (events, broken) = self.counts();
             if broken as usize >= self.streams.len() {
                 return;
@@ -113,29 +113,35 @@ impl FanOut {
     }
 
     /// Returns the totals, given that each watcher should have received `puts` events.
-    pub(crate) fn delivered(&self, puts: u64) -> Delivered {
-        let mut sum = Delivered { events: Series::new("event"), lost: 0, cut_off: 0, misordered: 0, last_event: None };
+    pub(crate) fn delivered(&self, puts: u64) -> DeliveryStats {
+        let mut sum = DeliveryStats {
+            events: CallStats::new("event"),
+            lost: 0,
+            lost_on_broken_streams: 0,
+            misordered: 0,
+            last_event: None,
+        };
         for stream in &self.streams {
             let watched = lock(stream);
             sum.events.merge(&watched.events);
             sum.misordered += watched.misordered;
             let lost: u64 = watched.by_watch.values().map(|seen| puts.saturating_sub(seen.events)).sum();
             sum.lost += lost;
-            sum.cut_off += if watched.events.failures.count() > 0 { lost } else { 0 };
+            sum.lost_on_broken_streams += if watched.events.failures.count() > 0 { lost } else { 0 };
             sum.last_event = sum.last_event.max(watched.last_event);
         }
         sum
     }
 }
 
-fn lock(watched: &Mutex<Watched>) -> std::sync::MutexGuard<'_, Watched> {
+fn lock(watched: &Mutex<StreamState>) -> std::sync::MutexGuard<'_, StreamState> {
     watched.lock().expect("nothing panics while it counts")
 }
 
 impl WatchStream {
     fn new(watches: Watches, ids: HashSet<i64>, stamps: Stamps) -> Self {
-        let by_watch = ids.into_iter().map(|id| (id, Seen::default())).collect();
-        let watched = Watched { by_watch, events: Series::new("event"), misordered: 0, last_event: None };
+        let by_watch = ids.into_iter().map(|id| (id, WatcherState::default())).collect();
+        let watched = StreamState { by_watch, events: CallStats::new("event"), misordered: 0, last_event: None };
         Self { stamps, watched: Arc::new(Mutex::new(watched)), watches }
     }
 
@@ -150,7 +156,7 @@ impl WatchStream {
     }
 }
 
-impl Watched {
+impl StreamState {
     fn count(&mut self, response: &WatchResponse, tag: u64, epoch: Instant) {
         let now = Instant::now();
         let now_ns = (now - epoch).as_nanos() as u64;
@@ -181,9 +187,9 @@ mod tests {
         Event { kv: Some(kv), ..Default::default() }
     }
 
-    fn watched(watches: &[i64]) -> Watched {
-        let by_watch = watches.iter().map(|id| (*id, Seen::default())).collect();
-        Watched { by_watch, events: Series::new("event"), misordered: 0, last_event: None }
+    fn watched(watches: &[i64]) -> StreamState {
+        let by_watch = watches.iter().map(|id| (*id, WatcherState::default())).collect();
+        StreamState { by_watch, events: CallStats::new("event"), misordered: 0, last_event: None }
     }
 
     #[test]
@@ -192,7 +198,7 @@ mod tests {
         let mut stream = watched(&[0, 1]);
         let response = |watch_id, events| WatchResponse { watch_id, events, ..Default::default() };
         stream.count(&response(0, vec![event(2, 7, 0), event(3, 7, 0)]), 7, started);
-        // Watcher 1 sees a stranger's event and one of two puts, and that one twice.
+        // Watcher 1 sees another writer's event, misses one of the two puts, and sees the other one twice.
         stream.count(&response(1, vec![event(1, 8, 0), event(2, 7, 0)]), 7, started);
         stream.count(&response(1, vec![event(2, 7, 0)]), 7, started);
         stream.count(&response(9, vec![event(5, 7, 0)]), 7, started);

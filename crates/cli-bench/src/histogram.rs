@@ -3,7 +3,7 @@
 //! Invariant: a bucket is never wider than 1/128 of its lowest value, so every percentile is exact to 0.8 %. The
 //! minimum, the maximum and the sum are exact.
 
-/// So many digits of a value are kept: a bucket is 1/128 of its lowest value wide at the most.
+/// The number of significant digits. With two, a bucket is at most 1/128 as wide as its lowest value.
 const DIGITS: u8 = 2;
 
 /// The largest value that a bucket can hold, about 73 minutes; larger ones are counted as this one. It bounds a

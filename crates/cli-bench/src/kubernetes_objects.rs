@@ -55,7 +55,7 @@ pub(crate) enum Kind {
 }
 
 /// What a node adds to the load for one kind.
-struct Share {
+struct KindProfile {
     name: &'static str,
     stored: u64,
     value_bytes: usize,
@@ -68,23 +68,23 @@ impl Kind {
     /// The kinds that exist before the run, and that the API servers watch.
     pub(crate) const STORED: [Self; 3] = [Self::Lease, Self::Node, Self::Pod];
 
-    fn share(self) -> Share {
+    fn profile(self) -> KindProfile {
         match self {
-            Self::Lease => Share { name: "lease", stored: 1, value_bytes: 450, write_period_s: 10 },
-            Self::Node => Share { name: "node", stored: 1, value_bytes: 8_000, write_period_s: 300 },
-            Self::Pod => Share { name: "pod", stored: 10, value_bytes: 5_000, write_period_s: 25 },
-            Self::Event => Share { name: "event", stored: 0, value_bytes: 700, write_period_s: 50 },
+            Self::Lease => KindProfile { name: "lease", stored: 1, value_bytes: 450, write_period_s: 10 },
+            Self::Node => KindProfile { name: "node", stored: 1, value_bytes: 8_000, write_period_s: 300 },
+            Self::Pod => KindProfile { name: "pod", stored: 10, value_bytes: 5_000, write_period_s: 25 },
+            Self::Event => KindProfile { name: "event", stored: 0, value_bytes: 700, write_period_s: 50 },
         }
     }
 
     fn writes_per_cycle(self) -> u64 {
-        CYCLE_S / self.share().write_period_s
+        CYCLE_S / self.profile().write_period_s
     }
 }
 
 /// How many objects a cluster of this size has before the run.
 pub(crate) fn stored_objects(nodes: u64) -> u64 {
-    Kind::STORED.iter().map(|kind| kind.share().stored * nodes).sum()
+    Kind::STORED.iter().map(|kind| kind.profile().stored * nodes).sum()
 }
 
 /// How many writes of all kinds a cluster of this size makes each second.
@@ -111,15 +111,15 @@ pub(crate) struct Objects {
 
 impl Objects {
     pub(crate) fn new(nodes: u64, key_prefix: &str, seed: u64) -> Self {
-        let writes_of = |kind: Kind| (0..kind.writes_per_cycle()).map(move |turn| (kind, turn));
+        let writes_of = |kind: Kind| (0..kind.writes_per_cycle()).map(move |ordinal| (kind, ordinal));
         let mut cycle: Vec<_> = Kind::ALL.into_iter().flat_map(writes_of).collect();
-        cycle.sort_by_key(|(kind, turn)| turn * kind.share().write_period_s);
+        cycle.sort_by_key(|(kind, ordinal)| ordinal * kind.profile().write_period_s);
         Self { nodes, key_prefix: key_prefix.to_owned(), seed, cycle }
     }
 
     /// How many objects of the kind exist before the run.
     pub(crate) fn count(&self, kind: Kind) -> u64 {
-        kind.share().stored * self.nodes
+        kind.profile().stored * self.nodes
     }
 
     /// All objects that exist before the run, kind by kind.
@@ -130,8 +130,8 @@ impl Objects {
     /// The object that write number `write` of the run changes or creates.
     pub(crate) fn written_by(&self, write: u64) -> Object {
         let length = self.cycle.len() as u64;
-        let (kind, turn) = self.cycle[(write % length) as usize];
-        let earlier = write / length * kind.writes_per_cycle() + turn;
+        let (kind, ordinal) = self.cycle[(write % length) as usize];
+        let earlier = write / length * kind.writes_per_cycle() + ordinal;
         let number = match self.count(kind) {
             0 => earlier,
             count => earlier % count * STRIDE % count,
@@ -147,20 +147,20 @@ impl Objects {
 
     /// The first key of the kind, and the key after its last.
     pub(crate) fn range(&self, kind: Kind) -> (Bytes, Bytes) {
-        let folder = self.folder(kind);
-        let end = prefix_end(folder.as_bytes());
-        (folder.into(), end.into())
+        let prefix = self.prefix(kind);
+        let end = prefix_end(prefix.as_bytes());
+        (prefix.into(), end.into())
     }
 
     /// The keys of a kind sort by their numbers.
     pub(crate) fn key(&self, Object { kind, number }: Object) -> String {
         let namespace = number / OBJECTS_PER_NAMESPACE;
-        format!("{}team-{namespace:05}/{}-{number:07}", self.folder(kind), kind.share().name)
+        format!("{}team-{namespace:05}/{}-{number:07}", self.prefix(kind), kind.profile().name)
     }
 
     /// A value for the object. Each `version` gives other bytes.
     pub(crate) fn value(&self, Object { kind, number }: Object, version: u64) -> Vec<u8> {
-        let length = kind.share().value_bytes;
+        let length = kind.profile().value_bytes;
         let mut state =
             [kind as u64, number, version].into_iter().fold(mix(self.seed), |state, part| mix(state ^ part));
         let mut value = Vec::with_capacity(length + 32);
@@ -173,8 +173,8 @@ impl Objects {
         value
     }
 
-    fn folder(&self, kind: Kind) -> String {
-        format!("{}kubernetes/{}s/", self.key_prefix, kind.share().name)
+    fn prefix(&self, kind: Kind) -> String {
+        format!("{}kubernetes/{}s/", self.key_prefix, kind.profile().name)
     }
 }
 
@@ -231,7 +231,7 @@ mod tests {
         let objects = Objects::new(10, "bench/", 0);
         for (kind, length) in [(Kind::Lease, 450), (Kind::Node, 8_000), (Kind::Pod, 5_000), (Kind::Event, 700)] {
             let values: BTreeSet<_> =
-                (0..25).map(|turn| objects.value(Object { kind, number: turn % 5 }, turn / 5)).collect();
+                (0..25).map(|ordinal| objects.value(Object { kind, number: ordinal % 5 }, ordinal / 5)).collect();
             assert_eq!(values.len(), 25, "{kind:?}");
             assert!(values.iter().all(|value| value.len() == length), "{kind:?}");
 

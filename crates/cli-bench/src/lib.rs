@@ -5,42 +5,42 @@
 //! latency or as a failure with its status. The key and kind of call number `n` depend only on the seed and `n`, so two
 //! servers get the same work.
 //!
-//! - `command_line`: the subcommands; `arguments`: their shared options, whose checks end in types that cannot be wrong
+//! - `command_line`: the subcommands; `arguments`: their shared options and their validation
 //! - `schedule`: when each call begins and when the run ends
 //! - `payload`: keys and values
-//! - `caller`: one client's calls, `v2` over the v2 API through `exchange`; `fan_out`: watchers of one prefix
-//! - `answers`: how they all wait for the server
-//! - `run`: one measured run; `tally` and `histogram`: what it counts; `report`: how that is printed
+//! - `client`: one client's calls; `v2`: the same over the v2 API, through `http1`; `fan_out`: watchers of one prefix
+//! - `responses`: timeouts and response streams
+//! - `run`: one measured run; `recorder` and `histogram`: what it counts; `report`: how that is printed
 //! - `kubernetes`: the load of a Kubernetes cluster; `prepared`: the choice between it and `run`
-//! - `compare`: the same work on two servers in turn; `bulk`: chores with much data; `spread`: their medians and ratios
+//! - `compare`: one workload on two servers in turn; `bulk`: operations on much data; `spread`: their medians and ratios
 
 // Its `print!` and `println!` replace those of the standard library, which panic on a closed pipe.
 #[macro_use]
 extern crate quorate_cli_common;
 
-mod answers;
 mod arguments;
 mod bulk;
-mod caller;
+mod client;
 mod command_line;
 mod compare;
 mod connect;
 mod entry;
-mod exchange;
 mod fan_out;
-mod figures;
 mod histogram;
+mod http1;
 mod kubernetes;
 mod kubernetes_objects;
+mod numbers;
 mod payload;
 mod prepared;
 mod progress;
+mod recorder;
 mod report;
+mod responses;
 mod run;
 mod schedule;
 mod spread;
 mod table;
-mod tally;
 mod v2;
 
 pub use entry::main;

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use quorate_store::kv::range::prefix_end;
 
-/// Values are slices of this many random bytes, from a place that differs from call to call: each put costs no copy,
-/// and no server gains by recognising a value.
+/// Values are slices of a pool of this many random bytes, at an offset that differs between calls. So a put needs no copy, and
+/// no server gains from repeated values.
 const POOL_BYTES: u64 = 1 << 20;
 
 /// The bytes at the head of a stamped value: the tag of the run and one word.
@@ -15,7 +15,7 @@ pub(crate) const STAMP_BYTES: u64 = 16;
 
 /// How keys and values are made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct PayloadSpec {
     /// What every key starts with; not empty.
     pub(crate) key_prefix: String,
     /// Bytes of each key: room for the prefix and the digits of `key_space - 1`.
@@ -31,7 +31,7 @@ pub(crate) struct Shape {
 /// Makes keys and values.
 #[derive(Debug)]
 pub(crate) struct Payload {
-    shape: Shape,
+    payload_spec: PayloadSpec,
     pool: Bytes,
 }
 
@@ -53,33 +53,33 @@ pub(crate) fn digits(number: u64) -> usize {
 }
 
 impl Payload {
-    pub(crate) fn new(shape: Shape) -> Self {
-        let words = (POOL_BYTES + shape.value_size as u64).div_ceil(8);
-        let pool = (0..words).flat_map(|word| mix(shape.seed ^ mix(word)).to_le_bytes()).collect();
-        Self { shape, pool }
+    pub(crate) fn new(payload_spec: PayloadSpec) -> Self {
+        let words = (POOL_BYTES + payload_spec.value_size as u64).div_ceil(8);
+        let pool = (0..words).flat_map(|word| mix(payload_spec.seed ^ mix(word)).to_le_bytes()).collect();
+        Self { payload_spec, pool }
     }
 
     /// A random word for call `number`; `stream` tells apart the words of one call.
     pub(crate) fn word(&self, number: u64, stream: u64) -> u64 {
-        mix(mix(self.shape.seed.wrapping_add(stream << 32)) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        mix(mix(self.payload_spec.seed.wrapping_add(stream << 32)) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
     /// Which key call `number` is about, in `0..key_space`.
     pub(crate) fn key_number(&self, number: u64) -> u64 {
-        below(self.word(number, 0), self.shape.key_space)
+        below(self.word(number, 0), self.payload_spec.key_space)
     }
 
     /// The key of that number: the prefix, then the number, padded with zeros to the key size.
     pub(crate) fn key(&self, key_number: u64) -> Bytes {
-        debug_assert!(key_number < self.shape.key_space);
-        let mut key = vec![b'0'; self.shape.key_size];
-        key[..self.shape.key_prefix.len()].copy_from_slice(self.shape.key_prefix.as_bytes());
+        debug_assert!(key_number < self.payload_spec.key_space);
+        let mut key = vec![b'0'; self.payload_spec.key_size];
+        key[..self.payload_spec.key_prefix.len()].copy_from_slice(self.payload_spec.key_prefix.as_bytes());
         let mut rest = key_number;
-        for place in key.iter_mut().rev() {
+        for digit in key.iter_mut().rev() {
             if rest == 0 {
                 break;
             }
-            *place = b'0' + (rest % 10) as u8;
+            *digit = b'0' + (rest % 10) as u8;
             rest /= 10;
         }
         key.into()
@@ -87,14 +87,14 @@ impl Payload {
 
     /// The range of all keys with the prefix: the first key and the one after the last.
     pub(crate) fn prefix_range(&self) -> (Bytes, Bytes) {
-        let prefix = self.shape.key_prefix.as_bytes();
+        let prefix = self.payload_spec.key_prefix.as_bytes();
         (Bytes::copy_from_slice(prefix), prefix_end(prefix).into())
     }
 
     /// The value that call `number` writes.
     pub(crate) fn value(&self, number: u64) -> Bytes {
         let from = below(self.word(number, 1), POOL_BYTES) as usize;
-        self.pool.slice(from..from + self.shape.value_size)
+        self.pool.slice(from..from + self.payload_spec.value_size)
     }
 
     /// A value that says which run wrote it and carries one word, see [`read_stamp`].
@@ -124,7 +124,7 @@ mod tests {
 
     fn payload(seed: u64) -> Payload {
         let key_prefix = "bench/".to_owned();
-        Payload::new(Shape { key_prefix, key_size: 12, key_space: 1000, value_size: 20, seed })
+        Payload::new(PayloadSpec { key_prefix, key_size: 12, key_space: 1000, value_size: 20, seed })
     }
 
     #[test]

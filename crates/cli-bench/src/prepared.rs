@@ -3,16 +3,16 @@
 //! Each step chooses between the Kubernetes load and the simple workloads. The steps are separate so that a comparison
 //! can read the servers' CPU time between them.
 
-use super::arguments::{Kubernetes, Load, Work};
-use super::kubernetes::{self, Stored};
+use super::arguments::{Kubernetes, Load, Workload};
+use super::kubernetes::{self, StoredObjects};
 use super::progress::Progress;
 use super::run::{self, Measurement};
 
-/// A work whose keys are in the store.
+/// A workload whose keys are in the store.
 #[derive(Debug)]
 pub(crate) enum Prepared {
-    Calls(Work),
-    Kubernetes(Kubernetes, Box<Stored>),
+    Calls(Workload),
+    Kubernetes(Kubernetes, Box<StoredObjects>),
 }
 
 /// Writes the keys that the work needs.
@@ -20,17 +20,17 @@ pub(crate) enum Prepared {
 /// # Errors
 /// No connection, a write that failed, or an interruption.
 pub(crate) async fn prepare(
-    work: Work,
+    workload: Workload,
     load: &Load,
     endpoints: &[String],
     progress: &Progress,
 ) -> anyhow::Result<Prepared> {
-    if let Work::Kubernetes(cluster) = work {
+    if let Workload::Kubernetes(cluster) = workload {
         let stored = kubernetes::fill(cluster.nodes, load, endpoints, progress).await?;
         return Ok(Prepared::Kubernetes(cluster, Box::new(stored)));
     }
-    run::prepare(work, load, endpoints, progress).await?;
-    Ok(Prepared::Calls(work))
+    run::prepare(workload, load, endpoints, progress).await?;
+    Ok(Prepared::Calls(workload))
 }
 
 impl Prepared {
@@ -45,8 +45,8 @@ impl Prepared {
         progress: &Progress,
     ) -> anyhow::Result<Measurement> {
         match self {
-            Self::Calls(work) => run::measure(work, load, endpoints, progress).await,
-            Self::Kubernetes(cluster, stored) => kubernetes::play(cluster, *stored, load, endpoints, progress).await,
+            Self::Calls(workload) => run::measure(workload, load, endpoints, progress).await,
+            Self::Kubernetes(cluster, stored) => kubernetes::measure(cluster, *stored, load, endpoints, progress).await,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The line goes to stderr, and is erased when dropped. Nothing is written unless stderr is a terminal and the user
 //! wants progress.
 
-use super::figures;
+use super::numbers;
 use quorate_go_compat::count;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -79,7 +79,7 @@ impl Drop for ProgressLine {
 }
 
 fn line(title: &str, time: Duration, done: u64, failed: u64, rate: f64) -> String {
-    let (done, rate, failed) = (count(done), figures::decimal(rate), count(failed));
+    let (done, rate, failed) = (count(done), numbers::decimal(rate), count(failed));
     format!("{title}  {} s  {done} done  {rate}/s  {failed} failed", time.as_secs())
 }
 

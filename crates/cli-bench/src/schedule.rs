@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(crate) enum Limit {
     /// This many calls have begun.
     Calls(u64),
-    /// This much time has passed; calls under way are still waited for.
+    /// This much time has passed. The run still waits for the calls in flight.
     Time(Duration),
 }
 

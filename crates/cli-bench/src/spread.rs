@@ -1,9 +1,9 @@
-//! Figures over several rounds, of one server or of two.
+//! Summarizes metrics over several rounds, for one server or for two.
 //!
-//! A ratio divides A's figure by B's of the same round, so a temporary slowdown of the machine affects both. The table
-//! shows the median of these ratios.
+//! A ratio divides A's value by B's of the same round, so a temporary slowdown of the machine affects both. The table shows the
+//! median of these ratios.
 
-use super::figures::{decimal, median};
+use super::numbers::{decimal, median};
 use super::table::Table;
 use quorate_go_compat::counted;
 use serde_json::{Value, json};
@@ -38,17 +38,17 @@ impl Spread {
     }
 }
 
-/// One line of the table.
-pub(crate) struct Line {
-    /// The figure's name with its unit.
+/// One row of the table.
+pub(crate) struct SummaryRow {
+    /// The metric's name with its unit.
     pub(crate) name: String,
-    /// The figure's spread for each server.
+    /// The metric's spread for each server.
     pub(crate) spreads: Vec<Option<Spread>>,
     pub(crate) ratio: Option<Spread>,
 }
 
-impl Line {
-    /// Builds a line from `runs`, which is indexed by server and then by round. `value` reads the figure from one run.
+impl SummaryRow {
+    /// Builds a row from `runs`, which is indexed by server and then by round. `value` reads the metric from one run.
     pub(crate) fn of<Run>(name: &str, unit: &str, runs: &[&[Run]], value: impl Fn(&Run) -> Option<f64>) -> Self {
         let ratio = |(a, b)| Some(value(a)? / value(b).filter(|b| *b != 0.0)?);
         let ratio = match runs {
@@ -61,16 +61,16 @@ impl Line {
 }
 
 /// A column for each server and, if there are two, one for their ratio.
-pub(crate) fn table(rounds: usize, names: &[&str], lines: Vec<Line>) -> Table {
+pub(crate) fn table(rounds: usize, names: &[&str], rows: Vec<SummaryRow>) -> Table {
     let rounds = counted(rounds as u64, "round");
     let mut table = match names {
         [a, b] => Table::new([&*rounds, &format!("A: {a}"), &format!("B: {b}"), "A / B"]),
         names => Table::new([&*rounds, names[0]]),
     };
-    for line in lines {
-        let ratio = (names.len() == 2).then_some(line.ratio);
-        let cells = line.spreads.into_iter().chain(ratio).map(Spread::text);
-        table.push(std::iter::once(line.name).chain(cells).collect());
+    for row in rows {
+        let ratio = (names.len() == 2).then_some(row.ratio);
+        let cells = row.spreads.into_iter().chain(ratio).map(Spread::text);
+        table.push(std::iter::once(row.name).chain(cells).collect());
     }
     table
 }

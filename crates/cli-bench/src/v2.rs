@@ -3,13 +3,13 @@
 //! Invariants: a client has one call in flight at a time, a call's number determines its request, and each call is
 //! recorded exactly once.
 
-use super::answers::within;
-use super::arguments::{Access, Load, V2Call, Work};
-use super::caller::{Shared, kinds, rest_after};
+use super::arguments::{Access, Load, V2Call, Workload};
+use super::client::{RunContext, back_off_after, call_kinds};
 use super::connect::route;
-use super::exchange::Exchange;
+use super::http1::Http1Connection;
+use super::recorder::Recorder;
+use super::responses::with_timeout;
 use super::schedule::{Schedule, Slot};
-use super::tally::Tally;
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -20,67 +20,67 @@ use quorate_net::client::tls::Tls;
 use quorate_net::grpc::status::{Code, Status};
 use std::sync::Arc;
 
-/// What values are made of: a form holds each as it is, and so does an answer.
+/// The characters of values. They need no escaping in a form or in a JSON response.
 const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// What stands before the value in a form.
-const FORM_NAME: &[u8] = b"value=";
+const FORM_VALUE_PREFIX: &[u8] = b"value=";
 
-/// Of answers that are no success: the connection goes on.
-const REFUSED: Code = Code::Unknown;
+/// The code for an HTTP error response, after which the connection stays usable.
+const HTTP_ERROR: Code = Code::Unknown;
 
 /// One client.
-pub(crate) struct V2Caller {
+pub(crate) struct V2Client {
     call: V2Call,
-    shared: Arc<Shared>,
-    tally: Arc<Tally>,
-    line: Arc<Line>,
-    /// `None` after a failure: what is left of an answer that came too late must not be taken for the next one's.
-    exchange: Option<Exchange>,
-    /// The request under way, here for its room.
+    context: Arc<RunContext>,
+    recorder: Arc<Recorder>,
+    endpoint: Arc<Endpoint>,
+    /// `None` after a failure, because the rest of a late response must not be mistaken for the next response.
+    connection: Option<Http1Connection>,
+    /// The buffer for requests, which is reused to avoid allocations.
     request: Vec<u8>,
 }
 
 /// How one server is reached.
-struct Line {
+struct Endpoint {
     target: Target,
     tls: Option<Tls>,
     /// The header lines that are the same for every request.
     headers: String,
 }
 
-impl Line {
-    async fn connect(&self) -> Result<Exchange, Status> {
+impl Endpoint {
+    async fn connect(&self) -> Result<Http1Connection, Status> {
         let stream = dial_for_http1(&self.target, self.tls.as_ref()).await;
-        stream.map(Exchange::new).map_err(broken)
+        stream.map(Http1Connection::new).map_err(unavailable)
     }
 }
 
-fn broken(error: impl ToString) -> Status {
+fn unavailable(error: impl ToString) -> Status {
     Status::new(Code::Unavailable, error.to_string())
 }
 
-/// Connects the clients, spread over the endpoints, each with a tally of its own.
-pub(crate) async fn v2_callers(
+/// Connects the clients, spread over the endpoints, each with its own recorder.
+pub(crate) async fn connect_v2_clients(
     call: V2Call,
-    shared: &Arc<Shared>,
+    context: &Arc<RunContext>,
     load: &Load,
     endpoints: &[String],
-) -> anyhow::Result<(Vec<Arc<Tally>>, Vec<V2Caller>)> {
-    let lines = lines(endpoints, &load.access)?;
-    let (mut tallies, mut callers) = (Vec::new(), Vec::new());
-    for (line, url) in lines.iter().zip(endpoints).cycle().take(load.clients) {
-        let exchange = within(load.timeout, line.connect()).await.map_err(|status| anyhow!("{}", status.message));
-        let exchange = exchange.with_context(|| format!("connecting to {url}"))?;
-        let tally = Arc::new(Tally::new(kinds(Work::V2(call))));
-        tallies.push(tally.clone());
-        let (shared, line) = (shared.clone(), line.clone());
-        callers.push(V2Caller { call, shared, tally, line, exchange: Some(exchange), request: Vec::new() });
+) -> anyhow::Result<(Vec<Arc<Recorder>>, Vec<V2Client>)> {
+    let v2_endpoints = v2_endpoints(endpoints, &load.access)?;
+    let (mut recorders, mut clients) = (Vec::new(), Vec::new());
+    for (endpoint, url) in v2_endpoints.iter().zip(endpoints).cycle().take(load.clients) {
+        let connection =
+            with_timeout(load.timeout, endpoint.connect()).await.map_err(|status| anyhow!("{}", status.message));
+        let connection = connection.with_context(|| format!("connecting to {url}"))?;
+        let recorder = Arc::new(Recorder::new(call_kinds(Workload::V2(call))));
+        recorders.push(recorder.clone());
+        let (context, endpoint) = (context.clone(), endpoint.clone());
+        clients.push(V2Client { call, context, recorder, endpoint, connection: Some(connection), request: Vec::new() });
     }
-    Ok((tallies, callers))
+    Ok((recorders, clients))
 }
 
-fn lines(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Line>>> {
+fn v2_endpoints(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Endpoint>>> {
     let route = route(endpoints, access)?;
     let authorization = match &access.user {
         Some((name, password)) => {
@@ -88,41 +88,41 @@ fn lines(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Line>>
         }
         None => String::new(),
     };
-    let line = |target: Target| {
+    let endpoint = |target: Target| {
         let headers = format!("Host: {}\r\n{authorization}", target.name);
-        Arc::new(Line { target, tls: route.tls.clone(), headers })
+        Arc::new(Endpoint { target, tls: route.tls.clone(), headers })
     };
-    Ok(route.targets.into_iter().map(line).collect())
+    Ok(route.targets.into_iter().map(endpoint).collect())
 }
 
-impl V2Caller {
+impl V2Client {
     /// Makes calls until the run is over.
     pub(crate) async fn run(mut self, schedule: Arc<Schedule>) {
         while let Some(slot) = schedule.next().await {
-            let outcome = within(self.shared.timeout, self.ask(&slot)).await;
-            if outcome.as_ref().is_err_and(|status| status.code != REFUSED) {
-                self.exchange = None;
+            let outcome = with_timeout(self.context.timeout, self.send(&slot)).await;
+            if outcome.as_ref().is_err_and(|status| status.code != HTTP_ERROR) {
+                self.connection = None;
             }
-            rest_after(self.tally.record_since(0, slot.begin, outcome)).await;
+            back_off_after(self.recorder.record_since(0, slot.begin, outcome)).await;
         }
     }
 
-    async fn ask(&mut self, slot: &Slot) -> Result<(), Status> {
+    async fn send(&mut self, slot: &Slot) -> Result<(), Status> {
         self.write_request(slot.number);
-        let exchange = match &mut self.exchange {
-            Some(exchange) => exchange,
-            none => none.insert(self.line.connect().await?),
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(self.endpoint.connect().await?),
         };
-        let answer = exchange.ask(&self.request).await.map_err(broken)?;
-        if (200..300).contains(&answer.status) {
+        let response = connection.send(&self.request).await.map_err(unavailable)?;
+        if (200..300).contains(&response.status) {
             return Ok(());
         }
-        let text = String::from_utf8_lossy(&answer.body);
-        Err(Status::new(REFUSED, format!("{}: {}", answer.status, text.trim_end())))
+        let text = String::from_utf8_lossy(&response.body);
+        Err(Status::new(HTTP_ERROR, format!("{}: {}", response.status, text.trim_end())))
     }
 
     fn write_request(&mut self, number: u64) {
-        let payload = &self.shared.payload;
+        let payload = &self.context.payload;
         let key_number = if self.call == V2Call::Fill { number } else { payload.key_number(number) };
         let request = &mut self.request;
         request.clear();
@@ -133,16 +133,16 @@ impl V2Caller {
             request.extend_from_slice(escaped(name).as_bytes());
         }
         request.extend_from_slice(b" HTTP/1.1\r\n");
-        request.extend_from_slice(self.line.headers.as_bytes());
+        request.extend_from_slice(self.endpoint.headers.as_bytes());
         if is_get {
             request.extend_from_slice(b"\r\n");
             return;
         }
         let value = payload.value(number);
-        let length = FORM_NAME.len() + value.len();
+        let length = FORM_VALUE_PREFIX.len() + value.len();
         let head = format!("Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {length}\r\n\r\n");
         request.extend_from_slice(head.as_bytes());
-        request.extend_from_slice(FORM_NAME);
+        request.extend_from_slice(FORM_VALUE_PREFIX);
         request.extend(value.iter().map(|byte| CHARACTERS[usize::from(byte % 64)]));
     }
 }

@@ -6,7 +6,7 @@ mod samples;
 
 use crate::child::{status_text, terminate};
 use crate::interrupt::Interrupt;
-use crate::loopback::{Seat, seats};
+use crate::loopback::{LocalMember, allocate_ports};
 use crate::output;
 use anyhow::{Context, anyhow};
 use std::fs::File;
@@ -33,16 +33,16 @@ Flags:
 /// The flags, for a shell that completes them.
 pub const FLAGS: &[&str] = &["--empty"];
 
-/// Where clients find the members, if nobody else is there.
+/// The members' client ports, if they are free.
 const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
 /// How long the members may take to find each other.
-const START_LIMIT: Duration = Duration::from_secs(30);
-/// Between two looks whether a member is ready.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// How long a member that ended stays away: time to see that the others go on.
-const AWAY: Duration = Duration::from_secs(15);
-/// How long a member that was asked to end may take.
-const END_LIMIT: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a member that has exited stays down, so that the user can see the others continue.
+const RESTART_DELAY: Duration = Duration::from_secs(15);
+/// How long a member may take to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the demonstration; `program` is how the user called this one. Returns the exit code.
 pub fn main(program: &str, arguments: &[String]) -> i32 {
@@ -71,10 +71,10 @@ pub fn main(program: &str, arguments: &[String]) -> i32 {
     }
 }
 
-/// A directory that goes with its owner.
-struct Directory(PathBuf);
+/// A temporary directory that is removed when dropped.
+struct TempDirectory(PathBuf);
 
-impl Directory {
+impl TempDirectory {
     fn new() -> anyhow::Result<Self> {
         let path = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
         std::fs::create_dir(&path).with_context(|| format!("cannot create the directory {}", path.display()))?;
@@ -82,7 +82,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("{} stays: {error}", self.0.display());
@@ -106,39 +106,39 @@ fn own_command() -> anyhow::Result<Command> {
 }
 
 /// Prints a text. Unlike `print!`, it returns if the pipe is closed, so that the members are stopped.
-fn say(text: &str) -> anyhow::Result<()> {
+fn print_text(text: &str) -> anyhow::Result<()> {
     output::write(text.as_bytes()).map_err(|error| anyhow!(output::fault(&error)))
 }
 
-/// A member, which may be away.
+/// A member, which may be down.
 struct Member {
-    seat: Seat,
+    local: LocalMember,
     process: Option<Child>,
-    /// When it comes back.
-    returns: Instant,
+    /// When the member restarts, if it is down.
+    restart_at: Instant,
 }
 
 impl Member {
-    fn start(&mut self, directory: &Path, cluster: &[Seat]) -> anyhow::Result<()> {
-        let log = File::options().create(true).append(true).open(directory.join(format!("{}.log", self.seat.name)))?;
+    fn start(&mut self, directory: &Path, cluster: &[LocalMember]) -> anyhow::Result<()> {
+        let log = File::options().create(true).append(true).open(directory.join(format!("{}.log", self.local.name)))?;
         let mut command = own_command()?;
-        command.arg("server").args(self.seat.flags(cluster, directory)).stdout(Stdio::null()).stderr(log);
+        command.arg("server").args(self.local.flags(cluster, directory)).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().context("cannot start a member")?);
         Ok(())
     }
 
     /// Whether it serves clients.
     async fn is_ready(&self) -> bool {
-        let answer = timeout(START_LIMIT, self.seat.get("/readyz")).await;
-        matches!(answer, Ok(Ok(answer)) if answer.status.is_success())
+        let response = timeout(START_TIMEOUT, self.local.get("/readyz")).await;
+        matches!(response, Ok(Ok(response)) if response.status.is_success())
     }
 
     async fn await_ready(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         while !self.is_ready().await {
             let ended = self.process.as_mut().is_none_or(|process| !matches!(process.try_wait(), Ok(None)));
-            anyhow::ensure!(!ended && started.elapsed() < START_LIMIT, "{} does not start", self.seat.name);
-            sleep(LOOK_PAUSE).await;
+            anyhow::ensure!(!ended && started.elapsed() < START_TIMEOUT, "{} does not start", self.local.name);
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -146,13 +146,13 @@ impl Member {
 
 /// Three members that do not run yet.
 fn members() -> anyhow::Result<Vec<Member>> {
-    let wishes = (1..).zip(CLIENT_PORTS).map(|(number, port)| (number, port, port + 1));
-    let seats = seats(wishes).context("no free port")?;
-    Ok(seats.into_iter().map(|seat| Member { seat, process: None, returns: Instant::now() }).collect())
+    let preferred = (1..).zip(CLIENT_PORTS).map(|(number, port)| (number, port, port + 1));
+    let locals = allocate_ports(preferred).context("no free port")?;
+    Ok(locals.into_iter().map(|local| Member { local, process: None, restart_at: Instant::now() }).collect())
 }
 
-/// Waits until one of the members ends: which, and how.
-async fn ended(members: &mut [Member]) -> (usize, std::io::Result<ExitStatus>) {
+/// Waits until a member exits, and returns its index and exit status.
+async fn wait_for_exit(members: &mut [Member]) -> (usize, std::io::Result<ExitStatus>) {
     poll_fn(|cx| {
         for (number, member) in members.iter_mut().enumerate() {
             if let Some(process) = &mut member.process
@@ -171,10 +171,10 @@ fn table(program: &str, members: &[Member]) -> String {
         "\nA three-member cluster is running on this machine. Press Ctrl-C to stop it.\n\n  name  process  clients          dashboard\n"
             .to_owned();
     for member in members {
-        let (address, id) = (member.seat.address(), process_id(member));
-        text.push_str(&format!("  {:<4}  {id:<7}  {address:<15}  http://{address}/dashboard\n", member.seat.name));
+        let (address, id) = (member.local.address(), process_id(member));
+        text.push_str(&format!("  {:<4}  {id:<7}  {address:<15}  http://{address}/dashboard\n", member.local.name));
     }
-    let endpoints = members.iter().map(|member| member.seat.address()).collect::<Vec<_>>().join(",");
+    let endpoints = members.iter().map(|member| member.local.address()).collect::<Vec<_>>().join(",");
     text + &format!(
         "\nTry in another terminal:\n\n  export ETCDCTL_ENDPOINTS={endpoints}\n  {program} ctl put greeting hello\n  \
          {program} ctl top\n  kill -9 {}\n  {program} ctl get greeting\n\n",
@@ -188,7 +188,7 @@ fn process_id(member: &Member) -> u32 {
 
 async fn run(program: &str, has_samples: bool) -> anyhow::Result<()> {
     let mut interrupt = Interrupt::listen_for_all().map_err(|failure| anyhow!(failure.message))?;
-    let directory = Directory::new()?;
+    let directory = TempDirectory::new()?;
     let mut members = members()?;
     let mut clients = Vec::new();
     let outcome = tokio::select! {
@@ -203,21 +203,21 @@ async fn run(program: &str, has_samples: bool) -> anyhow::Result<()> {
     let mut processes: Vec<Child> = members.into_iter().filter_map(|member| member.process).collect();
     processes.iter().for_each(terminate);
     for process in &mut processes {
-        if timeout(END_LIMIT, process.wait()).await.is_err() {
+        if timeout(STOP_TIMEOUT, process.wait()).await.is_err() {
             let _ = process.kill().await;
         }
     }
     outcome
 }
 
-/// Goes on until it is dropped. With `clients`, it loads the samples and leaves their processes there.
+/// Runs the cluster until the future is dropped. With `clients`, it loads the samples and adds their processes to that list.
 async fn demonstrate(
     program: &str,
     directory: &Path,
     members: &mut [Member],
     clients: Option<&mut Vec<Child>>,
 ) -> anyhow::Result<()> {
-    let cluster: Vec<Seat> = members.iter().map(|member| member.seat.clone()).collect();
+    let cluster: Vec<LocalMember> = members.iter().map(|member| member.local.clone()).collect();
     for member in &mut *members {
         member.start(directory, &cluster)?;
     }
@@ -228,35 +228,36 @@ async fn demonstrate(
     let mut tour = String::new();
     if let Some(clients) = clients {
         // The first member comes last, because the user is invited to kill it.
-        let endpoints: Vec<String> = cluster.iter().rev().map(Seat::address).collect();
+        let endpoints: Vec<String> = cluster.iter().rev().map(LocalMember::address).collect();
         samples::load(&endpoints.join(","), clients).await.context("cannot load the samples")?;
         tour = samples::tour(program, clients);
     }
-    say(&(table(program, members) + &tour))?;
+    print_text(&(table(program, members) + &tour))?;
 
     loop {
-        let away = members.iter().filter(|member| member.process.is_none()).map(|member| member.returns).min();
-        let returns = async {
-            match away {
-                Some(moment) => sleep_until(moment).await,
+        let next_restart =
+            members.iter().filter(|member| member.process.is_none()).map(|member| member.restart_at).min();
+        let restart_due = async {
+            match next_restart {
+                Some(time) => sleep_until(time).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            (number, status) = ended(members) => {
+            (number, status) = wait_for_exit(members) => {
                 let member = &mut members[number];
-                (member.process, member.returns) = (None, Instant::now() + AWAY);
+                (member.process, member.restart_at) = (None, Instant::now() + RESTART_DELAY);
                 let how = status.map_or_else(|error| error.to_string(), status_text);
-                say(&format!("{} exited ({how}). It restarts in {} seconds.\n", member.seat.name, AWAY.as_secs()))?;
+                print_text(&format!("{} exited ({how}). It restarts in {} seconds.\n", member.local.name, RESTART_DELAY.as_secs()))?;
                 match members.iter().filter(|member| member.process.is_some()).count() {
-                    2 => say("The other two members form a quorum, so the cluster stays available.\n")?,
-                    _ => say("The cluster has lost its quorum. Writes wait until another member is back.\n")?,
+                    2 => print_text("The other two members form a quorum, so the cluster stays available.\n")?,
+                    _ => print_text("The cluster has lost its quorum. Writes wait until another member is back.\n")?,
                 }
             }
-            () = returns => {
-                for member in members.iter_mut().filter(|member| member.process.is_none() && member.returns <= Instant::now()) {
+            () = restart_due => {
+                for member in members.iter_mut().filter(|member| member.process.is_none() && member.restart_at <= Instant::now()) {
                     member.start(directory, &cluster)?;
-                    say(&format!("{} is back as process {}.\n", member.seat.name, process_id(member)))?;
+                    print_text(&format!("{} is back as process {}.\n", member.local.name, process_id(member)))?;
                 }
             }
         }

@@ -10,7 +10,7 @@ use quorate_go_compat::io_text::with_causes;
 use quorate_net::client::channel_error::ChannelError;
 use quorate_net::grpc::status::{Code, Status};
 
-/// The server refused, could not be asked in time, or the work on files failed.
+/// The server refused the request or did not respond in time, or an operation on files failed.
 pub const SERVER: i32 = 1;
 /// No client could be made: no endpoint, or the login failed.
 pub const CONNECTION: i32 = 2;

@@ -26,7 +26,7 @@ pub mod watch_reply;
 
 pub use child::guard;
 pub use command_line::Called;
-pub use command_line::complete::{BRIEF_QUESTION, Offer, QUESTION};
+pub use command_line::complete::{COMPLETE_COMMAND, COMPLETE_NO_DESCRIPTIONS_COMMAND, Completions};
 pub use command_line::manual::{Page, write as write_manual};
 pub use quorate_go_compat::word::argument;
 

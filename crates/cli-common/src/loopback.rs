@@ -13,31 +13,32 @@ use tokio::net::TcpStream;
 
 /// The name and the ports of one member, which stay when its process is started again.
 #[derive(Clone, Debug)]
-pub struct Seat {
+pub struct LocalMember {
     pub name: String,
     pub client_port: u16,
     pub peer_port: u16,
 }
 
-/// Finds free ports for the members. Each wish has a member's number, its client port and its peer port. A port that is
-/// taken, or 0, is replaced by a free one.
-pub fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<Seat>> {
+/// Finds free ports for the members. Each item of `preferred` has a member's number, its client port and its peer port. A port
+/// that is taken, or 0, is replaced by a free one.
+pub fn allocate_ports(preferred: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<LocalMember>> {
     // All listeners are held until all ports are known, or the system might give one twice.
     let mut held = Vec::new();
-    let mut free = |wish: u16| {
-        let listener = TcpListener::bind(("127.0.0.1", wish)).or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
+    let mut free = |preferred_port: u16| {
+        let listener =
+            TcpListener::bind(("127.0.0.1", preferred_port)).or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
         let port = listener.local_addr().map(|address| address.port());
         held.push(listener);
         port
     };
-    wishes
+    preferred
         .map(|(number, client, peer)| {
-            Ok(Seat { name: format!("m{number}"), client_port: free(client)?, peer_port: free(peer)? })
+            Ok(LocalMember { name: format!("m{number}"), client_port: free(client)?, peer_port: free(peer)? })
         })
         .collect()
 }
 
-impl Seat {
+impl LocalMember {
     /// Where clients find the member, as `host:port`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
@@ -47,7 +48,7 @@ impl Seat {
     pub fn flags(&self, cluster: &[Self], directory: &Path) -> Vec<OsString> {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let cluster: Vec<String> =
-            cluster.iter().map(|seat| format!("{}={}", seat.name, url(seat.peer_port))).collect();
+            cluster.iter().map(|local| format!("{}={}", local.name, url(local.peer_port))).collect();
         let flags = [
             ("--name", self.name.clone().into()),
             ("--data-dir", directory.join(&self.name).into()),

@@ -14,10 +14,10 @@ use quorate_go_compat::word;
 /// # Errors
 /// An input that cannot be read.
 pub fn ask(prompt: &str) -> Result<String, Failure> {
-    // Before the prompt: who types at once is not to be read by others.
-    let hidden = std::io::stdin().is_terminal().then(Hidden::new);
+    // Echo is disabled before the prompt appears, so that nothing typed right after it is visible.
+    let echo_guard = std::io::stdin().is_terminal().then(EchoGuard::new);
     let line = write_out(&word::bytes(prompt)).and_then(|()| read_line());
-    drop(hidden);
+    drop(echo_guard);
     write_out(b"\n")?;
     Ok(word::from_bytes(&line?).trim().to_owned())
 }
@@ -53,27 +53,27 @@ pub fn ask_new(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
-/// A terminal that does not show what is typed, until this is dropped or the process ends, by an interrupt, too. Where
-/// that cannot be had the password is visible, which is no reason to give up.
-struct Hidden(Option<Child>);
+/// Disables the terminal's echo until this is dropped or the process exits, even by a signal. If that fails, the password is
+/// read with echo.
+struct EchoGuard(Option<Child>);
 
-/// Lasts as long as its input does, and outlives the interrupt that ends this process.
-const HIDING: &str = "trap '' INT TTOU; stty -echo </dev/tty; echo; read _; stty echo </dev/tty";
+/// A script that disables the echo until its input is closed. It ignores SIGINT, so it can restore the echo after Ctrl-C.
+const ECHO_OFF_SCRIPT: &str = "trap '' INT TTOU; stty -echo </dev/tty; echo; read _; stty echo </dev/tty";
 
-impl Hidden {
+impl EchoGuard {
     fn new() -> Self {
         let mut shell = Command::new("sh");
-        shell.args(["-c", HIDING]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        shell.args(["-c", ECHO_OFF_SCRIPT]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = shell.spawn().ok();
         if let Some(output) = child.as_mut().and_then(|child| child.stdout.as_mut()) {
-            // Says that the echo is off; the end of it says that it never will be.
+            // The script prints a line once the echo is off. End of file means that it has failed.
             let _ = output.read_exact(&mut [0]);
         }
         Self(child)
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
             // This closes its input.

@@ -6,22 +6,22 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// An operation that finishes within this time shows no progress, because its user only wants the result.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 /// How often the line changes.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Counts between two looks at the clock.
-const LOOK_EVERY: u64 = 1_024;
+/// The clock is read only after the count has grown by this much.
+const CLOCK_CHECK_STEP: u64 = 1_024;
 
 /// A line that counts up.
 pub struct Progress {
     what: &'static str,
-    /// What is counted for each that is shown.
+    /// The count is divided by this number for display.
     unit: u64,
     began: Instant,
     shown: Option<Instant>,
     is_terminal: bool,
-    /// Counts until the next look at the clock.
-    until_look: u64,
+    /// The count at which the clock is read next.
+    next_clock_check: u64,
 }
 
 impl Progress {
@@ -42,7 +42,7 @@ impl Progress {
             began: Instant::now(),
             shown: None,
             is_terminal: std::io::stderr().is_terminal(),
-            until_look: 0,
+            next_clock_check: 0,
         }
     }
 
@@ -53,11 +53,11 @@ impl Progress {
 
     /// Reports the count so far and the total, which is 0 if it is unknown.
     pub fn report_of(&mut self, count: u64, total: u64) {
-        if !self.is_terminal || count < self.until_look {
+        if !self.is_terminal || count < self.next_clock_check {
             return;
         }
-        self.until_look = count + LOOK_EVERY;
-        if self.began.elapsed() >= TIMEOUT && self.shown.is_none_or(|shown| shown.elapsed() >= INTERVAL) {
+        self.next_clock_check = count + CLOCK_CHECK_STEP;
+        if self.began.elapsed() >= INITIAL_DELAY && self.shown.is_none_or(|shown| shown.elapsed() >= INTERVAL) {
             let total = if total > 0 { format!(" of {}", total / self.unit) } else { String::new() };
             eprint!("\r{}{total} {}", count / self.unit, self.what);
             let _ = std::io::stderr().flush();

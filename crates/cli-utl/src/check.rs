@@ -36,9 +36,9 @@ fn simple_text(report: &Report, directory: &str) -> String {
         report.member_id, report.cluster_id, report.revision, report.applied_index, report.last_index
     );
     for finding in &report.findings {
-        let place = finding.offset.map_or_else(String::new, |offset| format!(" at offset {offset}"));
+        let location = finding.offset.map_or_else(String::new, |offset| format!(" at offset {offset}"));
         text.push_str(&format!(
-            "DAMAGED {}{place}: {}\n  What to do: {}\n",
+            "DAMAGED {}{location}: {}\n  What to do: {}\n",
             finding.file, finding.what, finding.advice
         ));
     }

@@ -15,20 +15,20 @@ const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];
 
 /// The kind of data that a directory holds.
 enum DirectoryKind {
-    Ours,
-    Etcds,
+    Quorate,
+    Etcd,
     /// The reason in etcdutl's words.
     Neither(String),
 }
 
-fn look(values: &Values) -> DirectoryKind {
+fn detect_directory_kind(values: &Values) -> DirectoryKind {
     let word = values.text("data-dir");
     let directories = DataDirectories::new(path(word));
     if directories.has_store() {
-        return DirectoryKind::Ours;
+        return DirectoryKind::Quorate;
     }
     if directories.etcd_file().is_some() {
-        return DirectoryKind::Etcds;
+        return DirectoryKind::Etcd;
     }
     let file = directories.member().join("snap").join("db");
     match std::fs::metadata(&file) {
@@ -41,8 +41,8 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
     let failed = |reason: &str| {
         Err(Failure::failed(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
     };
-    match look(values) {
-        DirectoryKind::Ours => {
+    match detect_directory_kind(values) {
+        DirectoryKind::Quorate => {
             let done = match defragment(&DataDirectories::new(path(values.text("data-dir")))) {
                 Ok(done) => done,
                 Err(error) => return failed(&format!("{error:#}")),
@@ -59,9 +59,7 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
             log::info("backend/backend.go:602", "finished defragmenting directory", &directory);
             Ok(())
         }
-        DirectoryKind::Etcds => {
-            failed("this is a data directory of etcd: use etcd's own etcdutl on it, or `import` it")
-        }
+        DirectoryKind::Etcd => failed("this is a data directory of etcd: use etcd's own etcdutl on it, or `import` it"),
         DirectoryKind::Neither(reason) => failed(&reason),
     }
 }
@@ -80,23 +78,23 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
         return Err(Failure::arguments(format!("target version \"{major}.{minor}\" not supported. Minimal \"3.5\"")));
     }
     let is_newest = STORAGE_VERSIONS.contains(&(major, minor));
-    match look(values) {
-        DirectoryKind::Ours | DirectoryKind::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(
+    match detect_directory_kind(values) {
+        DirectoryKind::Quorate | DirectoryKind::Etcd if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(
             format!("cannot create migration plan: version \"{major}.{minor}.0\" is not supported"),
         )),
-        DirectoryKind::Ours if is_newest => {
+        DirectoryKind::Quorate if is_newest => {
             let version: [(&str, serde_json::Value); 1] = [("storage-version", target.into())];
             log::info("etcdutl/migrate_command.go:138", "storage version up-to-date", &version);
             Ok(())
         }
-        DirectoryKind::Ours => {
+        DirectoryKind::Quorate => {
             println!(
                 "Nothing to migrate: this directory is Quorate's. To go to etcd {target}, take a snapshot of the running \
                  member (ctl snapshot save) and restore it with etcd's etcdutl."
             );
             Ok(())
         }
-        DirectoryKind::Etcds => {
+        DirectoryKind::Etcd => {
             Err(Failure::failed("this is a data directory of etcd: use etcd's own etcdutl on it, or `import` it"))
         }
         DirectoryKind::Neither(reason) => Err(Failure::failed(reason)),

@@ -7,11 +7,11 @@ use serde_json::Value;
 use std::time::SystemTime;
 
 /// A line without its time.
-fn line(place: &str, text: &str, fields: &[(&str, Value)]) -> String {
+fn line(location: &str, text: &str, fields: &[(&str, Value)]) -> String {
     let fields: Vec<String> =
         fields.iter().map(|(name, value)| format!("{}: {}", Value::from(*name), spaced(value))).collect();
     let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
-    format!("info\t{place}\t{text}{fields}")
+    format!("info\t{location}\t{text}{fields}")
 }
 
 /// A value with a space after each comma, as in etcdutl's lists.
@@ -23,8 +23,8 @@ fn spaced(value: &Value) -> String {
 }
 
 /// Logs a line at the level `info`.
-pub(super) fn info(place: &str, text: &str, fields: &[(&str, Value)]) {
-    eprintln!("{}\t{}", Timestamp::of(SystemTime::now()).to_seconds(), line(place, text, fields));
+pub(super) fn info(location: &str, text: &str, fields: &[(&str, Value)]) {
+    eprintln!("{}\t{}", Timestamp::of(SystemTime::now()).to_seconds(), line(location, text, fields));
 }
 
 #[cfg(test)]

@@ -10,20 +10,20 @@ use quorate_etcd_files::status::Status;
 use quorate_go_compat::size_text;
 use serde_json::Value;
 
-/// One figure of an answer, with its name in each form.
-struct Figure {
+/// One field of a result, with its name in each output format.
+struct Field {
     heading: &'static str,
-    field: &'static str,
+    field_name: &'static str,
     json: &'static str,
     value: Value,
     /// What the simple form and tables show.
     cell: String,
 }
 
-/// A figure whose cell is its plain value.
-fn figure(heading: &'static str, field: &'static str, json: &'static str, value: impl Into<Value>) -> Figure {
+/// Creates a field whose cell is its plain value.
+fn field(heading: &'static str, field_name: &'static str, json: &'static str, value: impl Into<Value>) -> Field {
     let value = value.into();
-    Figure { heading, field, json, cell: plain(&value), value }
+    Field { heading, field_name, json, cell: plain(&value), value }
 }
 
 /// A number, or a text without quotes.
@@ -31,40 +31,40 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn render(figures: &[Figure], form: Format) -> Result<String, Failure> {
-    let texts = |text: fn(&Figure) -> String| figures.iter().map(text).collect::<Vec<_>>();
-    let cells = texts(|figure| figure.cell.clone());
+fn render(fields: &[Field], form: Format) -> Result<String, Failure> {
+    let texts = |text: fn(&Field) -> String| fields.iter().map(text).collect::<Vec<_>>();
+    let cells = texts(|field| field.cell.clone());
     Ok(match form {
         Format::Simple => format!("{}\n", cells.join(", ")),
-        Format::Fields => texts(|figure| format!("\"{}\" : {}\n", figure.field, plain(&figure.value))).concat(),
-        Format::Json => format!("{{{}}}\n", texts(|figure| format!("\"{}\":{}", figure.json, figure.value)).join(",")),
+        Format::Fields => texts(|field| format!("\"{}\" : {}\n", field.field_name, plain(&field.value))).concat(),
+        Format::Json => format!("{{{}}}\n", texts(|field| format!("\"{}\":{}", field.json, field.value)).join(",")),
         Format::Protobuf => {
             return Err(Failure::new(quorate_cli_common::failure::FEATURE, "protobuf not supported as output format"));
         }
-        Format::Table => draw(&figures.iter().map(|figure| figure.heading).collect::<Vec<_>>(), &[cells]),
+        Format::Table => draw(&fields.iter().map(|field| field.heading).collect::<Vec<_>>(), &[cells]),
     })
 }
 
 /// Formats the result of `snapshot status`.
 pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
-    let figures = [
-        Figure { cell: format!("{:x}", status.hash), ..figure("HASH", "Hash", "hash", status.hash) },
-        figure("REVISION", "Revision", "revision", status.revision),
-        figure("TOTAL KEYS", "Keys", "totalKey", status.total_keys),
-        Figure { cell: size_text(status.total_bytes), ..figure("TOTAL SIZE", "Size", "totalSize", status.total_bytes) },
-        figure("VERSION", "Version", "version", status.version.as_str()),
+    let fields = [
+        Field { cell: format!("{:x}", status.hash), ..field("HASH", "Hash", "hash", status.hash) },
+        field("REVISION", "Revision", "revision", status.revision),
+        field("TOTAL KEYS", "Keys", "totalKey", status.total_keys),
+        Field { cell: size_text(status.total_bytes), ..field("TOTAL SIZE", "Size", "totalSize", status.total_bytes) },
+        field("VERSION", "Version", "version", status.version.as_str()),
     ];
-    render(&figures, form)
+    render(&fields, form)
 }
 
 /// Formats the result of `hashkv`.
 pub(super) fn hash(hash: FileHash, form: Format) -> Result<String, Failure> {
-    let figures = [
-        figure("HASH", "Hash", "hash", hash.hash),
-        figure("HASH REVISION", "Hash revision", "hashRevision", hash.hash_revision),
-        figure("COMPACT REVISION", "Compact revision", "compactRevision", hash.compact_revision),
+    let fields = [
+        field("HASH", "Hash", "hash", hash.hash),
+        field("HASH REVISION", "Hash revision", "hashRevision", hash.hash_revision),
+        field("COMPACT REVISION", "Compact revision", "compactRevision", hash.compact_revision),
     ];
-    render(&figures, form)
+    render(&fields, form)
 }
 
 #[cfg(test)]

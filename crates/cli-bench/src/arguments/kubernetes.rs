@@ -3,10 +3,11 @@
 //! The number of nodes decides the rates and the sizes, so this work lacks the options that set them for the others.
 
 use super::{
-    AccessArguments, Kubernetes, Load, Preparation, Work, checked_prefix, parse_duration, ranged, threads_or_default,
+    AccessArguments, Kubernetes, Load, Preparation, Workload, checked_prefix, parse_duration, ranged,
+    threads_or_default,
 };
 use crate::kubernetes_objects::{API_SERVERS, WRITERS, stored_objects, writes_per_second};
-use crate::payload::Shape;
+use crate::payload::PayloadSpec;
 use crate::schedule::{Limit, Pace};
 use clap::Args;
 use std::time::Duration;
@@ -66,8 +67,8 @@ pub(crate) struct KubernetesArguments {
 }
 
 impl KubernetesArguments {
-    pub(super) fn work(&self) -> Work {
-        Work::Kubernetes(Kubernetes { nodes: self.nodes, compaction: self.compact })
+    pub(super) fn workload(&self) -> Workload {
+        Workload::Kubernetes(Kubernetes { nodes: self.nodes, compaction: self.compact })
     }
 
     pub(super) fn checked(&self) -> Result<Load, String> {
@@ -77,7 +78,7 @@ impl KubernetesArguments {
             limit: Limit::Time(self.duration),
             pace: Pace::PerSecond(writes_per_second(self.nodes)),
             // Each kind of object has its own sizes.
-            shape: Shape {
+            payload_spec: PayloadSpec {
                 key_prefix: checked_prefix(&self.key_prefix)?.to_owned(),
                 key_size: 0,
                 key_space: stored_objects(self.nodes),

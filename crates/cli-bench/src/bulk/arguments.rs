@@ -1,7 +1,7 @@
 //! The options of `quorate bench bulk`.
 
 use crate::arguments::{Load, Preparation, StartArguments, parse_duration, parse_rate, program, ranged};
-use crate::payload::Shape;
+use crate::payload::PayloadSpec;
 use crate::schedule::{Limit, Pace};
 use clap::{Args, ValueEnum};
 use std::iter;
@@ -29,9 +29,9 @@ Examples:
 Each round starts a fresh cluster on loopback (catch-up: three members, else one) and writes every key once. The disk
 needs room for all of it: about 400 bytes for a key of each member of Quorate, and more for etcd.";
 
-/// What is done to a cluster with much data.
+/// The operation that is measured on a cluster with much data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Chore {
+pub(crate) enum Operation {
     /// Take a backup, three times
     Snapshot,
     /// Kill a member, write, start it again and wait until it has everything
@@ -45,8 +45,8 @@ pub(crate) enum Chore {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BulkArguments {
     /// What to measure
-    #[arg(value_enum)]
-    chore: Chore,
+    #[arg(value_enum, value_name = "CHORE")]
+    operation: Operation,
     /// Server program A
     #[arg(long, value_name = "FILE")]
     binary_a: PathBuf,
@@ -75,29 +75,30 @@ pub(crate) struct BulkArguments {
     start: StartArguments,
 }
 
-/// What is to be measured.
+/// The validated options of `bench bulk`.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    pub(crate) chore: Chore,
+    pub(crate) operation: Operation,
     /// One or two programs.
     pub(crate) binaries: Vec<PathBuf>,
     pub(crate) rounds: usize,
     pub(crate) keys: u64,
-    /// The puts that go on meanwhile.
+    /// The background load of puts.
     pub(crate) load: Load,
     pub(crate) before: Duration,
     pub(crate) missed_bytes: u64,
     pub(crate) start: StartArguments,
 }
 
-/// Before the user's own arguments: a server near its quota slows writers down, and what a chore costs them could not be told.
-const ROOMY: &str = "--quota-backend-bytes=68719476736";
+/// A server near its quota throttles writers, which would hide the cost of the operation. This flag precedes the user's
+/// arguments, so that they can override it.
+const LARGE_QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 
 impl BulkArguments {
     pub(crate) fn checked(&self) -> Result<Plan, String> {
         let binaries = iter::once(&self.binary_a).chain(&self.binary_b).map(|path| program(path));
         let binaries = binaries.collect::<Result<_, _>>()?;
-        if self.chore == Chore::CatchUp && self.value_size == 0 {
+        if self.operation == Operation::CatchUp && self.value_size == 0 {
             return Err("--value-size must not be 0: catch-up counts what was missed by it".to_owned());
         }
         let load = Load {
@@ -105,7 +106,7 @@ impl BulkArguments {
             clients: 64,
             limit: Limit::Time(Duration::from_secs(1)),
             pace: if self.rate > 0.0 { Pace::PerSecond(self.rate) } else { Pace::Unpaced },
-            shape: Shape {
+            payload_spec: PayloadSpec {
                 key_prefix: KEY_PREFIX.to_owned(),
                 key_size: KEY_BYTES,
                 key_space: self.keys,
@@ -118,9 +119,9 @@ impl BulkArguments {
             access: Default::default(),
         };
         let mut start = self.start.clone();
-        start.server_arguments.insert(0, ROOMY.to_owned());
+        start.server_arguments.insert(0, LARGE_QUOTA_FLAG.to_owned());
         Ok(Plan {
-            chore: self.chore,
+            operation: self.operation,
             binaries,
             rounds: self.rounds as usize,
             keys: self.keys,

@@ -1,16 +1,16 @@
 //! `quorate bench bulk`: times operations on a cluster with much data, for one or two server programs in turn.
 //!
 //! - [`arguments`]: the options
-//! - [`stage`]: a fresh cluster with keys in it, and puts that go on beside other work
-//! - [`chores`]: what is done to it, and the figures of that
-//! - [`report`]: the runs in turn, and how their figures are printed
+//! - [`fixture`]: a fresh cluster that is filled with keys, and the background puts
+//! - [`operations`]: the measured operations and their metrics
+//! - [`report`]: runs the rounds and prints their metrics
 //!
-//! Invariant: both programs get the same keys, the same writes and the same chore, one after the other.
+//! Invariant: both programs get the same keys, the same writes and the same operation, one after the other.
 
 mod arguments;
-mod chores;
+mod fixture;
+mod operations;
 mod report;
-mod stage;
 
 pub(super) use arguments::{BulkArguments, EXAMPLES as BULK_EXAMPLES, Plan};
 pub(super) use report::{json, markdown, run, text};

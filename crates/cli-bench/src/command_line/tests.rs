@@ -18,9 +18,9 @@ fn request_with(line: &str, variables: &[(&str, &str)]) -> Result<Request, Strin
     parse(&arguments, variable).map_err(|error| error.to_string())
 }
 
-fn load(line: &str) -> (Work, Load, Vec<String>) {
+fn load(line: &str) -> (Workload, Load, Vec<String>) {
     match request(line).unwrap().action {
-        Action::Measure { work, load, endpoints } => (work, load, endpoints),
+        Action::Measure { workload, load, endpoints } => (workload, load, endpoints),
         Action::Compare(_) | Action::Bulk(_) => panic!("{line} is a single run"),
     }
 }
@@ -45,12 +45,15 @@ fn the_command_line_is_well_formed() {
 
 #[test]
 fn defaults() {
-    let (work, load, endpoints) = load("put --threads 1");
-    assert_eq!(work, Work::Put);
+    let (workload, load, endpoints) = load("put --threads 1");
+    assert_eq!(workload, Workload::Put);
     assert_eq!(endpoints, ["http://127.0.0.1:2379"]);
     assert_eq!((load.clients, load.connections, load.limit, load.pace), (64, 8, Limit::Calls(10_000), Pace::Unpaced));
     assert_eq!((load.preparation, load.threads), (Preparation::None, 1));
-    assert_eq!((load.shape.key_size, load.shape.value_size, load.shape.key_space), (16, 256, 10_000));
+    assert_eq!(
+        (load.payload_spec.key_size, load.payload_spec.value_size, load.payload_spec.key_space),
+        (16, 256, 10_000)
+    );
 }
 
 #[test]
@@ -82,18 +85,18 @@ fn connections_follow_from_those_who_use_them() {
 
 #[test]
 fn each_work_has_its_options() {
-    let range = |consistency, extent, answer| Work::Range { consistency, extent, answer };
+    let range = |consistency, extent, content| Workload::Range { consistency, extent, content };
     assert_eq!(load("range").0, range(Consistency::Linearizable, Extent::Key, RangeContent::Pairs));
     assert_eq!(
         load("range --consistency s --prefix --limit 500 --count-only").0,
         range(Consistency::Serializable, Extent::Prefix { limit: 500 }, RangeContent::Count)
     );
-    assert_eq!(load("lease --ttl 5").0, Work::Lease { ttl_s: 5 });
+    assert_eq!(load("lease --ttl 5").0, Workload::Lease { ttl_s: 5 });
     assert_eq!(
         load("mixed --reads 9 --writes 2").0,
-        Work::Mixed { reads: 9, writes: 2, consistency: Consistency::Linearizable }
+        Workload::Mixed { reads: 9, writes: 2, consistency: Consistency::Linearizable }
     );
-    assert_eq!((load("v2-set").0, load("v2-get").0), (Work::V2(V2Call::Set), Work::V2(V2Call::Get)));
+    assert_eq!((load("v2-set").0, load("v2-get").0), (Workload::V2(V2Call::Set), Workload::V2(V2Call::Get)));
     assert_eq!(load("v2-get --clients 300").1.connections, 300);
     check_refused("v2-get --clients 300 --connections 8", "a connection of its own");
     check_refused("v2-get --clients 10001", "at most 10000");
@@ -128,13 +131,13 @@ fn durations() {
 
 #[test]
 fn keys_must_hold_their_number_and_values_their_stamp() {
-    assert_eq!(load("put --key-size 8 --key-space 100").1.shape.key_size, 8);
+    assert_eq!(load("put --key-size 8 --key-space 100").1.payload_spec.key_size, 8);
     check_refused("put --key-size 8 --key-space 101", "too small for the prefix");
     check_refused("put --key-prefix=", "must not be empty");
     check_refused("watch --value-size 15", "at least 16");
     check_refused("watch-latency --value-size 8", "at least 16");
     check_refused("watch-latency --clients 11 --key-space 10", "need as many keys");
-    assert_eq!(load("put --value-size 0").1.shape.value_size, 0);
+    assert_eq!(load("put --value-size 0").1.payload_spec.value_size, 0);
 }
 
 #[test]
@@ -167,9 +170,9 @@ fn two_programs() {
     let plan_of = |options: &str| plan(&format!("compare {programs} {options}"));
     let plan = plan_of("--members 3 --server-argument --quota-backend-bytes=5 range");
     assert_eq!(plan.sides.a, plan.sides.b);
-    let Side::Started(recipe) = plan.sides.a else { panic!("programs are started") };
-    assert_eq!((recipe.members, recipe.start.keep), (3, false));
-    assert_eq!(recipe.start.server_arguments, ["--quota-backend-bytes=5"]);
+    let Side::Started(spec) = plan.sides.a else { panic!("programs are started") };
+    assert_eq!((spec.members, spec.start.keep), (3, false));
+    assert_eq!(spec.start.server_arguments, ["--quota-backend-bytes=5"]);
     assert_eq!(plan.load.preparation, Preparation::Fill, "a fresh server has nothing to read");
     assert_eq!(plan_of("put").load.preparation, Preparation::None);
     check_refused(&format!("compare {programs} --members 2 put"), "1 or 3 members");
@@ -217,10 +220,10 @@ fn exit_codes_of_usage() {
 
 #[test]
 fn the_nodes_decide_the_kubernetes_load() {
-    let (work, load, _) = load("kubernetes --nodes 3000 --duration 30s");
-    assert_eq!(work, Work::Kubernetes(Kubernetes { nodes: 3000, compaction: None }));
+    let (workload, load, _) = load("kubernetes --nodes 3000 --duration 30s");
+    assert_eq!(workload, Workload::Kubernetes(Kubernetes { nodes: 3000, compaction: None }));
     assert_eq!((load.limit, load.pace), (Limit::Time(Duration::from_secs(30)), Pace::PerSecond(490.0)));
-    assert_eq!((load.shape.key_prefix.as_str(), load.shape.key_space), ("bench/", 36_000));
+    assert_eq!((load.payload_spec.key_prefix.as_str(), load.payload_spec.key_space), ("bench/", 36_000));
 
     check_refused("kubernetes --nodes 0", "--nodes");
     check_refused("kubernetes --rate 5", "--rate");
@@ -230,17 +233,17 @@ fn the_nodes_decide_the_kubernetes_load() {
 
 #[test]
 fn kubernetes_compacts_a_running_cluster_only_on_request() {
-    let work = |period_s: Option<u64>| {
-        Work::Kubernetes(Kubernetes { nodes: 1000, compaction: period_s.map(Duration::from_secs) })
+    let workload = |period_s: Option<u64>| {
+        Workload::Kubernetes(Kubernetes { nodes: 1000, compaction: period_s.map(Duration::from_secs) })
     };
-    assert_eq!(load("kubernetes --endpoints a:1").0, work(None));
-    assert_eq!(load("kubernetes --compact --endpoints a:1").0, work(Some(10)));
-    assert_eq!(load("kubernetes --compact 5m").0, work(Some(300)));
-    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes").work, work(None));
-    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes --compact").work, work(Some(10)));
+    assert_eq!(load("kubernetes --endpoints a:1").0, workload(None));
+    assert_eq!(load("kubernetes --compact --endpoints a:1").0, workload(Some(10)));
+    assert_eq!(load("kubernetes --compact 5m").0, workload(Some(300)));
+    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes").workload, workload(None));
+    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes --compact").workload, workload(Some(10)));
 
     // Any file passes for a program until it is started.
     let started = "compare --binary-a Cargo.toml --binary-b Cargo.toml kubernetes";
-    assert_eq!(plan(started).work, work(Some(10)));
-    assert_eq!(plan(&format!("{started} --compact=30s")).work, work(Some(30)));
+    assert_eq!(plan(started).workload, workload(Some(10)));
+    assert_eq!(plan(&format!("{started} --compact=30s")).workload, workload(Some(30)));
 }

@@ -1,9 +1,10 @@
 //! The options of `quorate bench compare`.
 
-use super::cluster::Recipe;
+use super::cluster::ClusterSpec;
 use super::{Pair, Plan, Side};
 use crate::arguments::{
-    Kubernetes, Preparation, StartArguments, V2Call, Work, WorkArguments, checked_work, endpoint_urls, program, ranged,
+    Kubernetes, Preparation, StartArguments, V2Call, Workload, WorkloadArguments, checked_workload, endpoint_urls,
+    program, ranged,
 };
 use clap::Args;
 use std::path::PathBuf;
@@ -54,13 +55,13 @@ pub(crate) struct CompareArguments {
     #[command(flatten)]
     start: StartArguments,
     #[command(subcommand)]
-    work: WorkArguments,
+    workload: WorkloadArguments,
 }
 
 impl CompareArguments {
     pub(crate) fn checked(&self) -> Result<Plan, String> {
-        let (mut work, mut load) = checked_work(&self.work)?;
-        if !self.work.endpoints().is_empty() {
+        let (mut workload, mut load) = checked_workload(&self.workload)?;
+        if !self.workload.endpoints().is_empty() {
             return Err("compare takes its servers from --a and --b, not from --endpoints".to_owned());
         }
         let sides = match (&self.a[..], &self.b[..], &self.binary_a, &self.binary_b) {
@@ -76,15 +77,15 @@ impl CompareArguments {
                 Pair { a: running(a)?, b: running(b)? }
             }
             ([], [], Some(a), Some(b)) => {
-                if matches!(work, Work::Range { .. } | Work::Mixed { .. } | Work::V2(V2Call::Get)) {
+                if matches!(workload, Workload::Range { .. } | Workload::Mixed { .. } | Workload::V2(V2Call::Get)) {
                     load.preparation = Preparation::Fill;
                 }
                 // These clusters hold nobody else's history.
-                if let Work::Kubernetes(cluster) = &mut work {
+                if let Workload::Kubernetes(cluster) = &mut workload {
                     cluster.compaction.get_or_insert(Kubernetes::COMPACTION_DEFAULT);
                 }
                 let members = self.members.unwrap_or(1) as usize;
-                let started = |binary| Side::Started(Recipe { binary, members, start: self.start.clone() });
+                let started = |binary| Side::Started(ClusterSpec { binary, members, start: self.start.clone() });
                 Pair { a: started(program(a)?), b: started(program(b)?) }
             }
             _ => return Err("give either --a and --b or --binary-a and --binary-b".to_owned()),
@@ -92,10 +93,10 @@ impl CompareArguments {
         let name = |given: &Option<String>, side: &Side| match (given, side) {
             (Some(name), _) => name.clone(),
             (None, Side::Running(endpoints)) => endpoints.join(","),
-            (None, Side::Started(recipe)) => file_name(&recipe.binary),
+            (None, Side::Started(spec)) => file_name(&spec.binary),
         };
         let names = Pair { a: name(&self.name_a, &sides.a), b: name(&self.name_b, &sides.b) };
-        Ok(Plan { sides, names, rounds: self.rounds as usize, work, load })
+        Ok(Plan { sides, names, rounds: self.rounds as usize, workload, load })
     }
 }
 

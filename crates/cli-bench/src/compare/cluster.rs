@@ -2,11 +2,11 @@
 //!
 //! Invariant: dropping a [`Cluster`] kills its processes, and removes its directory unless the user keeps it.
 
-use super::process::{cpu_seconds, disk_bytes, forget_peak_memory, peak_memory_bytes, resident_bytes};
+use super::process::{cpu_seconds, disk_bytes, peak_memory_bytes, reset_peak_memory, resident_bytes};
 use crate::arguments::StartArguments;
 use anyhow::{Context, bail};
 use quorate_cli_common::child::terminate;
-use quorate_cli_common::loopback::{Seat, seats};
+use quorate_cli_common::loopback::{LocalMember, allocate_ports};
 use quorate_net::client::http1::Fetched;
 use std::ffi::OsString;
 use std::fs::File;
@@ -18,12 +18,12 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long members may take until they are healthy.
-const START_DEADLINE: Duration = Duration::from_secs(60);
-/// How long a member may take to be healthy again that has much to read.
-const START_AGAIN_DEADLINE: Duration = Duration::from_secs(600);
-/// How long members may take to end after SIGTERM; then they are killed. Nothing of theirs is needed any more, and the
-/// last members of a cluster may wait in vain for the others.
-const STOP_DEADLINE: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a restarted member may take to become healthy. It may have much data to load.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long members may take to exit after SIGTERM before they are killed. Their data is not needed afterwards, and the last
+/// members of a cluster may wait in vain for the others.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH_PERIOD: Duration = Duration::from_millis(20);
 /// How much of a log is shown when a member does not start.
@@ -31,7 +31,7 @@ const LOG_LINES_SHOWN: usize = 10;
 
 /// The program and settings with which a cluster is started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Recipe {
+pub(crate) struct ClusterSpec {
     pub(crate) binary: PathBuf,
     /// The number of members: 1 or 3.
     pub(crate) members: usize,
@@ -41,9 +41,9 @@ pub(crate) struct Recipe {
 /// Running members.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    recipe: Recipe,
-    folder: PathBuf,
-    seats: Vec<Seat>,
+    spec: ClusterSpec,
+    directory: PathBuf,
+    local_members: Vec<LocalMember>,
     members: Vec<Member>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Cluster {
 struct Member {
     process: Child,
     pid: u32,
-    seat: Seat,
+    local: LocalMember,
     log: PathBuf,
 }
 
@@ -60,53 +60,53 @@ impl Cluster {
     ///
     /// # Errors
     /// A program that cannot be started, that ends, or that is not healthy in time, with the end of its log.
-    pub(crate) async fn start(recipe: &Recipe) -> anyhow::Result<Self> {
+    pub(crate) async fn start(spec: &ClusterSpec) -> anyhow::Result<Self> {
         /// Tells apart the clusters of one process.
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = recipe.start.folder().join(format!("quorate-bench-{}-{number}", std::process::id()));
-        std::fs::create_dir(&folder).with_context(|| format!("creating {}", folder.display()))?;
-        let seats = free_seats(recipe.members)?;
-        let mut cluster = Self { recipe: recipe.clone(), folder, seats, members: Vec::new() };
-        for place in 0..recipe.members {
-            let member = cluster.spawn(place)?;
+        let directory = spec.start.parent_directory().join(format!("quorate-bench-{}-{number}", std::process::id()));
+        std::fs::create_dir(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        let local_members = allocate_members(spec.members)?;
+        let mut cluster = Self { spec: spec.clone(), directory, local_members, members: Vec::new() };
+        for index in 0..spec.members {
+            let member = cluster.spawn(index)?;
             cluster.members.push(member);
         }
-        let deadline = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + START_TIMEOUT;
         for member in &mut cluster.members {
-            member.wait_until_healthy(&recipe.binary, deadline).await?;
+            member.wait_until_healthy(&spec.binary, deadline).await?;
         }
         Ok(cluster)
     }
 
     /// Kills a member without warning, as a crash would.
-    pub(crate) async fn kill(&mut self, place: usize) -> anyhow::Result<()> {
-        self.members[place].process.kill().await.context("killing a member")
+    pub(crate) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        self.members[index].process.kill().await.context("killing a member")
     }
 
-    /// Starts a member that was killed again, and waits until it is healthy.
-    pub(crate) async fn start_again(&mut self, place: usize) -> anyhow::Result<()> {
-        let mut member = self.spawn(place)?;
-        let healthy = member.wait_until_healthy(&self.recipe.binary, Instant::now() + START_AGAIN_DEADLINE).await;
-        self.members[place] = member;
+    /// Restarts a member that was killed, and waits until it is healthy.
+    pub(crate) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
+        let mut member = self.spawn(index)?;
+        let healthy = member.wait_until_healthy(&self.spec.binary, Instant::now() + RESTART_TIMEOUT).await;
+        self.members[index] = member;
         healthy
     }
 
-    fn spawn(&self, place: usize) -> anyhow::Result<Member> {
-        let (recipe, seat) = (&self.recipe, self.seats[place].clone());
-        let log = self.folder.join(format!("{}.log", seat.name));
+    fn spawn(&self, index: usize) -> anyhow::Result<Member> {
+        let (spec, local) = (&self.spec, self.local_members[index].clone());
+        let log = self.directory.join(format!("{}.log", local.name));
         let log_file = File::create(&log).with_context(|| format!("creating {}", log.display()))?;
         let error_file = log_file.try_clone().context("sharing the log file")?;
-        let mut command = match &recipe.start.server_cpus {
+        let mut command = match &spec.start.server_cpus {
             Some(cpus) => {
                 let mut command = Command::new("taskset");
-                command.args(["-c", cpus]).arg(&recipe.binary);
+                command.args(["-c", cpus]).arg(&spec.binary);
                 command
             }
-            None => Command::new(&recipe.binary),
+            None => Command::new(&spec.binary),
         };
         let process = command
-            .args(member_arguments(recipe, &self.seats, place, &self.folder))
+            .args(member_arguments(spec, &self.local_members, index, &self.directory))
             .stdin(Stdio::null())
             .stdout(log_file)
             .stderr(error_file)
@@ -116,12 +116,12 @@ impl Cluster {
             .spawn()
             .with_context(|| format!("starting {}", command.as_std().get_program().display()))?;
         let pid = process.id().context("the process that was just started has an id")?;
-        Ok(Member { process, pid, seat, log })
+        Ok(Member { process, pid, local, log })
     }
 
     /// The client URLs of all members.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.seats.iter().map(|seat| format!("http://{}", seat.address())).collect()
+        self.local_members.iter().map(|local| format!("http://{}", local.address())).collect()
     }
 
     /// The CPU time of all members since they started.
@@ -135,8 +135,8 @@ impl Cluster {
     }
 
     /// Resets [`Self::peak_memory_bytes`] to the current use.
-    pub(crate) fn forget_peak_memory(&self) -> anyhow::Result<()> {
-        self.members.iter().try_for_each(|member| forget_peak_memory(member.pid))
+    pub(crate) fn reset_peak_memory(&self) -> anyhow::Result<()> {
+        self.members.iter().try_for_each(|member| reset_peak_memory(member.pid))
     }
 
     /// Returns the highest resident memory of any member.
@@ -146,15 +146,15 @@ impl Cluster {
 
     /// Returns the size of the largest data directory.
     pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
-        largest(self.members.iter().map(|member| disk_bytes(&self.folder.join(&member.seat.name))))
+        largest(self.members.iter().map(|member| disk_bytes(&self.directory.join(&member.local.name))))
     }
 
-    /// Asks all members to end, waits for them and kills those that do not.
+    /// Sends SIGTERM to all members, and kills those that do not exit in time.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         for member in &self.members {
             terminate(&member.process);
         }
-        let deadline = Instant::now() + STOP_DEADLINE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for member in &mut self.members {
             let left = deadline.saturating_duration_since(Instant::now());
             match timeout(left, member.process.wait()).await {
@@ -168,8 +168,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.recipe.start.keep {
-            eprintln!("data and logs are in {}", self.folder.display());
+        if self.spec.start.keep {
+            eprintln!("data and logs are in {}", self.directory.display());
             return;
         }
         for member in &mut self.members {
@@ -178,14 +178,14 @@ impl Drop for Cluster {
         }
         // A member that is just being killed may still write, so a directory may not be empty at once.
         for _ in 0..REMOVE_TRIES {
-            match std::fs::remove_dir_all(&self.folder) {
+            match std::fs::remove_dir_all(&self.directory) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 _ => return,
             }
         }
-        eprintln!("could not remove {}", self.folder.display());
+        eprintln!("could not remove {}", self.directory.display());
     }
 }
 
@@ -198,14 +198,14 @@ impl Member {
             if let Some(status) = self.process.try_wait().context("looking after a member")? {
                 bail!("{} ended with {status}; its log ends:\n{}", binary.display(), self.end_of_log());
             }
-            // A member that is not up yet refuses, resets or says no: all of that means wait.
-            if matches!(timeout(HEALTH_TIMEOUT, self.seat.get("/health")).await, Ok(Ok(answer)) if says_healthy(&answer))
+            // A member that is still starting refuses or resets the connection, or reports that it is unhealthy.
+            if matches!(timeout(HEALTH_TIMEOUT, self.local.get("/health")).await, Ok(Ok(response)) if is_healthy(&response))
             {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 let (binary, log) = (binary.display(), self.end_of_log());
-                bail!("{binary} was not healthy within {START_DEADLINE:?}; its log ends:\n{log}");
+                bail!("{binary} was not healthy within {START_TIMEOUT:?}; its log ends:\n{log}");
             }
             sleep(HEALTH_PERIOD).await;
         }
@@ -224,18 +224,23 @@ fn largest(values: impl Iterator<Item = anyhow::Result<u64>>) -> anyhow::Result<
     values.into_iter().max().context("a cluster has members")
 }
 
-/// The command line of one member. A program that is called `quorate` is told to be a server first.
-fn member_arguments(recipe: &Recipe, seats: &[Seat], place: usize, folder: &Path) -> Vec<OsString> {
-    let server = recipe.binary.file_name().is_some_and(|name| name == "quorate").then(|| "server".into());
-    let further = recipe.start.server_arguments.iter().map(OsString::from);
-    server.into_iter().chain(seats[place].flags(seats, folder)).chain(further).collect()
+/// Returns the command line of one member. A program named `quorate` gets the subcommand `server`.
+fn member_arguments(
+    spec: &ClusterSpec,
+    local_members: &[LocalMember],
+    index: usize,
+    directory: &Path,
+) -> Vec<OsString> {
+    let server = spec.binary.file_name().is_some_and(|name| name == "quorate").then(|| "server".into());
+    let further = spec.start.server_arguments.iter().map(OsString::from);
+    server.into_iter().chain(local_members[index].flags(local_members, directory)).chain(further).collect()
 }
 
-fn free_seats(members: usize) -> anyhow::Result<Vec<Seat>> {
-    seats((0..members).map(|place| (place, 0, 0))).context("looking for free ports on loopback")
+fn allocate_members(members: usize) -> anyhow::Result<Vec<LocalMember>> {
+    allocate_ports((0..members).map(|index| (index, 0, 0))).context("looking for free ports on loopback")
 }
 
-fn says_healthy(response: &Fetched) -> bool {
+fn is_healthy(response: &Fetched) -> bool {
     let body: String = String::from_utf8_lossy(&response.body).split_ascii_whitespace().collect();
     response.status.is_success() && body.contains(r#""health":"true""#)
 }

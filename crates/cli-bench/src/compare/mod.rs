@@ -1,9 +1,9 @@
 //! `quorate bench compare`: the same work on two servers in turn, as ratios.
 //!
-//! - [`arguments`]: what a user may write, and [`plan`]: what is compared
-//! - [`cluster`]: fresh members of a server program, and [`process`]: what they use
+//! - [`arguments`]: the options, and [`plan`]: their validated form
+//! - [`cluster`]: fresh members of a server program, and [`process`]: their resource use
 //! - [`rounds`]: the runs, A B A B …
-//! - [`comparison`]: the figures and how they are printed
+//! - [`comparison`]: the metrics and their output formats
 //!
 //! Invariant: both sides get the same requests under the same conditions, and no server process or temporary
 //! directory of ours outlives the command (unless the user keeps the directories).

@@ -2,8 +2,8 @@
 //!
 //! The argument parser has already validated it.
 
-use super::cluster::Recipe;
-use crate::arguments::{Load, Work};
+use super::cluster::ClusterSpec;
+use crate::arguments::{Load, Workload};
 
 /// A value for each of the two sides.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(crate) enum Side {
     /// Running already, at these URLs.
     Running(Vec<String>),
     /// To be started, a fresh cluster for each run.
-    Started(Recipe),
+    Started(ClusterSpec),
 }
 
 impl Side {
@@ -26,7 +26,7 @@ impl Side {
     pub(crate) fn members(&self) -> Option<usize> {
         match self {
             Self::Running(_) => None,
-            Self::Started(recipe) => Some(recipe.members),
+            Self::Started(spec) => Some(spec.members),
         }
     }
 }
@@ -34,11 +34,11 @@ impl Side {
 /// The whole comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// Both run already, or both are started alike.
+    /// Either both sides are running servers, or both are started with the same configuration.
     pub(crate) sides: Pair<Side>,
     pub(crate) names: Pair<String>,
     /// At least 1.
     pub(crate) rounds: usize,
-    pub(crate) work: Work,
+    pub(crate) workload: Workload,
     pub(crate) load: Load,
 }

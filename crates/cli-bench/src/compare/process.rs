@@ -43,7 +43,7 @@ pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
 }
 
 /// Resets the process's peak memory to its current use.
-pub(crate) fn forget_peak_memory(pid: u32) -> anyhow::Result<()> {
+pub(crate) fn reset_peak_memory(pid: u32) -> anyhow::Result<()> {
     let path = format!("/proc/{pid}/clear_refs");
     std::fs::write(&path, "5").with_context(|| format!("writing {path}"))
 }
@@ -55,24 +55,24 @@ fn memory_of(status: &str, name: &str) -> Option<u64> {
 }
 
 /// The space that the directory takes on its disk, with all below it.
-pub(crate) fn disk_bytes(folder: &Path) -> anyhow::Result<u64> {
+pub(crate) fn disk_bytes(directory: &Path) -> anyhow::Result<u64> {
     let mut sum = 0;
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let entries = match std::fs::read_dir(&folder) {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        let entries = match std::fs::read_dir(&directory) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            entries => entries.with_context(|| format!("reading {}", folder.display()))?,
+            entries => entries.with_context(|| format!("reading {}", directory.display()))?,
         };
         for entry in entries {
-            let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
-            // The server is at work: what was just listed may be gone.
+            let entry = entry.with_context(|| format!("reading {}", directory.display()))?;
+            // The server is running, so it may have deleted a file that was just listed.
             match std::fs::symlink_metadata(entry.path()) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 metadata => {
                     let metadata = metadata.with_context(|| format!("reading {}", entry.path().display()))?;
                     sum += metadata.blocks() * BLOCK_BYTES;
                     if metadata.is_dir() {
-                        folders.push(entry.path());
+                        directories.push(entry.path());
                     }
                 }
             }
@@ -105,21 +105,21 @@ mod tests {
         let before = cpu_seconds(pid).unwrap();
         assert!(peak_memory_bytes(pid).unwrap() > 100_000);
         assert!(cpu_seconds(pid).unwrap() >= before);
-        forget_peak_memory(pid).unwrap();
+        reset_peak_memory(pid).unwrap();
         assert!(resident_bytes(pid).unwrap() > 100_000);
     }
 
     #[test]
-    fn disk_use_counts_folders_within_folders() {
-        let folder = std::env::temp_dir().join(format!("quorate-bench-disk-{}", std::process::id()));
-        std::fs::create_dir_all(folder.join("member/wal")).unwrap();
-        let before = disk_bytes(&folder).unwrap();
-        std::fs::write(folder.join("member/wal/0.wal"), vec![7; 1 << 20]).unwrap();
+    fn disk_use_includes_subdirectories() {
+        let directory = std::env::temp_dir().join(format!("quorate-bench-disk-{}", std::process::id()));
+        std::fs::create_dir_all(directory.join("member/wal")).unwrap();
+        let before = disk_bytes(&directory).unwrap();
+        std::fs::write(directory.join("member/wal/0.wal"), vec![7; 1 << 20]).unwrap();
         // A file system may allocate late, but not for data that was synced.
-        std::fs::File::open(folder.join("member/wal/0.wal")).unwrap().sync_all().unwrap();
-        let after = disk_bytes(&folder).unwrap();
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::File::open(directory.join("member/wal/0.wal")).unwrap().sync_all().unwrap();
+        let after = disk_bytes(&directory).unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
         assert!(after >= before + (1 << 20), "{before} to {after}");
-        assert_eq!(disk_bytes(&folder).unwrap(), 0);
+        assert_eq!(disk_bytes(&directory).unwrap(), 0);
     }
 }

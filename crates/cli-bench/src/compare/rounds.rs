@@ -3,7 +3,7 @@
 //! The servers' resource use is read before and after each run. Invariant: CPU time covers only the measured part,
 //! without start-up and filling.
 
-use super::cluster::{Cluster, Recipe};
+use super::cluster::{Cluster, ClusterSpec};
 use super::comparison::{Comparison, Sample, Usage};
 use super::plan::{Pair, Plan, Side};
 use crate::prepared::{Prepared, prepare};
@@ -28,21 +28,21 @@ async fn sample(plan: &Plan, side: &Side, name: String, round: usize, progress: 
     let progress = progress.titled(&format!("round {round} of {}, {name}", plan.rounds));
     let sample = match side {
         Side::Running(endpoints) => on_running(plan, endpoints, &progress).await,
-        Side::Started(recipe) => on_started(plan, recipe, &progress).await,
+        Side::Started(spec) => on_started(plan, spec, &progress).await,
     };
     sample.context(name)
 }
 
 async fn on_running(plan: &Plan, endpoints: &[String], progress: &Progress) -> anyhow::Result<Sample> {
-    let prepared = prepare(plan.work, &plan.load, endpoints, progress).await?;
+    let prepared = prepare(plan.workload, &plan.load, endpoints, progress).await?;
     Ok(Sample { measurement: measured(plan, prepared, endpoints, progress).await?, usage: None })
 }
 
-async fn on_started(plan: &Plan, recipe: &Recipe, progress: &Progress) -> anyhow::Result<Sample> {
+async fn on_started(plan: &Plan, spec: &ClusterSpec, progress: &Progress) -> anyhow::Result<Sample> {
     progress.show_title();
-    let cluster = Cluster::start(recipe).await?;
+    let cluster = Cluster::start(spec).await?;
     let endpoints = cluster.endpoints();
-    let prepared = prepare(plan.work, &plan.load, &endpoints, progress).await?;
+    let prepared = prepare(plan.workload, &plan.load, &endpoints, progress).await?;
     let cpu_seconds_before = cluster.cpu_seconds()?;
     let measurement = measured(plan, prepared, &endpoints, progress).await?;
     let usage = Usage {
@@ -65,7 +65,7 @@ async fn measured(
     if measurement.interrupted {
         bail!("interrupted");
     }
-    if measurement.headline.latency.count() == 0 {
+    if measurement.primary.latency.count() == 0 {
         let first = measurement.parts.iter().flat_map(|part| part.failures.by_text()).next();
         bail!("nothing succeeded: {}", first.map_or("no event was seen", |(status, _)| status));
     }

@@ -3,15 +3,15 @@
 //! A call's latency counts from when it was due. So a slow server cannot hide a delay by holding up later calls
 //! (coordinated omission).
 
-use super::fill::Stored;
-use crate::answers::within;
-use crate::caller::{guarded_put, mod_revision_after};
+use super::fill::StoredObjects;
+use crate::client::{guarded_put, mod_revision_after};
 use crate::connect::Connection;
 use crate::fan_out::Stamps;
 use crate::kubernetes_objects::{API_SERVERS, Kind, PAGE_PODS, WRITERS};
 use crate::payload::write_stamp;
+use crate::recorder::Recorder;
+use crate::responses::with_timeout;
 use crate::schedule::{Limit, Pace, Schedule, Slot};
-use crate::tally::Tally;
 use bytes::Bytes;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
@@ -46,13 +46,13 @@ impl Part {
 /// What all calls of a run share.
 #[derive(Debug)]
 pub(super) struct Calls {
-    pub(super) stored: Stored,
+    pub(super) stored: StoredObjects,
     pub(super) connections: Vec<Connection>,
     pub(super) timeout: Duration,
     pub(super) stamps: Stamps,
     /// The lease of the store that all events are attached to.
     pub(super) event_lease: i64,
-    pub(super) tally: Tally,
+    pub(super) recorder: Recorder,
     /// The writes that succeeded, by kind.
     pub(super) written: [AtomicU64; 4],
     /// The highest revision that a write has seen.
@@ -117,7 +117,7 @@ impl Calls {
         };
         let put = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
         let request = guarded_put(put, known.as_deref().copied().unwrap_or(0));
-        let reply = within(self.timeout, self.connection(slot).call(request)).await?;
+        let reply = with_timeout(self.timeout, self.connection(slot).call(request)).await?;
 
         let mod_revision = mod_revision_after(&reply)?;
         if let Some(known) = &mut known {
@@ -134,13 +134,13 @@ impl Calls {
     /// Gets one absent key, as the API server does to learn the newest revision.
     async fn read_revision(&self, slot: Slot) -> Result<(), Status> {
         let request = RangeRequest { key: self.stored.objects.range(Kind::Pod).0, limit: 1, ..Default::default() };
-        within(self.timeout, self.connection(slot).call(request)).await.map(drop)
+        with_timeout(self.timeout, self.connection(slot).call(request)).await.map(drop)
     }
 
     async fn read_page(&self, slot: Slot, key: Bytes) -> Result<(), Status> {
         let (_, range_end) = self.stored.objects.range(Kind::Pod);
         let request = RangeRequest { key, range_end, limit: PAGE_PODS as i64, ..Default::default() };
-        within(self.timeout, self.connection(slot).call(request)).await.map(drop)
+        with_timeout(self.timeout, self.connection(slot).call(request)).await.map(drop)
     }
 
     /// Compacts to the revision that was the newest one period earlier, as Kubernetes does.
@@ -152,7 +152,7 @@ impl Calls {
             // The store refuses to compact to the same revision twice.
             if revision > compacted {
                 let request = CompactionRequest { revision, physical: false };
-                let outcome = within(self.timeout, self.connection(slot).call(request)).await;
+                let outcome = with_timeout(self.timeout, self.connection(slot).call(request)).await;
                 self.record(Part::Compaction, slot, outcome.map(drop));
                 compacted = revision;
             }
@@ -165,6 +165,6 @@ impl Calls {
     }
 
     fn record(&self, part: Part, slot: Slot, outcome: Result<(), Status>) {
-        self.tally.record(part as usize, slot.begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
+        self.recorder.record(part as usize, slot.begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::arguments::Preparation;
-use crate::payload::Shape;
+use crate::payload::PayloadSpec;
 use quorate_net::grpc::status::{Code, Status};
 use std::time::Duration;
 
@@ -12,7 +12,13 @@ pub(crate) fn load() -> Load {
         clients: 64,
         limit: Limit::Calls(1000),
         pace: Pace::PerSecond(2500.0),
-        shape: Shape { key_prefix: "bench/".into(), key_size: 16, key_space: 10_000, value_size: 256, seed: 0 },
+        payload_spec: PayloadSpec {
+            key_prefix: "bench/".into(),
+            key_size: 16,
+            key_space: 10_000,
+            value_size: 256,
+            seed: 0,
+        },
         preparation: Preparation::None,
         timeout: Duration::from_secs(10),
         threads: 1,
@@ -21,29 +27,29 @@ pub(crate) fn load() -> Load {
 }
 
 /// A run in which each call took the time given, once.
-pub(crate) fn measurement(work: Work, name: &'static str, latencies_us: &[u64]) -> Measurement {
-    let mut part = Series::new(name);
+pub(crate) fn measurement(workload: Workload, name: &'static str, latencies_us: &[u64]) -> Measurement {
+    let mut part = CallStats::new(name);
     for latency_us in latencies_us {
         part.latency.record(latency_us * 1_000);
     }
     Measurement {
-        work,
+        workload,
         load: load(),
         endpoints: vec!["http://127.0.0.1:2379".into()],
         elapsed: Duration::from_millis(500),
-        headline: Series { name: "calls", ..part.clone() },
+        primary: CallStats { name: "calls", ..part.clone() },
         parts: vec![part],
         notes: Vec::new(),
         interrupted: false,
-        wrong: false,
+        is_incorrect: false,
     }
 }
 
 fn with_failures() -> Measurement {
-    let mut measurement = measurement(Work::Put, "put", &[150, 150, 150, 900]);
+    let mut measurement = measurement(Workload::Put, "put", &[150, 150, 150, 900]);
     for _ in 0..2 {
         measurement.parts[0].failures.record(&Status::new(Code::Unavailable, "etcdserver: leader changed"));
-        measurement.headline.failures.record(&Status::new(Code::Unavailable, "etcdserver: leader changed"));
+        measurement.primary.failures.record(&Status::new(Code::Unavailable, "etcdserver: leader changed"));
     }
     measurement
 }
@@ -85,10 +91,10 @@ fn json_has_the_same_figures() {
 
 #[test]
 fn several_kinds_have_a_line_each() {
-    let mixed = Work::Mixed { reads: 4, writes: 1, consistency: Consistency::Linearizable };
+    let mixed = Workload::Mixed { reads: 4, writes: 1, consistency: Consistency::Linearizable };
     let mut run = measurement(mixed, "read", &[100]);
     run.parts.push(measurement(mixed, "write", &[300]).parts.remove(0));
-    run.headline.merge(&run.parts[1].clone());
+    run.primary.merge(&run.parts[1].clone());
     let text = print(&run, Format::Simple);
     for line in ["calls            2", "read             1", "write            1"] {
         assert!(text.lines().any(|printed| printed.starts_with(line)), "{line:?} in\n{text}");
@@ -97,9 +103,9 @@ fn several_kinds_have_a_line_each() {
 
 #[test]
 fn a_fan_out_is_judged_by_its_events() {
-    let mut run = measurement(Work::Watch { watchers: 2 }, "event", &[100, 100]);
-    run.headline.name = "events";
-    run.parts.push(measurement(Work::Put, "put", &[300]).parts.remove(0));
+    let mut run = measurement(Workload::Watch { watchers: 2 }, "event", &[100, 100]);
+    run.primary.name = "events";
+    run.parts.push(measurement(Workload::Put, "put", &[300]).parts.remove(0));
     run.notes.push(("events lost", 0));
     let text = print(&run, Format::Simple);
     assert!(text.contains("throughput  4.00 events/s\n"), "{text}");
@@ -110,7 +116,7 @@ fn a_fan_out_is_judged_by_its_events() {
 
 #[test]
 fn a_run_without_success_can_be_printed() {
-    let text = print(&measurement(Work::Txn, "txn", &[]), Format::Simple);
+    let text = print(&measurement(Workload::Txn, "txn", &[]), Format::Simple);
     assert!(text.contains("throughput  0 calls/s"), "{text}");
     assert!(text.ends_with("up to  calls  share  so far\n"), "{text}");
 }

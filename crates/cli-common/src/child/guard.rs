@@ -12,7 +12,7 @@ use std::time::Instant;
 use rustix::process::{Pid, Signal};
 
 use super::process::{Process, all_pids};
-use super::{GRACE, LOOK_PAUSE};
+use super::{GRACE_PERIOD, POLL_INTERVAL};
 
 /// The name under which the program is a guard.
 pub const NAME: &str = "quorate-guard";
@@ -66,34 +66,34 @@ pub fn main() -> i32 {
     let mark = format!("{MARK}={}", own.name());
     let is_guarded = |process: &Process| process.name() == command || process.has_variable(&mark);
     let guarded = || all_pids().filter_map(Process::read).filter(is_guarded);
-    let mut family = freeze(guarded());
+    let mut descendants = freeze(guarded());
     for signal in [Signal::TERM, Signal::CONT] {
-        family.iter().for_each(|process| process.send(signal));
+        descendants.iter().for_each(|process| process.send(signal));
     }
 
-    let asked = Instant::now();
-    while family.iter().any(Process::is_alive) && asked.elapsed() < GRACE {
-        std::thread::sleep(LOOK_PAUSE);
+    let signaled_at = Instant::now();
+    while descendants.iter().any(Process::is_alive) && signaled_at.elapsed() < GRACE_PERIOD {
+        std::thread::sleep(POLL_INTERVAL);
     }
-    family = freeze(family.into_iter().chain(guarded()));
-    family.iter().for_each(|process| process.send(Signal::KILL));
+    descendants = freeze(descendants.into_iter().chain(guarded()));
+    descendants.iter().for_each(|process| process.send(Signal::KILL));
     0
 }
 
 /// Pauses processes and all that they have started, so that none of them can start another one unseen. Returns them
 /// all.
 fn freeze(roots: impl Iterator<Item = Process>) -> Vec<Process> {
-    let mut family: Vec<Process> = roots.filter(Process::is_alive).collect();
+    let mut descendants: Vec<Process> = roots.filter(Process::is_alive).collect();
     loop {
-        family.iter().for_each(|process| process.send(Signal::STOP));
-        let known = family.len();
-        for process in family.iter().flat_map(|process| Process::below(process.pid)).collect::<Vec<_>>() {
-            if family.iter().all(|other| other.pid != process.pid) {
-                family.push(process);
+        descendants.iter().for_each(|process| process.send(Signal::STOP));
+        let known = descendants.len();
+        for process in descendants.iter().flat_map(|process| Process::descendants_of(process.pid)).collect::<Vec<_>>() {
+            if descendants.iter().all(|other| other.pid != process.pid) {
+                descendants.push(process);
             }
         }
-        if family.len() == known {
-            return family;
+        if descendants.len() == known {
+            return descendants;
         }
     }
 }

@@ -30,13 +30,13 @@ impl LastLine {
 
     pub(super) fn follow(&self, child: &mut Child) {
         if let Some((output, errors)) = child.stdout.take().zip(child.stderr.take()) {
-            tokio::spawn(pass_on(output, notice::report, self.0.clone()));
-            tokio::spawn(pass_on(errors, notice::warn, self.0.clone()));
+            tokio::spawn(forward(output, notice::report, self.0.clone()));
+            tokio::spawn(forward(errors, notice::warn, self.0.clone()));
         }
     }
 }
 
-async fn pass_on(pipe: impl AsyncRead + Unpin, print: fn(String), last: watch::Sender<String>) {
+async fn forward(pipe: impl AsyncRead + Unpin, print: fn(String), last: watch::Sender<String>) {
     let (mut pipe, mut line) = (BufReader::new(pipe), Vec::new());
     while let Ok(1..) = (&mut pipe).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
         print(word::from_bytes(line.strip_suffix(b"\n").unwrap_or(&line)));

@@ -88,10 +88,10 @@ const SIGNALS: [&str; 16] = [
 /// The longest variable that a command gets. Linux starts no program with one of 128 KiB.
 pub const VARIABLE_BYTES_MAX: usize = 100 << 10;
 
-/// A command that was asked to end has so long to do it.
-const GRACE: Duration = Duration::from_secs(1);
-/// Pause between two looks whether what it started has ended, too.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// How long a command has to exit after SIGTERM before it is killed.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The interval between checks whether a command's descendants have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs a command to its end.
 ///
@@ -101,17 +101,17 @@ pub async fn run(words: &[String], variables: &[(&str, String)]) -> Result<(), C
     run_until(words, variables, std::future::pending()).await.map(drop)
 }
 
-/// Runs a command until it exits or `over` completes. In the second case, the command and its descendants are asked to
-/// end, and are killed if they do not. Returns whether the command exited by itself.
+/// Runs a command until it exits or `cancel` completes. In the second case, the command and its descendants get SIGTERM, and
+/// are killed if they do not exit. Returns whether the command exited by itself.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
 pub async fn run_until(
     words: &[String],
     variables: &[(&str, String)],
-    over: impl Future<Output = ()>,
+    cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
-    attend(words, variables, None, Orphans::Left, async || std::future::pending().await, over).await
+    run_child(words, variables, None, Orphans::Left, async || std::future::pending().await, cancel).await
 }
 
 /// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the
@@ -124,11 +124,11 @@ pub async fn supervise(
     words: &[String],
     variables: &[(&str, String)],
     stops: impl AsyncFnMut() -> Stop,
-    over: impl Future<Output = ()>,
+    cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
     // This makes the process the parent of every descendant whose own parent ends.
     let _ = set_child_subreaper(Some(getpid()));
-    attend(words, variables, None, Orphans::Adopted, stops, over).await
+    run_child(words, variables, None, Orphans::Adopted, stops, cancel).await
 }
 
 /// Whether the orphans that this process has adopted count as part of a command.
@@ -138,13 +138,13 @@ enum Orphans {
     Left,
 }
 
-async fn attend(
+async fn run_child(
     words: &[String],
     variables: &[(&str, String)],
     last_line: Option<&LastLine>,
     orphans: Orphans,
     mut stops: impl AsyncFnMut() -> Stop,
-    over: impl Future<Output = ()>,
+    cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
     let [program, ..] = words else { return Ok(true) };
     let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
@@ -154,14 +154,14 @@ async fn attend(
         guard.assign(command);
     }
 
-    let mut family = Vec::new();
+    let mut descendants = Vec::new();
     let ended = async {
-        let mut is_asked = false;
+        let mut is_stop_requested = false;
         let status = loop {
             tokio::select! {
                 biased;
                 stop = stops() => {
-                    is_asked |= !matches!(stop, Stop::Foreign(_));
+                    is_stop_requested |= !matches!(stop, Stop::Foreign(_));
                     match stop {
                         Stop::Interrupt => {}
                         Stop::Quit => send(&child, Signal::QUIT),
@@ -177,17 +177,17 @@ async fn attend(
         };
 
         // A signal to the whole group can end the child before this process has seen it.
-        if is_asked || status.as_ref().is_ok_and(|status| status.signal().is_some()) {
+        if is_stop_requested || status.as_ref().is_ok_and(|status| status.signal().is_some()) {
             // A shell ends at the signal without passing it on, and the program that it runs would go on working.
-            end_family(&child, orphans, &mut family).await;
+            terminate_descendants(&child, orphans, &mut descendants).await;
         }
         status
     };
     tokio::select! {
         never = reap_orphans(), if orphans == Orphans::Adopted => match never {},
         status = ended => check_status(program, status).map(|()| true),
-        () = over => {
-            end_all(&mut child, orphans, &mut family).await;
+        () = cancel => {
+            terminate_all(&mut child, orphans, &mut descendants).await;
             Ok(false)
         }
     }
@@ -206,9 +206,9 @@ pub async fn run_line(
 ) -> Result<(), String> {
     let words = ["sh", "-c", line].map(str::to_owned);
     let mut is_stopped = false;
-    let over = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
+    let cancel = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
 
-    match attend(&words, variables, last_line, Orphans::Left, std::future::pending, over).await {
+    match run_child(&words, variables, last_line, Orphans::Left, std::future::pending, cancel).await {
         Ok(true) => Ok(()),
         Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
         Ok(false) => Err(format!("it did not exit within {}", duration_text(timeout))),
@@ -219,7 +219,7 @@ pub async fn run_line(
 /// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
 /// failure.
 pub fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
-    not_run(&words[0], &command_of(words, variables).as_std_mut().exec())
+    spawn_error(&words[0], &command_of(words, variables).as_std_mut().exec())
 }
 
 fn command_of(words: &[String], variables: &[(&str, String)]) -> Command {
@@ -241,7 +241,7 @@ fn start(
 
     // The lock keeps `reap_orphans` from taking the exit code of a child that ends at once.
     let mut started = started();
-    let mut child = command.spawn().map_err(|error| not_run(&words[0], &error))?;
+    let mut child = command.spawn().map_err(|error| spawn_error(&words[0], &error))?;
     let pid = pid_of(&child).map(|pid| pid.as_raw_nonzero().get());
     started.extend(pid);
 
@@ -259,19 +259,19 @@ fn start_guard() -> Option<(Guard, Started)> {
     Some((guard, entry))
 }
 
-fn not_run(program: &str, error: &io::Error) -> ChildFault {
+fn spawn_error(program: &str, error: &io::Error) -> ChildFault {
     ChildFault { code: 1, message: start_error(program, error) }
 }
 
 fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), ChildFault> {
-    let status = status.map_err(|error| not_run(program, &error))?;
+    let status = status.map_err(|error| spawn_error(program, &error))?;
     if status.success() {
         return Ok(());
     }
     Err(ChildFault { code: status.code().unwrap_or(SIGNALED), message: status_text(status) })
 }
 
-/// Asks a child to end.
+/// Sends SIGTERM to a child.
 pub fn terminate(child: &Child) {
     send(child, Signal::TERM);
 }
@@ -288,70 +288,71 @@ fn pid_of(child: &Child) -> Option<Pid> {
     Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
-/// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
-/// that it is known to have started, even if it has ended since.
-async fn end_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
-    // The child is paused while its family is looked for. A process that it started afterwards would outlive it unseen.
+/// Terminates a child and its descendants, because a shell's commands would outlive the shell. `descendants` holds the
+/// processes that the child is known to have started, even if it has exited since.
+async fn terminate_all(child: &mut Child, orphans: Orphans, descendants: &mut Vec<Process>) {
+    // The child is stopped while its descendants are listed. Otherwise it could start a process that is missed.
     send(child, Signal::STOP);
-    family.extend(family_of(child, orphans));
-    family.iter().for_each(|process| process.send(Signal::TERM));
+    descendants.extend(find_descendants(child, orphans));
+    descendants.iter().for_each(|process| process.send(Signal::TERM));
     terminate(child);
     send(child, Signal::CONT);
 
     let ended = async {
         let _ = child.wait().await;
-        all_ended(family).await;
-        end_family(child, orphans, family).await;
+        wait_for_exit(descendants).await;
+        terminate_descendants(child, orphans, descendants).await;
     };
-    if tokio::time::timeout(GRACE, ended).await.is_err() {
-        kill_all(child, orphans, family);
+    if tokio::time::timeout(GRACE_PERIOD, ended).await.is_err() {
+        kill_all(child, orphans, descendants);
         let _ = child.wait().await;
     }
 }
 
 /// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they
 /// started meanwhile.
-async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) {
+async fn terminate_descendants(child: &Child, orphans: Orphans, descendants: &mut Vec<Process>) {
     loop {
-        *family = family_of(child, orphans);
-        if family.is_empty() {
+        *descendants = find_descendants(child, orphans);
+        if descendants.is_empty() {
             return;
         }
-        family.iter().for_each(|process| process.send(Signal::TERM));
-        all_ended(family).await;
+        descendants.iter().for_each(|process| process.send(Signal::TERM));
+        wait_for_exit(descendants).await;
     }
 }
 
-/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no
+/// Kills a child and its descendants. A process can start another one just before it dies, so this repeats until it finds no
 /// new one.
-fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
+fn kill_all(child: &mut Child, orphans: Orphans, descendants: &mut Vec<Process>) {
     loop {
-        let alive = family.iter().filter(|process| process.is_alive()).map(|process| process.pid);
-        let mut later: Vec<Process> = alive.flat_map(Process::below).chain(family_of(child, orphans)).collect();
-        later.retain(|process| family.iter().all(|known| known.pid != process.pid));
+        let alive = descendants.iter().filter(|process| process.is_alive()).map(|process| process.pid);
+        let mut later: Vec<Process> =
+            alive.flat_map(Process::descendants_of).chain(find_descendants(child, orphans)).collect();
+        later.retain(|process| descendants.iter().all(|known| known.pid != process.pid));
 
         let _ = child.start_kill();
-        family.iter().chain(&later).for_each(|process| process.send(Signal::KILL));
+        descendants.iter().chain(&later).for_each(|process| process.send(Signal::KILL));
         if later.is_empty() {
             return;
         }
-        family.append(&mut later);
+        descendants.append(&mut later);
     }
 }
 
 /// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not
 /// among them.
-fn family_of(child: &Child, orphans: Orphans) -> Vec<Process> {
-    let mut family: Vec<Process> = pid_of(child).into_iter().flat_map(Process::below).collect();
+fn find_descendants(child: &Child, orphans: Orphans) -> Vec<Process> {
+    let mut descendants: Vec<Process> = pid_of(child).into_iter().flat_map(Process::descendants_of).collect();
     if orphans == Orphans::Adopted {
         let (own, started) = (getpid().as_raw_nonzero().get(), started());
         let others = all_pids().filter(|pid| !started.contains(pid)).filter_map(Process::read);
         for orphan in others.filter(|process| process.parent == own) {
-            family.push(orphan);
-            family.extend(Process::below(orphan.pid));
+            descendants.push(orphan);
+            descendants.extend(Process::descendants_of(orphan.pid));
         }
     }
-    family
+    descendants
 }
 
 /// Collects the exit codes of adopted processes, which would otherwise stay as zombies.
@@ -368,9 +369,9 @@ async fn reap_orphans() -> Infallible {
     std::future::pending().await
 }
 
-async fn all_ended(family: &[Process]) {
-    while family.iter().any(Process::is_alive) {
-        tokio::time::sleep(LOOK_PAUSE).await;
+async fn wait_for_exit(descendants: &[Process]) {
+    while descendants.iter().any(Process::is_alive) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -420,15 +421,15 @@ mod tests {
         let words = ["sh", "-c", &script].map(str::to_owned);
         let both_run = async {
             while count(&seconds) < 2 {
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         assert_eq!(run_until(&words, &[], both_run).await, Ok(false));
         let ended = async {
             while count(&seconds) > 0 {
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(10 * GRACE, ended).await.expect("both were ended");
+        tokio::time::timeout(10 * GRACE_PERIOD, ended).await.expect("both were ended");
     }
 }

@@ -13,22 +13,22 @@ pub(super) fn all_pids() -> impl Iterator<Item = i32> {
 pub(super) struct Process {
     pub(super) pid: Pid,
     pub(super) parent: i32,
-    begun: u64,
+    start_time: u64,
 }
 
 impl Process {
     /// Reads a process from `/proc`. Returns `None` if it is gone or is a zombie.
     pub(super) fn read(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name before it may hold anything.
+        // The program's name, which precedes the fields, may contain spaces and parentheses.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let ends = matches!(*fields.first()?, "Z" | "X");
-        let (parent, begun) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
-        Pid::from_raw(pid).filter(|_| !ends).map(|pid| Self { pid, parent, begun })
+        let (parent, start_time) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
+        Pid::from_raw(pid).filter(|_| !ends).map(|pid| Self { pid, parent, start_time })
     }
 
     /// Returns all descendants of a process.
-    pub(super) fn below(root: Pid) -> Vec<Self> {
+    pub(super) fn descendants_of(root: Pid) -> Vec<Self> {
         let all: Vec<Self> = all_pids().filter_map(Self::read).collect();
         let mut found: Vec<Self> = Vec::new();
         let mut parents = vec![root];
@@ -43,7 +43,7 @@ impl Process {
 
     /// Returns a name that no other process has until the machine restarts.
     pub(super) fn name(&self) -> String {
-        format!("{}-{}", self.pid.as_raw_nonzero(), self.begun)
+        format!("{}-{}", self.pid.as_raw_nonzero(), self.start_time)
     }
 
     /// Returns whether the process was started with this `NAME=VALUE`.
@@ -53,7 +53,7 @@ impl Process {
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        Self::read(self.pid.as_raw_nonzero().get()).is_some_and(|process| process.begun == self.begun)
+        Self::read(self.pid.as_raw_nonzero().get()).is_some_and(|process| process.start_time == self.start_time)
     }
 
     pub(super) fn send(&self, signal: Signal) {

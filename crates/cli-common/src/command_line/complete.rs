@@ -7,14 +7,14 @@ use super::select::{find, first_word, flags_of, inherited};
 use super::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
 
-/// The hidden command by which a shell asks; the words behind it are those of the command line up to the cursor.
-pub const QUESTION: &str = "__complete";
+/// The hidden command that a shell runs to get completions. Its arguments are the command line up to the cursor.
+pub const COMPLETE_COMMAND: &str = "__complete";
 /// The hidden command for a shell that shows no explanations.
-pub const BRIEF_QUESTION: &str = "__completeNoDesc";
+pub const COMPLETE_NO_DESCRIPTIONS_COMMAND: &str = "__completeNoDesc";
 
 /// The completions for the word at the cursor.
 #[derive(Debug, Default)]
-pub struct Offer {
+pub struct Completions {
     /// Words, each with its explanation.
     pub words: Vec<(String, &'static str)>,
     /// Whether names of files may stand there, too.
@@ -31,12 +31,12 @@ pub struct Inquiry<'a> {
     pub typed: &'a str,
 }
 
-impl Offer {
-    /// Offers words that the cluster's users have chosen, as far as a shell takes them for plain text.
+impl Completions {
+    /// Builds completions from untrusted words, such as keys, and drops those that a shell would not treat as plain text.
     ///
     /// The filter is here and not in our scripts, because the scripts of earlier releases stay installed, and the one
     /// for bash expands what it is offered. It would run the key `$(reboot)`.
-    fn of_foreign(words: Vec<String>) -> Self {
+    fn from_untrusted(words: Vec<String>) -> Self {
         let is_plain = |word: &String| {
             !word.is_empty()
                 && !word.starts_with('-')
@@ -45,15 +45,15 @@ impl Offer {
         Self { words: words.into_iter().filter(is_plain).map(|word| (word, "")).collect(), files: false }
     }
 
-    /// The answer to a question: a line for each word that begins as `typed`, and one that says whether files may
-    /// follow.
-    pub fn answer(&self, question: &str, typed: &str) -> String {
+    /// Formats the output for the shell: a line for each word that begins with `typed`, and a last line that says whether file
+    /// names may follow.
+    pub fn render(&self, request: &str, typed: &str) -> String {
         let (_, typed) = flag_and_value(typed).unwrap_or(("", typed));
         let (mut lines, mut has_directory) = (String::new(), false);
         for (word, explanation) in self.words.iter().filter(|(word, _)| word.starts_with(typed)) {
             has_directory |= word.ends_with('/');
             lines.push_str(word);
-            if question == QUESTION && !explanation.is_empty() {
+            if request == COMPLETE_COMMAND && !explanation.is_empty() {
                 lines.push('\t');
                 lines.push_str(explanation.lines().next().unwrap_or_default());
             }
@@ -80,7 +80,7 @@ impl Offer {
     }
 }
 
-/// The answer to `arguments`, if they are a question about the tool whose tree starts at `root`.
+/// Returns the completions if `arguments` are a completion request for the tool whose tree starts at `root`.
 pub fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
     answer_with(root, arguments, |_| Vec::new())
 }
@@ -91,23 +91,23 @@ pub fn answer_with<Action>(
     arguments: &[String],
     look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
 ) -> Option<String> {
-    let (question, words) = arguments.split_first()?;
-    if question != QUESTION && question != BRIEF_QUESTION {
+    let (request, words) = arguments.split_first()?;
+    if request != COMPLETE_COMMAND && request != COMPLETE_NO_DESCRIPTIONS_COMMAND {
         return None;
     }
     let (typed, before) = words.split_last().map_or(("", words), |(typed, before)| (typed.as_str(), before));
     // Some shells cannot pass an empty word.
     let typed = if typed == "\"\"" { "" } else { typed };
-    Some(offer(root, before, typed, look_up).answer(question, typed))
+    Some(completions_for(root, before, typed, look_up).render(request, typed))
 }
 
-fn offer<Action>(
+fn completions_for<Action>(
     root: &'static Command<Action>,
     before: &[String],
     typed: &str,
     look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
-) -> Offer {
-    let Ok((path, rest)) = find(root, "", before) else { return Offer::default() };
+) -> Completions {
+    let Ok((path, rest)) = find(root, "", before) else { return Completions::default() };
     let command = *path.last().expect("the path starts with the root");
     let flags = flags_of(&path);
     let flags_ended = rest.iter().any(|word| word == "--");
@@ -115,32 +115,38 @@ fn offer<Action>(
         let form = flag_and_value(typed).map(|(form, _)| form).or(before.last().map(String::as_str));
         let awaits_value = |flag: &Flag| flag.kind != Kind::Bool && forms(flag).any(|it| Some(it.as_str()) == form);
         if let Some(flag) = flags.iter().find(|flag| awaits_value(flag)) {
-            return Offer::of(flag.hint);
+            return Completions::of(flag.hint);
         }
         if typed.starts_with('-') {
             let every_form = flags.iter().flat_map(|flag| forms(flag).map(|form| (form, flag.help)));
             let help = ("--help".to_owned(), "explains the command");
-            return Offer { words: every_form.chain([help]).collect(), files: false };
+            return Completions { words: every_form.chain([help]).collect(), files: false };
         }
     }
     let topic = (command.name() == "help").then(|| find(root, "", &rest).ok()).flatten();
     let parent = topic.and_then(|(path, _)| path.last().copied()).unwrap_or(command);
     if !parent.children.is_empty() {
         let children = parent.children.iter().map(|child| (child.name().to_owned(), child.short));
-        return Offer { words: children.collect(), files: false };
+        return Completions { words: children.collect(), files: false };
     }
 
     if let Some(lookup) = command.lookup {
-        let Ok(mut values) = Values::read(&flags, &rest) else { return Offer::default() };
+        let Ok(mut values) = Values::read(&flags, &rest) else { return Completions::default() };
         values.inherited = inherited(&path).collect();
         return match (lookup, values.words.len()) {
-            (Lookup::MemberNames, _) | (_, 0) => Offer::of_foreign(look_up(Inquiry { lookup, values, typed })),
-            (_, 1) => Offer::of(command.words),
-            _ => Offer::default(),
+            (Lookup::MemberNames, _) | (_, 0) => {
+                Completions::from_untrusted(look_up(Inquiry { lookup, values, typed }))
+            }
+            (_, 1) => Completions::of(command.words),
+            _ => Completions::default(),
         };
     }
-    // What a command offers is its first word.
-    if flags_ended || first_word(&flags, &rest).is_some() { Offer::default() } else { Offer::of(command.words) }
+    // A command's completions apply only to its first argument.
+    if flags_ended || first_word(&flags, &rest).is_some() {
+        Completions::default()
+    } else {
+        Completions::of(command.words)
+    }
 }
 
 /// Takes `--flag=value` apart.
@@ -186,7 +192,7 @@ mod tests {
     fn the_tree_is_offered_word_by_word() {
         let check = |line: &str, expected: &str| {
             let words: Vec<String> =
-                std::iter::once(BRIEF_QUESTION).chain(line.split(' ')).map(str::to_owned).collect();
+                std::iter::once(COMPLETE_NO_DESCRIPTIONS_COMMAND).chain(line.split(' ')).map(str::to_owned).collect();
             assert_eq!(answer(&ROOT, &words).expect("a question").replace('\n', " ").trim_end(), expected, "{line}");
         };
         check("", "get endpoint save completion help :4");
@@ -218,7 +224,7 @@ mod tests {
         static TOOL: Command<()> = Command::parent("tool", "", &[Command::leaf("get", "", ()).completing(Lookup::Key)]);
         let keys =
             ["app/", "größe", "a:b=c", "", "--prefix", "$(x)", "`x`", "a b", "a\nb", "a\tb", "*", "~", "\x1b[2J"];
-        let words = [QUESTION, "get", ""].map(str::to_owned);
+        let words = [COMPLETE_COMMAND, "get", ""].map(str::to_owned);
 
         let answer = answer_with(&TOOL, &words, |_| keys.map(str::to_owned).into());
         assert_eq!(answer.as_deref(), Some("app/\ngröße\na:b=c\n:6\n"));
@@ -227,7 +233,7 @@ mod tests {
     #[test]
     fn explanations_follow_a_tabulator() {
         let answer = |words: &[&str]| answer(&ROOT, &words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
-        assert_eq!(answer(&[QUESTION, "g"]), Some("get\tGets a key\n:4\n".to_owned()));
+        assert_eq!(answer(&[COMPLETE_COMMAND, "g"]), Some("get\tGets a key\n:4\n".to_owned()));
         assert_eq!(answer(&["get", "g"]), None);
         assert_eq!(answer(&[]), None);
     }

@@ -38,7 +38,7 @@ pub fn execute(root: &'static Command<Action>, program: &'static str, arguments:
         Selection::Run(action, values) => (*action, values),
         selection => return show(selection, program),
     };
-    let misused = |message| refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program);
+    let usage_error = |message| refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program);
     match action {
         Action::Help => {
             match help_topic(root, program, &values.words) {
@@ -56,11 +56,11 @@ pub fn execute(root: &'static Command<Action>, program: &'static str, arguments:
                 print!("{script}");
                 0
             }
-            Err(message) => misused(message),
+            Err(message) => usage_error(message),
         },
         Action::Run { required, words, run } => {
-            if let Some(message) = misuse(&values, required, words) {
-                return misused(message);
+            if let Some(message) = check_arguments(&values, required, words) {
+                return usage_error(message);
             }
             match run(&values) {
                 Ok(()) => 0,
@@ -76,7 +76,7 @@ pub fn execute(root: &'static Command<Action>, program: &'static str, arguments:
 }
 
 /// What is wrong with the words and flags of a command, in cobra's words.
-fn misuse(values: &Values, required: &[&str], words: Option<usize>) -> Option<String> {
+fn check_arguments(values: &Values, required: &[&str], words: Option<usize>) -> Option<String> {
     if let Some(count) = words.filter(|count| *count != values.words.len()) {
         return Some(format!("accepts {count} arg(s), received {}", values.words.len()));
     }

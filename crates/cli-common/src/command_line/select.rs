@@ -178,18 +178,18 @@ pub(super) fn first_word(flags: &[&'static Flag], arguments: &[String]) -> Optio
 }
 
 /// The commands that a misspelt word may mean, as a text to follow the error.
-fn suggestions<Action>(parent: &Command<Action>, is_etcds: bool, word: &str) -> String {
+fn suggestions<Action>(parent: &Command<Action>, is_called_as_etcd: bool, word: &str) -> String {
     let word = word.to_lowercase();
-    if !is_etcds && recovery_guide::is_sought_by(&word) {
+    if !is_called_as_etcd && recovery_guide::is_sought_by(&word) {
         return format!("\n\n{GUIDE}");
     }
     if let Some((_, elsewhere)) =
-        ELSEWHERE.iter().find(|(known, _)| !is_etcds && *known == (parent.name(), word.as_str()))
+        ELSEWHERE.iter().find(|(known, _)| !is_called_as_etcd && *known == (parent.name(), word.as_str()))
     {
         return did_you_mean(&[elsewhere]);
     }
 
-    let shown = parent.children.iter().filter(|child| !child.is_own || !is_etcds);
+    let shown = parent.children.iter().filter(|child| !child.is_own || !is_called_as_etcd);
     did_you_mean(&shown.map(Command::name).filter(|name| is_close(&word, name)).collect::<Vec<_>>())
 }
 

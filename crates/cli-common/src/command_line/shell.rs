@@ -3,7 +3,7 @@
 //! A script contains no commands. It asks the program for each completion (see `complete`), so it cannot become
 //! outdated.
 
-use super::complete::{BRIEF_QUESTION, QUESTION};
+use super::complete::{COMPLETE_COMMAND, COMPLETE_NO_DESCRIPTIONS_COMMAND};
 use super::tree::Command;
 use quorate_go_compat::flags::Hint;
 use quorate_go_compat::quote;
@@ -54,7 +54,10 @@ pub fn write(words: &[String], program: &str) -> Result<String, String> {
 /// word, with all the tools behind it.
 fn script(template: &str, program: &str) -> String {
     let command = program.split(' ').next().unwrap_or_default();
-    template.replace("BRIEF_QUESTION", BRIEF_QUESTION).replace("QUESTION", QUESTION).replace("TOOL", command)
+    template
+        .replace("BRIEF_QUESTION", COMPLETE_NO_DESCRIPTIONS_COMMAND)
+        .replace("QUESTION", COMPLETE_COMMAND)
+        .replace("TOOL", command)
 }
 
 const BASH: &str = r#"# bash completion for TOOL

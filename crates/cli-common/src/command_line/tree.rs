@@ -31,7 +31,7 @@ pub struct Command<Action: 'static> {
     /// The opening text of the help, if `short` is not enough.
     pub long: &'static str,
     pub examples: &'static str,
-    /// An example for help under this program's own name; lines, in which `PROGRAM` stands for the command path.
+    /// Example lines for the help under Quorate's own name. `PROGRAM` stands for the command path.
     pub lesson: &'static str,
     /// Whether the usage line is complete without a mention of flags.
     pub usage_names_all: bool,

@@ -11,32 +11,32 @@ use quorate_go_compat::flags_help;
 pub fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
     let description = match command.long {
-        _ if path[0].helps_briefly && is_etcds(path, program) => "",
+        _ if path[0].helps_briefly && is_called_as_etcd(path, program) => "",
         "" => command.short,
         long => long,
     };
     let description = description.replace("PROGRAM", program);
-    let lesson = lesson(path, program);
+    let example = example_section(path, program);
     let start = if description.is_empty() { String::new() } else { format!("{}\n\n", description.trim_end()) };
-    let shows_guide = command.shows_recovery_guide && !is_etcds(path, program);
+    let shows_guide = command.shows_recovery_guide && !is_called_as_etcd(path, program);
     let guide = if shows_guide { format!("{GUIDE}\n") } else { String::new() };
     let options = if path[0].shows_inherited {
         String::new()
     } else {
         format!("Use \"{program} options\" for a list of global command-line options (applies to all commands).\n")
     };
-    format!("{start}{guide}{}{lesson}{options}", usage(path, program))
+    format!("{start}{guide}{}{example}{options}", usage(path, program))
 }
 
-/// Whether the tool was called by the name that etcd's has.
-fn is_etcds<Action>(path: &[&'static Command<Action>], program: &str) -> bool {
+/// Returns whether the tool was called as `etcdctl` or `etcdutl`.
+fn is_called_as_etcd<Action>(path: &[&'static Command<Action>], program: &str) -> bool {
     program == path[0].name()
 }
 
 /// An example of the command. A tool that is called by etcd's name says no more than etcd's tool does.
-fn lesson<Action>(path: &[&'static Command<Action>], program: &str) -> String {
+fn example_section<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
-    if command.lesson.is_empty() || is_etcds(path, program) {
+    if command.lesson.is_empty() || is_called_as_etcd(path, program) {
         return String::new();
     }
     let lines = command.lesson.lines().map(|line| format!("  {}\n", line.replace("PROGRAM", program)));
@@ -58,7 +58,7 @@ pub fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String
     if !command.examples.is_empty() {
         text.push_str(&format!("\nExamples:\n{}\n", command.examples.replace("PROGRAM", program)));
     }
-    let shown = command.children.iter().filter(|child| !(child.is_own && is_etcds(path, program)));
+    let shown = command.children.iter().filter(|child| !(child.is_own && is_called_as_etcd(path, program)));
     text.push_str(&children(&shown.collect::<Vec<_>>()));
     let own: Vec<&Flag> =
         command.flags.iter().chain(if command.shows_inherited { command.inherited } else { &[] }).collect();

@@ -3,7 +3,7 @@
 //! Real `quorate ctl` commands write the samples. Those with a lease keep running, so the user can kill one and watch
 //! the cluster react.
 
-use super::{LOOK_PAUSE, START_LIMIT, own_command};
+use super::{POLL_INTERVAL, START_TIMEOUT, own_command};
 use anyhow::{Context, ensure};
 use std::process::Stdio;
 use tokio::process::{Child, Command};
@@ -70,7 +70,7 @@ fn ctl(endpoints: &str) -> anyhow::Result<Command> {
 }
 
 async fn output_of(endpoints: &str, words: &[&str]) -> anyhow::Result<String> {
-    let timeout = format!("--command-timeout={}s", START_LIMIT.as_secs());
+    let timeout = format!("--command-timeout={}s", START_TIMEOUT.as_secs());
     let output = ctl(endpoints)?.arg(timeout).args(words).output().await.context("cannot start a client")?;
     ensure!(output.status.success(), "ctl {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim_end());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -79,8 +79,8 @@ async fn output_of(endpoints: &str, words: &[&str]) -> anyhow::Result<String> {
 async fn await_keys(endpoints: &str, count: usize) -> anyhow::Result<()> {
     let started = Instant::now();
     while output_of(endpoints, &["get", "", "--prefix", "--keys-only"]).await?.split_whitespace().count() < count {
-        ensure!(started.elapsed() < START_LIMIT, "its key does not appear");
-        sleep(LOOK_PAUSE).await;
+        ensure!(started.elapsed() < START_TIMEOUT, "its key does not appear");
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

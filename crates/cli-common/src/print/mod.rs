@@ -87,7 +87,7 @@ pub enum Printable<'reply> {
     Done(Option<pb::ResponseHeader>, &'reply str),
     /// A reply that has neither fields nor a table: its type, its bytes, and the text that the simple form shows for
     /// it.
-    Told(&'static MessageDescriptor, &'reply [u8], &'reply str),
+    WithText(&'static MessageDescriptor, &'reply [u8], &'reply str),
     /// A member that was "removed from", "updated in" or "promoted in" the cluster. The three replies have the fields
     /// of a list.
     MemberChanged(u64, &'reply str, &'reply pb::MemberListResponse),
@@ -125,7 +125,7 @@ impl Printer {
 
     /// [`Printer::print`] for a reply whose simple form is `text`.
     pub fn tell<M: Described>(&self, reply: &M, text: &str) -> Result<(), Failure> {
-        self.print(Printable::Told(M::DESCRIPTOR, &reply.encode_to_vec(), text))
+        self.print(Printable::WithText(M::DESCRIPTOR, &reply.encode_to_vec(), text))
     }
 
     /// The bytes that [`Printer::print`] writes.
@@ -157,8 +157,7 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     })
 }
 
-/// The message as it came over the wire, with its type. Of a lease's replies etcdctl takes the header only, and so does
-/// this.
+/// Returns the reply's protobuf encoding with its descriptor. For the replies about leases, etcdctl uses only the header.
 fn message(reply: Printable<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
     fn of<M: Described>(message: &M) -> (&'static MessageDescriptor, Vec<u8>) {
         (M::DESCRIPTOR, message.encode_to_vec())
@@ -169,7 +168,7 @@ fn message(reply: Printable<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)
         Printable::Delete(reply) => of(reply),
         Printable::Txn(reply) => of(reply),
         Printable::Watch(reply) => {
-            // As in etcd's client, a watch that was never made has an empty one.
+            // As in etcd's client, a watch that was refused has an empty header.
             let (header, events) = (Some(reply.header.unwrap_or_default()), reply.events.clone());
             let (canceled, compact_revision) = (reply.ended.is_some(), reply.compact_revision);
             of(&pb::WatchResponse { header, events, canceled, compact_revision, ..Default::default() })
@@ -183,7 +182,7 @@ fn message(reply: Printable<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)
         Printable::AlarmList(reply) => of(reply),
         Printable::MemberAdd { reply, .. } => of(reply),
         Printable::MemberChanged(.., reply) | Printable::MemberList(reply) => of(reply),
-        Printable::Told(kind, bytes, _) => (kind, bytes.to_vec()),
+        Printable::WithText(kind, bytes, _) => (kind, bytes.to_vec()),
         Printable::EndpointHealth(_) | Printable::EndpointStatus(_) | Printable::EndpointHashKv(_) => return None,
         Printable::AuthStatus(reply) => of(reply),
         Printable::UserList(reply) => of(reply),

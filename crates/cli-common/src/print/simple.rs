@@ -38,7 +38,7 @@ pub(super) fn render(reply: Printable<'_>, hex: bool, values_only: bool) -> Vec<
             }
         }
         Printable::MemberAdd { name, reply } => output.member_add(name, reply),
-        Printable::Done(_, text) | Printable::Told(.., text) => output.line(text),
+        Printable::Done(_, text) | Printable::WithText(.., text) => output.line(text),
         Printable::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
         Printable::MemberList(_) | Printable::EndpointStatus(_) | Printable::EndpointHashKv(_) => {
             let (_, rows) = table::cells(reply).unwrap_or_default();
@@ -147,7 +147,7 @@ impl Output {
         self.line("");
     }
 
-    /// What the new member must be started with is part of the answer.
+    /// Prints the added member, and the environment variables with which it must be started.
     fn member_add(&mut self, name: &str, reply: &pb::MemberAddResponse) {
         let added = reply.member.clone().unwrap_or_default();
         let role = if added.is_learner { "added as learner" } else { "added" };

@@ -1,12 +1,12 @@
 //! Medians, ratios and the printed forms of a comparison.
 
 use super::*;
-use crate::arguments::{Kubernetes, Load, Preparation, Work};
-use crate::compare::cluster::Recipe;
+use crate::arguments::{Kubernetes, Load, Preparation, Workload};
+use crate::compare::cluster::ClusterSpec;
 use crate::compare::plan::Side;
-use crate::payload::Shape;
+use crate::payload::PayloadSpec;
+use crate::recorder::CallStats;
 use crate::schedule::{Limit, Pace};
-use crate::tally::Series;
 use quorate_net::grpc::status::{Code, Status};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn load() -> Load {
         clients: 4,
         limit: Limit::Calls(100),
         pace: Pace::Unpaced,
-        shape: Shape { key_prefix: "bench/".into(), key_size: 16, key_space: 1, value_size: 8, seed: 0 },
+        payload_spec: PayloadSpec { key_prefix: "bench/".into(), key_size: 16, key_space: 1, value_size: 8, seed: 0 },
         preparation: Preparation::None,
         timeout: Duration::from_secs(10),
         threads: 1,
@@ -26,29 +26,30 @@ fn load() -> Load {
 
 /// A run of 100 calls of 1 ms each that took `elapsed_ms`.
 fn sample(elapsed_ms: u64, cpu_seconds: f64) -> Sample {
-    let mut part = Series::new("put");
+    let mut part = CallStats::new("put");
     for _ in 0..100 {
         part.latency.record(1_000_000);
     }
     let measurement = Measurement {
-        work: Work::Put,
+        workload: Workload::Put,
         load: load(),
         endpoints: Vec::new(),
         elapsed: Duration::from_millis(elapsed_ms),
-        headline: Series { name: "calls", ..part.clone() },
+        primary: CallStats { name: "calls", ..part.clone() },
         parts: vec![part],
         notes: vec![("events lost", 0)],
         interrupted: false,
-        wrong: false,
+        is_incorrect: false,
     };
     Sample { measurement, usage: Some(Usage { cpu_seconds, peak_memory_bytes: 40 << 20, disk_bytes: 64 << 20 }) }
 }
 
 fn comparison() -> Comparison {
-    let started = |binary: &str| Side::Started(Recipe { binary: binary.into(), members: 3, start: Default::default() });
+    let started =
+        |binary: &str| Side::Started(ClusterSpec { binary: binary.into(), members: 3, start: Default::default() });
     let sides = Pair { a: started("a"), b: started("b") };
     let names = Pair { a: "quorate".to_owned(), b: "etcd".to_owned() };
-    let plan = Plan { sides, names, rounds: 3, work: Work::Put, load: load() };
+    let plan = Plan { sides, names, rounds: 3, workload: Workload::Put, load: load() };
     let samples = Pair {
         a: vec![sample(100, 0.01), sample(200, 0.02), sample(50, 0.03)],
         b: vec![sample(200, 0.04), sample(200, 0.04), sample(200, 0.04)],
@@ -83,7 +84,7 @@ throughput (per second)     1,000 (500 - 2,000)      500     2.00 (1.00 - 4.00)
 fn markdown_is_a_table() {
     let text = markdown(&comparison());
     let table: Vec<&str> = text.lines().skip(2).collect();
-    assert_eq!(table.len(), 2 + FIGURES.len());
+    assert_eq!(table.len(), 2 + METRICS.len());
     assert!(table.iter().all(|line| line.starts_with("| ") || line.starts_with("|-")), "{text}");
     assert!(table.iter().all(|line| line.matches('|').count() == 5), "{text}");
 }
@@ -114,12 +115,12 @@ fn servers_of_others_have_no_usage() {
 #[test]
 fn failures_and_wrong_answers_are_named() {
     let mut comparison = comparison();
-    assert!(comparison.is_sound());
+    assert!(comparison.is_valid());
     assert!(!text(&comparison).contains("round 1"));
     comparison.samples.b[1].measurement.parts[0].failures.record(&Status::new(Code::NotFound, "gone"));
     comparison.samples.a[2].measurement.notes = vec![("events lost", 7)];
-    comparison.samples.a[2].measurement.wrong = true;
-    assert!(!comparison.is_sound());
+    comparison.samples.a[2].measurement.is_incorrect = true;
+    assert!(!comparison.is_valid());
     let text = text(&comparison);
     assert!(text.contains("A, round 3: 7 events lost\n"), "{text}");
     assert!(text.contains("B, round 2: 1 failed: put: NotFound: gone\n"), "{text}");
@@ -130,15 +131,15 @@ fn failures_and_wrong_answers_are_named() {
 fn kubernetes_adds_watch_delay_and_pages() {
     let mut comparison = comparison();
     assert!(!text(&comparison).contains("watch delay"));
-    comparison.plan.work = Work::Kubernetes(Kubernetes { nodes: 5, compaction: None });
+    comparison.plan.workload = Workload::Kubernetes(Kubernetes { nodes: 5, compaction: None });
     for (samples, delay_ns) in [(&mut comparison.samples.a, 1_000_000), (&mut comparison.samples.b, 4_000_000)] {
         for sample in samples {
-            sample.measurement.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
+            sample.measurement.parts = Part::NAMES.iter().map(|name| CallStats::new(name)).collect();
             sample.measurement.parts[Part::WatchDelay as usize].latency.record(delay_ns);
         }
     }
 
-    let figures = &json(&comparison)["figures"];
-    assert_eq!((&figures[9]["figure"], &figures[9]["ratio"]["median"]), (&json!("watch delay p99"), &json!(0.25)));
-    assert_eq!((&figures[11]["figure"], &figures[11]["a"]), (&json!("page p99"), &Value::Null));
+    let metrics = &json(&comparison)["figures"];
+    assert_eq!((&metrics[9]["figure"], &metrics[9]["ratio"]["median"]), (&json!("watch delay p99"), &json!(0.25)));
+    assert_eq!((&metrics[11]["figure"], &metrics[11]["a"]), (&json!("page p99"), &Value::Null));
 }

@@ -3,12 +3,12 @@
 //! This file builds the requests for every kind of work except the fan-out of watches. Invariants: a client has one
 //! call in flight at a time, a call's number determines its request, and each call is recorded exactly once.
 
-use super::answers::{Watches, next_of, requests, within};
-use super::arguments::{Consistency, Extent, Load, RangeContent, V2Call, Work};
+use super::arguments::{Consistency, Extent, Load, RangeContent, V2Call, Workload};
 use super::connect::Connection;
 use super::payload::{Payload, read_stamp};
+use super::recorder::Recorder;
+use super::responses::{Watches, next_message, requests, with_timeout};
 use super::schedule::{Schedule, Slot};
-use super::tally::Tally;
 use bytes::Bytes;
 use quorate_net::client::http2::stream_body;
 use quorate_net::grpc::status::{Code, Status};
@@ -23,28 +23,28 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a client rests after a call that failed because the server was not there: a run against a dead server
-/// must neither burn a processor nor use up its calls at once.
+/// How long a client waits after an `Unavailable` error. Without this back-off, a run against a dead server would spin and use
+/// up its calls at once.
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The kinds of calls of a work, as the report names them; [`Caller`] records by place in this list.
-pub(crate) fn kinds(work: Work) -> &'static [&'static str] {
-    match work {
-        Work::Put | Work::Fill => &["put"],
-        Work::Range { .. } => &["range"],
-        Work::Txn => &["txn"],
-        Work::Watch { .. } => &["event", "put"],
-        Work::WatchLatency => &["put to event"],
-        Work::Lease { .. } => &["lease grant", "lease keep-alive", "lease revoke"],
-        Work::Mixed { .. } => &["read", "write"],
-        Work::V2(V2Call::Set | V2Call::Fill) => &["set"],
-        Work::V2(V2Call::Get) => &["get"],
-        Work::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
+/// Returns the names that the report gives to a workload's kinds of calls. [`Client`] records by index into this list.
+pub(crate) fn call_kinds(workload: Workload) -> &'static [&'static str] {
+    match workload {
+        Workload::Put | Workload::Fill => &["put"],
+        Workload::Range { .. } => &["range"],
+        Workload::Txn => &["txn"],
+        Workload::Watch { .. } => &["event", "put"],
+        Workload::WatchLatency => &["put to event"],
+        Workload::Lease { .. } => &["lease grant", "lease keep-alive", "lease revoke"],
+        Workload::Mixed { .. } => &["read", "write"],
+        Workload::V2(V2Call::Set | V2Call::Fill) => &["set"],
+        Workload::V2(V2Call::Get) => &["get"],
+        Workload::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
     }
 }
 
 /// Pauses after a call that found the server unavailable.
-pub(crate) async fn rest_after(outcome: Result<(), Code>) {
+pub(crate) async fn back_off_after(outcome: Result<(), Code>) {
     if outcome == Err(Code::Unavailable) {
         tokio::time::sleep(UNAVAILABLE_PAUSE).await;
     }
@@ -68,11 +68,11 @@ pub(crate) fn guarded_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
 }
 
 /// The mod revision of the key after a [`guarded_put`]; 0 if the key does not exist.
-pub(crate) fn mod_revision_after(answer: &TxnResponse) -> Result<i64, Status> {
-    if answer.succeeded {
-        return Ok(answer.header.as_ref().map_or(0, |header| header.revision));
+pub(crate) fn mod_revision_after(response: &TxnResponse) -> Result<i64, Status> {
+    if response.succeeded {
+        return Ok(response.header.as_ref().map_or(0, |header| header.revision));
     }
-    match answer.responses.first().and_then(|response| response.response.as_ref()) {
+    match response.responses.first().and_then(|response| response.response.as_ref()) {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first().map_or(0, |pair| pair.mod_revision)),
         _ => Err(Status::new(Code::Internal, "a transaction whose guard failed has no range answer")),
     }
@@ -80,26 +80,26 @@ pub(crate) fn mod_revision_after(answer: &TxnResponse) -> Result<i64, Status> {
 
 /// What all clients of a run share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) work: Work,
+pub(crate) struct RunContext {
+    pub(crate) workload: Workload,
     pub(crate) payload: Payload,
     pub(crate) timeout: Duration,
     /// Marks the values of this run, so that events of other writers are told apart.
     pub(crate) tag: u64,
     /// The origin of the timestamps inside values. It is not later than the run's start.
     pub(crate) epoch: Instant,
-    /// For [`Work::Txn`]: the mod revision last seen of each key, 0 for none; else empty.
+    /// For [`Workload::Txn`]: the mod revision last seen of each key, 0 for none; else empty.
     revisions: Vec<AtomicI64>,
     /// Guarded updates whose guard did not hold.
     guard_conflicts: AtomicU64,
 }
 
-impl Shared {
-    pub(crate) fn new(work: Work, load: &Load, tag: u64) -> Self {
-        let keys_guarded = if work == Work::Txn { load.shape.key_space } else { 0 };
+impl RunContext {
+    pub(crate) fn new(workload: Workload, load: &Load, tag: u64) -> Self {
+        let keys_guarded = if workload == Workload::Txn { load.payload_spec.key_space } else { 0 };
         Self {
-            work,
-            payload: Payload::new(load.shape.clone()),
+            workload,
+            payload: Payload::new(load.payload_spec.clone()),
             timeout: load.timeout,
             tag,
             epoch: Instant::now(),
@@ -116,62 +116,71 @@ impl Shared {
 
 /// One client of a connection.
 #[derive(Debug)]
-pub(crate) struct Caller {
-    shared: Arc<Shared>,
-    tally: Arc<Tally>,
-    /// The place of this client among all of the run.
+pub(crate) struct Client {
+    context: Arc<RunContext>,
+    recorder: Arc<Recorder>,
+    /// The index of this client among all clients of the run.
     client_number: u64,
     connection: Connection,
     watcher: Option<Watches>,
 }
 
-impl Caller {
-    pub(crate) fn new(shared: Arc<Shared>, tally: Arc<Tally>, client_number: u64, connection: Connection) -> Self {
-        Self { shared, tally, client_number, connection, watcher: None }
+impl Client {
+    pub(crate) fn new(
+        context: Arc<RunContext>,
+        recorder: Arc<Recorder>,
+        client_number: u64,
+        connection: Connection,
+    ) -> Self {
+        Self { context, recorder, client_number, connection, watcher: None }
     }
 
     /// Makes calls until the run is over.
     pub(crate) async fn run(mut self, schedule: Arc<Schedule>) {
         while let Some(slot) = schedule.next().await {
-            rest_after(self.call(slot).await).await;
+            back_off_after(self.call(slot).await).await;
         }
     }
 
     /// Makes and records the call or, for leases, the calls of one slot.
     async fn call(&mut self, slot: Slot) -> Result<(), Code> {
-        let payload = &self.shared.payload;
+        let payload = &self.context.payload;
         let key = payload.key_number(slot.number);
-        let (kind, outcome) = match self.shared.work {
-            Work::Put => (0, self.put(key, slot.number).await),
-            Work::Fill => (0, self.put(slot.number, slot.number).await),
+        let (kind, outcome) = match self.context.workload {
+            Workload::Put => (0, self.put(key, slot.number).await),
+            Workload::Fill => (0, self.put(slot.number, slot.number).await),
             // The watchers count events themselves; these are the writers.
-            Work::Watch { .. } => {
-                let since_epoch = slot.begin - self.shared.epoch;
-                let value = payload.stamped_value(slot.number, self.shared.tag, since_epoch.as_nanos() as u64);
+            Workload::Watch { .. } => {
+                let since_epoch = slot.begin - self.context.epoch;
+                let value = payload.stamped_value(slot.number, self.context.tag, since_epoch.as_nanos() as u64);
                 (1, self.put_value(key, value).await)
             }
-            Work::Range { consistency, extent, answer } => (0, self.range(key, consistency, extent, answer).await),
-            Work::Txn => (0, self.guarded_update(key, slot.number).await),
-            Work::WatchLatency => (0, self.put_and_see(slot.number).await),
-            Work::Lease { ttl_s } => return self.lease_cycle(slot, ttl_s).await,
-            Work::V2(_) => unreachable!("its clients are those of `super::v2`"),
-            Work::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
-            Work::Mixed { reads, writes, consistency } if payload.word(slot.number, 2) % (reads + writes) < reads => {
+            Workload::Range { consistency, extent, content } => {
+                (0, self.range(key, consistency, extent, content).await)
+            }
+            Workload::Txn => (0, self.guarded_update(key, slot.number).await),
+            Workload::WatchLatency => (0, self.put_and_await_event(slot.number).await),
+            Workload::Lease { ttl_s } => return self.lease_cycle(slot, ttl_s).await,
+            Workload::V2(_) => unreachable!("its clients are those of `super::v2`"),
+            Workload::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
+            Workload::Mixed { reads, writes, consistency }
+                if payload.word(slot.number, 2) % (reads + writes) < reads =>
+            {
                 (0, self.range(key, consistency, Extent::Key, RangeContent::Pairs).await)
             }
-            Work::Mixed { .. } => (1, self.put(key, slot.number).await),
+            Workload::Mixed { .. } => (1, self.put(key, slot.number).await),
         };
-        self.tally.record_since(kind, slot.begin, outcome)
+        self.recorder.record_since(kind, slot.begin, outcome)
     }
 
     async fn put(&mut self, key_number: u64, number: u64) -> Result<(), Status> {
-        let value = self.shared.payload.value(number);
+        let value = self.context.payload.value(number);
         self.put_value(key_number, value).await
     }
 
     async fn put_value(&mut self, key_number: u64, value: Bytes) -> Result<(), Status> {
-        let request = PutRequest { key: self.shared.payload.key(key_number), value, ..Default::default() };
-        within(self.shared.timeout, self.connection.call(request)).await.map(drop)
+        let request = PutRequest { key: self.context.payload.key(key_number), value, ..Default::default() };
+        with_timeout(self.context.timeout, self.connection.call(request)).await.map(drop)
     }
 
     async fn range(
@@ -179,12 +188,12 @@ impl Caller {
         key_number: u64,
         consistency: Consistency,
         extent: Extent,
-        answer: RangeContent,
+        content: RangeContent,
     ) -> Result<(), Status> {
         let (key, range_end, limit) = match extent {
-            Extent::Key => (self.shared.payload.key(key_number), Bytes::new(), 0),
+            Extent::Key => (self.context.payload.key(key_number), Bytes::new(), 0),
             Extent::Prefix { limit } => {
-                let (key, range_end) = self.shared.payload.prefix_range();
+                let (key, range_end) = self.context.payload.prefix_range();
                 (key, range_end, limit)
             }
         };
@@ -193,25 +202,26 @@ impl Caller {
             range_end,
             limit,
             serializable: consistency == Consistency::Serializable,
-            count_only: answer == RangeContent::Count,
+            count_only: content == RangeContent::Count,
             ..Default::default()
         };
-        within(self.shared.timeout, self.connection.call(request)).await.map(drop)
+        with_timeout(self.context.timeout, self.connection.call(request)).await.map(drop)
     }
 
-    /// If the key is as it was last seen then put, else get: how controllers write.
+    /// Puts the key if its mod revision is the one last seen, and otherwise reads it, as Kubernetes controllers do.
     async fn guarded_update(&mut self, key_number: u64, number: u64) -> Result<(), Status> {
-        let shared = self.shared.clone();
-        let known = &shared.revisions[key_number as usize];
-        let key = shared.payload.key(key_number);
-        let put = PutRequest { key, value: shared.payload.value(number), ..Default::default() };
-        let answer =
-            within(shared.timeout, self.connection.call(guarded_put(put, known.load(Ordering::Relaxed)))).await?;
-        if !answer.succeeded {
-            shared.guard_conflicts.fetch_add(1, Ordering::Relaxed);
+        let context = self.context.clone();
+        let known = &context.revisions[key_number as usize];
+        let key = context.payload.key(key_number);
+        let put = PutRequest { key, value: context.payload.value(number), ..Default::default() };
+        let response =
+            with_timeout(context.timeout, self.connection.call(guarded_put(put, known.load(Ordering::Relaxed))))
+                .await?;
+        if !response.succeeded {
+            context.guard_conflicts.fetch_add(1, Ordering::Relaxed);
         }
-        match mod_revision_after(&answer)? {
-            // Somebody deleted it.
+        match mod_revision_after(&response)? {
+            // Another client has deleted the key.
             0 => known.swap(0, Ordering::Relaxed),
             // Another client may have learnt a later one already.
             revision => known.fetch_max(revision, Ordering::Relaxed),
@@ -220,19 +230,19 @@ impl Caller {
     }
 
     /// Puts the client's own key and waits until its watch shows that very put.
-    async fn put_and_see(&mut self, number: u64) -> Result<(), Status> {
-        let (timeout, tag) = (self.shared.timeout, self.shared.tag);
-        // Only a success puts the watch back. After a failure, an event that is still to come must not be taken for that of the
-        // next put; the watch may be gone.
+    async fn put_and_await_event(&mut self, number: u64) -> Result<(), Status> {
+        let (timeout, tag) = (self.context.timeout, self.context.tag);
+        // The watch is kept only after a success. After a failure it may be broken, and a late event must not be mistaken for
+        // that of the next put.
         let mut watcher = match self.watcher.take() {
             Some(watcher) => watcher,
             None => self.open_watcher().await?,
         };
-        let value = self.shared.payload.stamped_value(number, tag, number);
+        let value = self.context.payload.stamped_value(number, tag, number);
         let both = async {
             let seen = async {
                 loop {
-                    let response = within(timeout, watcher.next()).await?;
+                    let response = with_timeout(timeout, watcher.next()).await?;
                     let values = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|pair| &pair.value);
                     if values.filter_map(|value| read_stamp(value, tag)).any(|word| word == number) {
                         return Ok(());
@@ -242,48 +252,52 @@ impl Caller {
             // The event may arrive before the answer to the put.
             futures::try_join!(seen, self.put_value(self.client_number, value))
         };
-        within(timeout, both).await?;
+        with_timeout(timeout, both).await?;
         self.watcher = Some(watcher);
         Ok(())
     }
 
     /// Opens the watch of the client's own key; it is not part of what watch-latency measures.
     pub(crate) async fn prepare(&mut self) -> Result<(), Status> {
-        if self.shared.work == Work::WatchLatency {
+        if self.context.workload == Workload::WatchLatency {
             self.watcher = Some(self.open_watcher().await?);
         }
         Ok(())
     }
 
     async fn open_watcher(&mut self) -> Result<Watches, Status> {
-        let create = WatchCreateRequest { key: self.shared.payload.key(self.client_number), ..Default::default() };
-        Ok(Watches::open(self.connection.clone(), create, 1, self.shared.timeout).await?.0)
+        let create = WatchCreateRequest { key: self.context.payload.key(self.client_number), ..Default::default() };
+        Ok(Watches::open(self.connection.clone(), create, 1, self.context.timeout).await?.0)
     }
 
     async fn lease_cycle(&mut self, slot: Slot, ttl_s: i64) -> Result<(), Code> {
-        let timeout = self.shared.timeout;
+        let timeout = self.context.timeout;
         let grant = LeaseGrantRequest { ttl: ttl_s, id: 0 };
-        let granted = within(timeout, self.connection.call(grant)).await;
+        let granted = with_timeout(timeout, self.connection.call(grant)).await;
         let id = granted.as_ref().map_or(0, |granted| granted.id);
-        self.tally.record_since(0, slot.begin, granted.map(drop))?;
+        self.recorder.record_since(0, slot.begin, granted.map(drop))?;
 
         let begin = Instant::now();
         let kept = self.keep_alive_once(id).await;
         // A lease that could not be kept alive is revoked all the same: nothing is to be left behind.
-        let kept = self.tally.record_since(1, begin, kept);
+        let kept = self.recorder.record_since(1, begin, kept);
 
         let begin = Instant::now();
-        let revoked = within(timeout, self.connection.call(LeaseRevokeRequest { id })).await;
-        self.tally.record_since(2, begin, revoked.map(drop)).and(kept)
+        let revoked = with_timeout(timeout, self.connection.call(LeaseRevokeRequest { id })).await;
+        self.recorder.record_since(2, begin, revoked.map(drop)).and(kept)
     }
 
     /// Opens a stream, sends one request, takes one answer: what etcd's client calls `KeepAliveOnce`.
     async fn keep_alive_once(&mut self, id: i64) -> Result<(), Status> {
         let (sender, stream) = requests(LeaseKeepAliveRequest { id }, 1);
         let once =
-            async { next_of(&mut self.connection.open(Method::LeaseKeepAlive, stream_body(stream)).await?).await };
-        let answer: LeaseKeepAliveResponse = within(self.shared.timeout, once).await?;
+            async { next_message(&mut self.connection.open(Method::LeaseKeepAlive, stream_body(stream)).await?).await };
+        let response: LeaseKeepAliveResponse = with_timeout(self.context.timeout, once).await?;
         drop(sender);
-        if answer.ttl > 0 { Ok(()) } else { Err(Status::new(Code::NotFound, "etcdserver: requested lease not found")) }
+        if response.ttl > 0 {
+            Ok(())
+        } else {
+            Err(Status::new(Code::NotFound, "etcdserver: requested lease not found"))
+        }
     }
 }

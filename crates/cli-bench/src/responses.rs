@@ -1,4 +1,4 @@
-//! Waiting for a server: for the answer to a call, and for the responses of a watch stream.
+//! Waits for the response to a call, and for the responses of a watch stream.
 //!
 //! A timeout, a stream that ends and a canceled watch each become a status, so they count like failures that the server
 //! reports.
@@ -17,16 +17,16 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 /// Waits for the outcome, but no longer than the timeout.
-pub(crate) fn within<T>(
+pub(crate) fn with_timeout<T>(
     timeout: Duration,
-    work: impl Future<Output = Result<T, Status>>,
+    future: impl Future<Output = Result<T, Status>>,
 ) -> impl Future<Output = Result<T, Status>> {
     let no_answer = move |_| Err(Status::new(Code::DeadlineExceeded, format!("no answer within {timeout:?}")));
-    tokio::time::timeout(timeout, work).unwrap_or_else(no_answer)
+    tokio::time::timeout(timeout, future).unwrap_or_else(no_answer)
 }
 
-/// The next message of a stream that should go on.
-pub(crate) async fn next_of<T: Message + Default>(stream: &mut Replies) -> Result<T, Status> {
+/// Returns the next message of a stream. The end of the stream is an error.
+pub(crate) async fn next_message<T: Message + Default>(stream: &mut Replies) -> Result<T, Status> {
     stream.next().await?.ok_or_else(|| Status::new(Code::Unavailable, "the server ended the stream"))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn requests<T: Clone>(request: T, number: usize) -> (mpsc::Sender<T>,
     (sender, stream)
 }
 
-/// A watch stream with equal watches on it.
+/// A watch stream that carries identical watches.
 #[derive(Debug)]
 pub(crate) struct Watches {
     /// The stream ends when this is dropped.
@@ -48,7 +48,7 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Opens `number` equal watches. Gives their ids when all are up.
+    /// Opens `number` identical watches, and returns their IDs once the server has created them all.
     pub(crate) async fn open(
         connection: Connection,
         create: WatchCreateRequest,
@@ -57,12 +57,12 @@ impl Watches {
     ) -> Result<(Self, HashSet<i64>), Status> {
         let (sender, stream) =
             requests(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }, number);
-        let responses = within(timeout, connection.open(Method::Watch, stream_body(stream))).await?;
+        let responses = with_timeout(timeout, connection.open(Method::Watch, stream_body(stream))).await?;
         let mut watches = Self { _requests: sender, responses };
         let mut ids = HashSet::new();
         while ids.len() < number {
-            let response = within(timeout, watches.next()).await?;
-            // The keys may be in use already: what comes before all watches are up belongs to nobody's put.
+            let response = with_timeout(timeout, watches.next()).await?;
+            // Other clients may write these keys. Events that arrive now are not from this run, so they are skipped.
             ids.extend(response.created.then_some(response.watch_id));
         }
         Ok((watches, ids))
@@ -70,7 +70,7 @@ impl Watches {
 
     /// Returns the next response. A response that ends its watch is an error.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse, Status> {
-        let response: WatchResponse = next_of(&mut self.responses).await?;
+        let response: WatchResponse = next_message(&mut self.responses).await?;
         if response.canceled {
             return Err(Status::new(Code::Canceled, format!("watch canceled: {}", response.cancel_reason)));
         }

@@ -4,16 +4,16 @@
 //! order.
 
 use super::calls::{Calls, Part};
-use super::fill::Stored;
-use crate::answers::within;
-use crate::arguments::{Kubernetes, Load, Work};
+use super::fill::StoredObjects;
+use crate::arguments::{Kubernetes, Load, Workload};
 use crate::connect::{Connection, connect};
-use crate::fan_out::{Delivered, FanOut, Stamps};
+use crate::fan_out::{DeliveryStats, FanOut, Stamps};
 use crate::kubernetes_objects::{API_SERVERS, Kind};
 use crate::progress::Progress;
-use crate::run::{Measurement, attend, run_tag};
+use crate::recorder::{CallStats, Recorder};
+use crate::responses::with_timeout;
+use crate::run::{Measurement, run_tag, with_progress};
 use crate::schedule::{Limit, Pace};
-use crate::tally::{Series, Tally};
 use anyhow::Context;
 use futures::future::join_all;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, WatchCreateRequest};
@@ -26,13 +26,13 @@ use tokio::time::Instant;
 /// The events of a run stay for this long after its last write may have ended.
 const EVENTS_KEPT: Duration = Duration::from_secs(60);
 
-/// Plays the cluster on the objects that were stored for it, and measures it.
+/// Runs the Kubernetes load on the stored objects, and measures it.
 ///
 /// # Errors
 /// Connections, watches or the lease of the events could not be opened. Calls that fail are part of the measurement.
-pub(crate) async fn play(
+pub(crate) async fn measure(
     cluster: Kubernetes,
-    stored: Stored,
+    stored: StoredObjects,
     load: &Load,
     endpoints: &[String],
     progress: &Progress,
@@ -48,7 +48,7 @@ pub(crate) async fn play(
         connections,
         timeout: load.timeout,
         stamps: Stamps { tag: run_tag(), epoch: Instant::now() },
-        tally: Tally::new(Part::NAMES),
+        recorder: Recorder::new(Part::NAMES),
         written: Default::default(),
     });
     let (watched, _readers) = watch(&calls).await?;
@@ -65,29 +65,29 @@ pub(crate) async fn play(
         join_all(watched.iter().map(|(kind, fan_out)| fan_out.wait_for(written(*kind), load.timeout))).await;
         elapsed
     };
-    let elapsed = attend(whole, progress, || calls.tally.counts()).await;
+    let elapsed = with_progress(whole, progress, || calls.recorder.counts()).await;
 
-    let mut parts: Vec<Series> = Part::NAMES.iter().map(|name| Series::new(name)).collect();
-    calls.tally.add_to(&mut parts);
+    let mut parts: Vec<CallStats> = Part::NAMES.iter().map(|name| CallStats::new(name)).collect();
+    calls.recorder.add_to(&mut parts);
     let mut measurement = Measurement {
-        work: Work::Kubernetes(cluster),
+        workload: Workload::Kubernetes(cluster),
         load: load.clone(),
         endpoints: endpoints.iter().take(API_SERVERS).cloned().collect(),
         elapsed: elapsed.unwrap_or_else(|| start.elapsed()),
-        headline: Series { name: "writes", ..parts[Part::Write as usize].clone() },
+        primary: CallStats { name: "writes", ..parts[Part::Write as usize].clone() },
         parts,
         notes: Vec::new(),
         interrupted: elapsed.is_none(),
-        wrong: false,
+        is_incorrect: false,
     };
     let delivered: Vec<_> = watched.iter().map(|(kind, fan_out)| fan_out.delivered(written(*kind))).collect();
-    judge(&mut measurement, &delivered);
+    add_watch_results(&mut measurement, &delivered);
     Ok(measurement)
 }
 
 async fn grant(connection: &Connection, ttl: Duration, timeout: Duration) -> anyhow::Result<i64> {
     let request = LeaseGrantRequest { ttl: ttl.as_secs() as i64, id: 0 };
-    let granted = within(timeout, connection.call(request)).await;
+    let granted = with_timeout(timeout, connection.call(request)).await;
     Ok(granted.context("granting the lease of the events")?.id)
 }
 
@@ -110,20 +110,22 @@ async fn watch(calls: &Calls) -> anyhow::Result<(Vec<(Kind, FanOut)>, JoinSet<()
 
 /// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run
 /// wrong.
-fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
+fn add_watch_results(measurement: &mut Measurement, delivered: &[DeliveryStats]) {
     for of_kind in delivered {
         measurement.parts[Part::WatchDelay as usize].merge(&of_kind.events);
     }
 
-    measurement.notes.push(("writes failed", measurement.headline.failures.count()));
+    measurement.notes.push(("writes failed", measurement.primary.failures.count()));
     // An interrupted run does not wait for the events that are on their way.
     if !measurement.interrupted {
-        measurement.notes.push(("events lost", delivered.iter().map(|of_kind| of_kind.lost - of_kind.cut_off).sum()));
+        measurement
+            .notes
+            .push(("events lost", delivered.iter().map(|of_kind| of_kind.lost - of_kind.lost_on_broken_streams).sum()));
     }
     measurement.notes.push(("watches broken", delivered.iter().map(|of_kind| of_kind.events.failures.count()).sum()));
     let misordered = delivered.iter().map(|of_kind| of_kind.misordered).sum();
     measurement.notes.push(("events repeated or out of order", misordered));
-    measurement.wrong = measurement.notes.iter().any(|(_, count)| *count > 0);
+    measurement.is_incorrect = measurement.notes.iter().any(|(_, count)| *count > 0);
 }
 
 #[cfg(test)]
@@ -132,40 +134,51 @@ mod tests {
     use crate::report::tests::measurement;
     use quorate_net::grpc::status::{Code, Status};
 
-    fn is_sound(change: impl FnOnce(&mut Measurement, &mut Delivered)) -> bool {
-        let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
-        run.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
-        let complete =
-            || Delivered { events: Series::new("event"), lost: 0, cut_off: 0, misordered: 0, last_event: None };
+    fn is_valid(change: impl FnOnce(&mut Measurement, &mut DeliveryStats)) -> bool {
+        let mut run = measurement(Workload::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
+        run.parts = Part::NAMES.iter().map(|name| CallStats::new(name)).collect();
+        let complete = || DeliveryStats {
+            events: CallStats::new("event"),
+            lost: 0,
+            lost_on_broken_streams: 0,
+            misordered: 0,
+            last_event: None,
+        };
         let mut pods = complete();
         change(&mut run, &mut pods);
-        judge(&mut run, &[complete(), pods]);
-        run.is_sound()
+        add_watch_results(&mut run, &[complete(), pods]);
+        run.is_valid()
     }
 
     #[test]
     fn failed_writes_and_missing_events_fail_the_run() {
-        assert!(is_sound(|_, _| ()));
-        assert!(!is_sound(|run, _| run.headline.failures.record(&Status::new(Code::Aborted, "conflict"))));
-        assert!(!is_sound(|_, pods| pods.lost = 1));
-        assert!(!is_sound(|_, pods| pods.misordered = 1));
+        assert!(is_valid(|_, _| ()));
+        assert!(!is_valid(|run, _| run.primary.failures.record(&Status::new(Code::Aborted, "conflict"))));
+        assert!(!is_valid(|_, pods| pods.lost = 1));
+        assert!(!is_valid(|_, pods| pods.misordered = 1));
     }
 
     #[test]
     fn a_broken_watch_fails_the_run_and_loses_no_events() {
-        let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
-        run.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
-        let mut pods = Delivered { events: Series::new("event"), lost: 9, cut_off: 9, misordered: 0, last_event: None };
+        let mut run = measurement(Workload::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
+        run.parts = Part::NAMES.iter().map(|name| CallStats::new(name)).collect();
+        let mut pods = DeliveryStats {
+            events: CallStats::new("event"),
+            lost: 9,
+            lost_on_broken_streams: 9,
+            misordered: 0,
+            last_event: None,
+        };
         pods.events.failures.record(&Status::new(Code::Unavailable, "the member has died"));
 
-        judge(&mut run, &[pods]);
+        add_watch_results(&mut run, &[pods]);
         assert!(
-            !run.is_sound() && run.notes.contains(&("events lost", 0)) && run.notes.contains(&("watches broken", 1))
+            !run.is_valid() && run.notes.contains(&("events lost", 0)) && run.notes.contains(&("watches broken", 1))
         );
     }
 
     #[test]
     fn an_interrupted_run_has_lost_no_events() {
-        assert!(is_sound(|run, pods| (run.interrupted, pods.lost) = (true, 1)));
+        assert!(is_valid(|run, pods| (run.interrupted, pods.lost) = (true, 1)));
     }
 }

@@ -1,14 +1,14 @@
-//! Sets up a filled cluster, and runs puts in the background of the measured chore.
+//! Sets up a filled cluster, and runs puts in the background of the measured operation.
 //!
-//! The puts before and during a chore are made in the same way, so their ratio shows the chore's effect.
+//! The puts before and during an operation are made in the same way, so their ratio shows the operation's effect.
 
 use super::arguments::Plan;
-use crate::answers::within;
-use crate::arguments::Work;
-use crate::compare::cluster::{Cluster, Recipe};
+use crate::arguments::Workload;
+use crate::compare::cluster::{Cluster, ClusterSpec};
 use crate::connect::{Connection, connect};
 use crate::payload::Payload;
 use crate::progress::Progress;
+use crate::responses::with_timeout;
 use crate::run::{Measurement, measure};
 use anyhow::{Context, ensure};
 use futures::FutureExt;
@@ -19,39 +19,39 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Who write the first keys, each with a connection.
-const FILLERS: usize = 8;
-/// Keys that one transaction writes at the most, and bytes.
-const FILLED_TOGETHER: u64 = 100;
-const FILLED_BYTES_MAX: u64 = 1 << 20;
+/// How many clients write the initial keys. Each has its own connection.
+const FILL_CLIENTS: usize = 8;
+/// The most keys and bytes that one transaction of the fill writes.
+const FILL_BATCH_KEYS_MAX: u64 = 100;
+const FILL_BATCH_BYTES_MAX: u64 = 1 << 20;
 
 /// A running cluster that is filled with keys.
-pub(super) struct Stage<'a> {
+pub(super) struct Fixture<'a> {
     pub(super) plan: &'a Plan,
     pub(super) cluster: Cluster,
     pub(super) endpoints: Vec<String>,
     pub(super) progress: Progress,
 }
 
-impl<'a> Stage<'a> {
+impl<'a> Fixture<'a> {
     /// Starts the members and writes every key once.
-    pub(super) async fn set(plan: &'a Plan, recipe: Recipe, progress: Progress) -> anyhow::Result<Self> {
+    pub(super) async fn start(plan: &'a Plan, spec: ClusterSpec, progress: Progress) -> anyhow::Result<Self> {
         progress.show_title();
-        let cluster = Cluster::start(&recipe).await?;
+        let cluster = Cluster::start(&spec).await?;
         let endpoints = cluster.endpoints();
         fill(plan, &endpoints).await.context("writing every key once")?;
         Ok(Self { plan, cluster, endpoints, progress })
     }
 
     /// A connection to one member.
-    pub(super) async fn connection(&self, place: usize) -> anyhow::Result<Connection> {
-        connection(&self.endpoints[place], self.plan).await
+    pub(super) async fn connection(&self, index: usize) -> anyhow::Result<Connection> {
+        connection(&self.endpoints[index], self.plan).await
     }
 
     /// Runs puts for `time`, and measures them.
     pub(super) async fn puts(&self, endpoints: &[String], time: Duration) -> anyhow::Result<Measurement> {
         let waiting = tokio::time::sleep(time).map(Ok);
-        beside(self.plan, endpoints, waiting).await.map(|((), puts)| puts)
+        with_background_puts(self.plan, endpoints, waiting).await.map(|((), puts)| puts)
     }
 }
 
@@ -60,22 +60,22 @@ pub(super) async fn connection(endpoint: &str, plan: &Plan) -> anyhow::Result<Co
     connections.into_iter().next().context("one connection was asked for")
 }
 
-/// Does something while puts go on, second by second, until it is done.
-pub(super) async fn beside<T>(
+/// Runs `future` while puts run in the background, in periods of one second, until it completes.
+pub(super) async fn with_background_puts<T>(
     plan: &Plan,
     endpoints: &[String],
-    work: impl Future<Output = anyhow::Result<T>>,
+    future: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<(T, Measurement)> {
     let is_done = Cell::new(false);
     let working = async {
-        let outcome = work.await;
+        let outcome = future.await;
         is_done.set(true);
         outcome
     };
     let putting = async {
-        let mut puts = measure(Work::Put, &plan.load, endpoints, &Progress::Silent).await?;
+        let mut puts = measure(Workload::Put, &plan.load, endpoints, &Progress::Silent).await?;
         while !puts.interrupted && !is_done.get() {
-            puts.append(&measure(Work::Put, &plan.load, endpoints, &Progress::Silent).await?);
+            puts.append(&measure(Workload::Put, &plan.load, endpoints, &Progress::Silent).await?);
         }
         ensure!(!puts.interrupted, "interrupted");
         Ok(puts)
@@ -85,23 +85,23 @@ pub(super) async fn beside<T>(
 
 /// Writes every key once, many in each transaction.
 async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
-    let shape = &plan.load.shape;
-    let together = FILLED_BYTES_MAX / (shape.key_size + shape.value_size) as u64;
-    let together = together.clamp(1, FILLED_TOGETHER);
-    let (payload, next) = (&Payload::new(shape.clone()), &Cell::new(0));
-    let connections = connect(endpoints, &plan.load.access, FILLERS, plan.load.timeout).await?;
+    let payload_spec = &plan.load.payload_spec;
+    let batch_keys = FILL_BATCH_BYTES_MAX / (payload_spec.key_size + payload_spec.value_size) as u64;
+    let batch_keys = batch_keys.clamp(1, FILL_BATCH_KEYS_MAX);
+    let (payload, next) = (&Payload::new(payload_spec.clone()), &Cell::new(0));
+    let connections = connect(endpoints, &plan.load.access, FILL_CLIENTS, plan.load.timeout).await?;
     let fillers = connections.into_iter().map(|connection| async move {
         loop {
-            let first = next.replace(next.get() + together);
+            let first = next.replace(next.get() + batch_keys);
             if first >= plan.keys {
                 return anyhow::Ok(());
             }
-            let puts = (first..plan.keys.min(first + together)).map(|number| {
+            let puts = (first..plan.keys.min(first + batch_keys)).map(|number| {
                 let (key, value) = (payload.key(number), payload.value(number));
                 RequestOp { request: Some(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })) }
             });
             let request = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
-            within(plan.load.timeout, connection.call(request)).await?;
+            with_timeout(plan.load.timeout, connection.call(request)).await?;
         }
     });
     futures::future::try_join_all(fillers).await.map(drop)
@@ -109,11 +109,10 @@ async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
 
 /// Requests a member's status.
 pub(super) async fn status(connection: &Connection) -> anyhow::Result<StatusResponse> {
-    let answer = connection.call(StatusRequest::default()).await;
-    answer.map_err(|status| anyhow::anyhow!("status: {}", status.message))
+    let response = connection.call(StatusRequest::default()).await;
+    response.map_err(|status| anyhow::anyhow!("status: {}", status.message))
 }
 
-/// Seconds since a moment.
-pub(super) fn seconds(since: Instant) -> f64 {
+pub(super) fn seconds_since(since: Instant) -> f64 {
     since.elapsed().as_secs_f64()
 }

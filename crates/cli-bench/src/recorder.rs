@@ -1,7 +1,7 @@
 //! What a run counts: latencies of successes, and failures by the text of their status.
 //!
-//! Each recorded call adds one success or one failure. The number of distinct error texts is bounded, and so is a
-//! tally's memory.
+//! Each recorded call adds one success or one failure. The number of distinct error texts is bounded, and so is a recorder's
+//! memory.
 
 use super::histogram::Histogram;
 use quorate_cli_common::failure::code_name;
@@ -61,9 +61,9 @@ impl Failures {
     }
 }
 
-/// All calls of one kind.
+/// The results of all calls of one kind.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Series {
+pub(crate) struct CallStats {
     /// What the calls are, as the report names them.
     pub(crate) name: &'static str,
     /// The latencies of the calls that succeeded.
@@ -72,7 +72,7 @@ pub(crate) struct Series {
     pub(crate) failures: Failures,
 }
 
-impl Series {
+impl CallStats {
     pub(crate) fn new(name: &'static str) -> Self {
         Self { name, latency: Histogram::default(), failures: Failures::default() }
     }
@@ -83,28 +83,28 @@ impl Series {
     }
 }
 
-/// The counts of the clients of one connection.
+/// Records the calls of the clients that share one connection.
 #[derive(Debug)]
-pub(crate) struct Tally {
-    series: Mutex<Vec<Series>>,
+pub(crate) struct Recorder {
+    stats: Mutex<Vec<CallStats>>,
 }
 
-impl Tally {
-    /// A tally of the kinds of calls that a run makes.
+impl Recorder {
+    /// Creates a recorder for the kinds of calls with these names.
     pub(crate) fn new(names: &[&'static str]) -> Self {
-        Self { series: Mutex::new(names.iter().map(|name| Series::new(name)).collect()) }
+        Self { stats: Mutex::new(names.iter().map(|name| CallStats::new(name)).collect()) }
     }
 
-    /// Counts one call of the kind at this place among the names.
+    /// Records one call. `kind` is an index into the names.
     pub(crate) fn record(&self, kind: usize, latency_ns: u64, outcome: Result<(), &Status>) {
-        let mut series = self.lock();
+        let mut stats = self.lock();
         match outcome {
-            Ok(()) => series[kind].latency.record(latency_ns),
-            Err(status) => series[kind].failures.record(status),
+            Ok(()) => stats[kind].latency.record(latency_ns),
+            Err(status) => stats[kind].failures.record(status),
         }
     }
 
-    /// Counts a call that ends at this moment; gives the code of its failure.
+    /// Records a call that ends now, and returns its error code if it has failed.
     pub(crate) fn record_since(&self, kind: usize, begin: Instant, outcome: Result<(), Status>) -> Result<(), Code> {
         self.record(kind, begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
         outcome.map_err(|status| status.code)
@@ -112,18 +112,18 @@ impl Tally {
 
     /// How many calls succeeded and how many failed so far.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        self.lock().iter().fold((0, 0), |sum, series| (sum.0 + series.latency.count(), sum.1 + series.failures.count()))
+        self.lock().iter().fold((0, 0), |sum, stats| (sum.0 + stats.latency.count(), sum.1 + stats.failures.count()))
     }
 
     /// Adds what was counted to `sums`, kind by kind.
-    pub(crate) fn add_to(&self, sums: &mut [Series]) {
-        for (sum, series) in sums.iter_mut().zip(self.lock().iter()) {
-            sum.merge(series);
+    pub(crate) fn add_to(&self, sums: &mut [CallStats]) {
+        for (sum, stats) in sums.iter_mut().zip(self.lock().iter()) {
+            sum.merge(stats);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Series>> {
-        self.series.lock().expect("nothing panics while it counts")
+    fn lock(&self) -> MutexGuard<'_, Vec<CallStats>> {
+        self.stats.lock().expect("nothing panics while it counts")
     }
 }
 
@@ -133,15 +133,15 @@ mod tests {
 
     #[test]
     fn every_call_is_counted_once() {
-        let tally = Tally::new(&["read", "write"]);
-        tally.record(0, 5, Ok(()));
-        tally.record(1, 6, Ok(()));
-        tally.record(1, 7, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
-        tally.record(1, 8, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
-        assert_eq!(tally.counts(), (2, 2));
-        let mut sums = vec![Series::new("read"), Series::new("write")];
-        tally.add_to(&mut sums);
-        tally.add_to(&mut sums);
+        let recorder = Recorder::new(&["read", "write"]);
+        recorder.record(0, 5, Ok(()));
+        recorder.record(1, 6, Ok(()));
+        recorder.record(1, 7, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
+        recorder.record(1, 8, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
+        assert_eq!(recorder.counts(), (2, 2));
+        let mut sums = vec![CallStats::new("read"), CallStats::new("write")];
+        recorder.add_to(&mut sums);
+        recorder.add_to(&mut sums);
         assert_eq!((sums[0].latency.count(), sums[1].latency.count()), (2, 2));
         let texts: Vec<_> = sums[1].failures.by_text().collect();
         assert_eq!(texts, [("Unavailable: etcdserver: leader changed", 4)]);

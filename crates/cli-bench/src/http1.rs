@@ -11,21 +11,20 @@ use quorate_net::tls::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Header lines that an answer may have.
+/// The most header lines that a response may have.
 const HEADERS_MAX: usize = 64;
-/// Bytes that an answer may have, its head included: a range over everything is no work of a load.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Bytes that are read at once: a usual answer whole.
+/// The largest response, including its head. No workload reads the whole key space in one request.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The size of one read, which fits a typical response.
 const READ_BYTES: usize = 4 << 10;
 
 /// One connection.
-pub(crate) struct Exchange {
+pub(crate) struct Http1Connection {
     stream: Stream,
-    /// What came and belongs to no answer yet.
+    /// Received bytes that are not yet parsed.
     input: BytesMut,
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -39,7 +38,7 @@ enum Framing {
     Chunked,
 }
 
-impl Exchange {
+impl Http1Connection {
     pub(crate) fn new(stream: Stream) -> Self {
         Self { stream, input: BytesMut::new() }
     }
@@ -47,16 +46,16 @@ impl Exchange {
     /// Sends a request and waits for its answer.
     ///
     /// # Errors
-    /// The connection broke or ended, or what came is no answer in HTTP/1.1 with a length or in chunks.
-    pub(crate) async fn ask(&mut self, request: &[u8]) -> io::Result<HttpResponse> {
+    /// The connection failed or was closed, or the data is not an HTTP/1.1 response with a length or with chunked encoding.
+    pub(crate) async fn send(&mut self, request: &[u8]) -> io::Result<HttpResponse> {
         self.stream.write_all(request).await?;
         loop {
-            if let Some((answer, bytes)) = read_answer(&self.input)? {
+            if let Some((response, bytes)) = parse_response(&self.input)? {
                 self.input.advance(bytes);
-                return Ok(answer);
+                return Ok(response);
             }
-            if self.input.len() > ANSWER_BYTES_MAX {
-                return Err(unreadable("it is too long"));
+            if self.input.len() > RESPONSE_BYTES_MAX {
+                return Err(invalid_response("it is too long"));
             }
             self.input.reserve(READ_BYTES);
             if self.stream.read_buf(&mut self.input).await? == 0 {
@@ -66,15 +65,15 @@ impl Exchange {
     }
 }
 
-fn unreadable(why: &str) -> io::Error {
+fn invalid_response(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the answer cannot be read: {why}"))
 }
 
-/// The answer that `input` begins with, and how many bytes it takes; `None` if more must come.
-fn read_answer(input: &[u8]) -> io::Result<Option<(HttpResponse, usize)>> {
+/// Parses the response at the start of `input`, and returns it with its length. Returns `None` if it is incomplete.
+fn parse_response(input: &[u8]) -> io::Result<Option<(HttpResponse, usize)>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
-    let parsed = head.parse(input).map_err(|error| unreadable(&error.to_string()))?;
+    let parsed = head.parse(input).map_err(|error| invalid_response(&error.to_string()))?;
     let httparse::Status::Complete(head_bytes) = parsed else { return Ok(None) };
     let status = head.code.unwrap_or_default();
     let rest = &input[head_bytes..];
@@ -94,27 +93,28 @@ fn framing(headers: &[httparse::Header<'_>]) -> io::Result<Framing> {
         return Ok(Framing::Chunked);
     }
     let length = value("content-length").and_then(|length| length.parse().ok());
-    length.map(Framing::Length).ok_or_else(|| unreadable("it says neither its length nor that it comes in chunks"))
+    length
+        .map(Framing::Length)
+        .ok_or_else(|| invalid_response("it says neither its length nor that it comes in chunks"))
 }
 
-/// A body in chunks (RFC 9112, 7.1) without their sizes, and how many bytes it took with them; `None` if more must
-/// come.
+/// Decodes a chunked body (RFC 9112, 7.1), and returns it with its encoded length. Returns `None` if it is incomplete.
 fn read_chunks(input: &[u8]) -> io::Result<Option<(Vec<u8>, usize)>> {
-    let (mut body, mut place) = (Vec::new(), 0);
+    let (mut body, mut offset) = (Vec::new(), 0);
     loop {
-        let size = httparse::parse_chunk_size(&input[place..]).map_err(|_| unreadable("a chunk has no size"))?;
+        let size = httparse::parse_chunk_size(&input[offset..]).map_err(|_| invalid_response("a chunk has no size"))?;
         let httparse::Status::Complete((line_bytes, length)) = size else { return Ok(None) };
-        place += line_bytes;
+        offset += line_bytes;
         if length == 0 {
             // Neither server sends trailers: an empty line ends the body.
-            return Ok((input.len() >= place + 2).then_some((body, place + 2)));
+            return Ok((input.len() >= offset + 2).then_some((body, offset + 2)));
         }
-        let length = usize::try_from(length).map_err(|_| unreadable("a chunk is too long"))?;
-        let end = place.checked_add(length).ok_or_else(|| unreadable("a chunk is too long"))?;
-        let Some(chunk) = input.get(place..end) else { return Ok(None) };
+        let length = usize::try_from(length).map_err(|_| invalid_response("a chunk is too long"))?;
+        let end = offset.checked_add(length).ok_or_else(|| invalid_response("a chunk is too long"))?;
+        let Some(chunk) = input.get(offset..end) else { return Ok(None) };
         body.extend_from_slice(chunk);
-        place = end + 2;
-        if input.len() < place {
+        offset = end + 2;
+        if input.len() < offset {
             return Ok(None);
         }
     }
@@ -124,24 +124,24 @@ fn read_chunks(input: &[u8]) -> io::Result<Option<(Vec<u8>, usize)>> {
 mod tests {
     use super::*;
 
-    /// Reads one answer out of `input`, at whatever place its bytes are cut in two.
+    /// Checks that `input` begins with this response, and that each shorter prefix is incomplete.
     #[track_caller]
     fn check(input: &str, status: u16, body: &str, rest: &str) {
-        let (answer, bytes) = read_answer(input.as_bytes()).unwrap().expect("it is whole");
-        assert_eq!((answer.status, &*String::from_utf8_lossy(&answer.body), &input[bytes..]), (status, body, rest));
+        let (response, bytes) = parse_response(input.as_bytes()).unwrap().expect("it is whole");
+        assert_eq!((response.status, &*String::from_utf8_lossy(&response.body), &input[bytes..]), (status, body, rest));
         for cut in 0..bytes {
-            assert_eq!(read_answer(&input.as_bytes()[..cut]).unwrap(), None, "cut at {cut}");
+            assert_eq!(parse_response(&input.as_bytes()[..cut]).unwrap(), None, "cut at {cut}");
         }
     }
 
     #[test]
-    fn an_answer_with_a_length_ends_there() {
+    fn content_length_ends_a_response() {
         check("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhelloHTTP", 200, "hello", "HTTP");
         check("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", 404, "", "");
     }
 
     #[test]
-    fn an_answer_in_chunks_is_put_together() {
+    fn chunked_response_is_decoded() {
         let head = "HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n";
         check(
             &format!("{head}5\r\nhello\r\nb\r\n, wide worl\r\n1\r\nd\r\n0\r\n\r\nHTTP"),
@@ -153,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_refused() {
-        let refused = |input: &str| read_answer(input.as_bytes()).unwrap_err().to_string();
+    fn malformed_response_is_refused() {
+        let refused = |input: &str| parse_response(input.as_bytes()).unwrap_err().to_string();
         assert_eq!(refused("SSH-2.0-OpenSSH\r\n"), "the answer cannot be read: invalid HTTP version");
         let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert_eq!(refused(&format!("{chunked}hello\r\n")), "the answer cannot be read: a chunk has no size");

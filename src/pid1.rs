@@ -4,20 +4,21 @@
 
 use libc::{SIG_DFL, SIGHUP, SIGINT, SIGQUIT, SIGTERM, c_int, sighandler_t};
 
-/// As process 1, ends on the signals that end any other process, unless the program handles them itself.
-pub(crate) fn end_on_signals() {
+/// In process 1, installs handlers that exit on the signals that terminate any other process. A handler that the program
+/// installs later takes precedence.
+pub(crate) fn exit_on_signals() {
     if std::process::id() != 1 {
         return;
     }
     for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM].into_iter().filter(|&signal| handler_of(signal) == SIG_DFL) {
-        // SAFETY: `end` calls only functions that are safe in a signal handler.
-        unsafe { libc::signal(signal, end as *const () as sighandler_t) };
+        // SAFETY: `exit_handler` calls only functions that are safe in a signal handler.
+        unsafe { libc::signal(signal, exit_handler as *const () as sighandler_t) };
     }
 }
 
-extern "C" fn end(signal: c_int) {
+extern "C" fn exit_handler(signal: c_int) {
     // tokio's handler calls the one that it replaced.
-    if handler_of(signal) == end as *const () as sighandler_t {
+    if handler_of(signal) == exit_handler as *const () as sighandler_t {
         // SAFETY: `_exit` runs no code of this process.
         unsafe { libc::_exit(128 + signal) }
     }
