@@ -2,7 +2,7 @@
 //!
 //! The copy gets a new cluster ID, so it can run beside the original. `quorate_datadir` reads and builds the directories.
 
-use super::Exit;
+use super::CommandError;
 use super::context::Context;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
@@ -11,16 +11,16 @@ use quorate_datadir::recover::open_in_use;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The name of a member that told the cluster none.
+/// The name for a member that has not published one.
 const NAME_DEFAULT: &str = "default";
 
 /// `--with-v3` changes nothing: both APIs' keys are in one store.
-pub(super) async fn backup(context: Context) -> Result<(), Exit> {
-    let directory = |flag| Some(context.given.text(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
-    let needed = |flag| directory(flag).ok_or_else(|| Exit::usage(format!("backup: --{flag} is required")));
+pub(super) async fn backup(context: Context) -> Result<(), CommandError> {
+    let directory = |flag| Some(context.args.text(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
+    let needed = |flag| directory(flag).ok_or_else(|| CommandError::usage(format!("backup: --{flag} is required")));
     let source = DataDirectories { data: needed("data-dir")?, wal: directory("wal-dir") };
     let target = DataDirectories { data: needed("backup-dir")?, wal: directory("backup-wal-dir") };
-    copy(&source, &target).map_err(|error| Exit::usage(format!("backup: {error:#}")))
+    copy(&source, &target).map_err(|error| CommandError::usage(format!("backup: {error:#}")))
 }
 
 fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()> {
@@ -34,7 +34,7 @@ fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()
     member.copy(target, &cluster, Default::default(), &mut |_| {}).map(drop)
 }
 
-/// Another one for each backup: identities are made of it.
+/// Returns a cluster token that is unique to this backup, because the cluster and member IDs derive from it.
 fn token(directory: &Path) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("backup of {} at {} ns", directory.display(), now.as_nanos())

@@ -1,26 +1,26 @@
 //! The input of every command: its flags and arguments, and the client that the global flags describe.
 
 use super::endpoint::{discovery, endpoints, flag_or_variable};
-use super::flags::Given;
-use super::http::{Client, Fault};
-use super::listing::{listed, urls};
-use super::{CONNECTION, Exit, SERVER};
+use super::flags::ParsedFlags;
+use super::http::{Client, ClientError};
+use super::listing::{list_members, urls};
+use super::{CONNECTION, CommandError, SERVER};
 use quorate_cli_common::password;
 use quorate_net::client::tls::{Tls, TlsFiles};
 use tokio::time::Instant;
 
 /// One run of a command.
 pub(crate) struct Context {
-    pub(super) global: Given,
-    pub(super) given: Given,
+    pub(super) global: ParsedFlags,
+    pub(super) args: ParsedFlags,
     /// Whether the program was called by the name etcdctl.
     pub(super) is_etcdctl: bool,
 }
 
 impl Context {
-    /// The words that are no flags.
+    /// Returns the positional arguments.
     pub(super) fn words(&self) -> &[String] {
-        &self.given.words
+        &self.args.words
     }
 
     /// `--output`.
@@ -28,16 +28,16 @@ impl Context {
         self.global.text("output")
     }
 
-    /// When the command has to be done.
+    /// Returns the deadline that `--total-timeout` gives, counted from now.
     pub(super) fn deadline(&self) -> Option<Instant> {
         Some(Instant::now() + self.global.duration("total-timeout"))
     }
 
-    /// How to speak TLS.
+    /// Loads the TLS configuration.
     ///
     /// # Errors
     /// A file that cannot be read.
-    fn tls(&self) -> Result<Tls, Exit> {
+    fn tls(&self) -> Result<Tls, CommandError> {
         let file = |flag: &str, variable: &str| flag_or_variable(&self.global, flag, variable);
         let (domain, insecure) = discovery(&self.global);
         let files = TlsFiles {
@@ -47,14 +47,14 @@ impl Context {
             server_name: if insecure { String::new() } else { domain },
             ..TlsFiles::default()
         };
-        Tls::read(&files).map_err(Exit::usage)
+        Tls::read(&files).map_err(CommandError::usage)
     }
 
-    /// A client of the endpoints that were named.
+    /// Creates a client for the endpoints that the user gave.
     ///
     /// # Errors
-    /// Flags that make no sense, files that cannot be read.
-    pub(super) fn client_as_told(&self) -> Result<Client, Exit> {
+    /// A flag is invalid, or a file cannot be read.
+    pub(super) fn client_without_sync(&self) -> Result<Client, CommandError> {
         let endpoints = endpoints(&self.global)?;
         let tls = Some(self.tls()?);
         let credentials = match flag_or_variable(&self.global, "username", "ETCDCTL_USERNAME") {
@@ -70,9 +70,9 @@ impl Context {
     /// A client of the endpoints that the cluster publishes, unless `--no-sync` says otherwise.
     ///
     /// # Errors
-    /// As [`Self::client_as_told`], and a cluster that cannot be reached or publishes nothing.
-    pub(super) async fn client(&self) -> Result<Client, Exit> {
-        let mut client = self.client_as_told()?;
+    /// As [`Self::client_without_sync`], and a cluster that cannot be reached or publishes nothing.
+    pub(super) async fn client(&self) -> Result<Client, CommandError> {
+        let mut client = self.client_without_sync()?;
         if !self.global.is_set("no-sync") {
             if client.debug {
                 eprintln!("start to sync cluster using endpoints({})", client.endpoints.join(","));
@@ -89,15 +89,15 @@ impl Context {
                         client.shuffle();
                     }
                 }
-                Err(fault @ Fault::NoEndpoints) => {
+                Err(error @ ClientError::NoEndpoints) => {
                     eprintln!(
                         "etcd cluster has no published client endpoints.\nTry '--no-sync' if you want to access \
                          non-published client endpoints({}).",
                         client.endpoints.join(",")
                     );
-                    return Err(Exit::error(SERVER, &fault));
+                    return Err(CommandError::error(SERVER, &error));
                 }
-                Err(fault) if fault.is_connection() => return Err(Exit::error(CONNECTION, &fault)),
+                Err(error) if error.is_connection() => return Err(CommandError::error(CONNECTION, &error)),
                 Err(_) => {}
             }
             if client.debug {
@@ -112,21 +112,22 @@ impl Context {
 }
 
 /// The endpoints that all members publish.
-async fn sync(client: &Client, deadline: Option<Instant>) -> Result<Vec<String>, Fault> {
-    let members = listed(client, deadline).await?;
+async fn sync(client: &Client, deadline: Option<Instant>) -> Result<Vec<String>, ClientError> {
+    let members = list_members(client, deadline).await?;
     let published: Vec<String> = members.iter().flat_map(|member| urls(member, "clientURLs")).collect();
-    if published.is_empty() { Err(Fault::NoEndpoints) } else { Ok(published) }
+    if published.is_empty() { Err(ClientError::NoEndpoints) } else { Ok(published) }
 }
 
-/// `name:password`, or a name whose password is asked for.
+/// Parses `name:password`, and prompts for the password if `text` is only a name.
 ///
 /// # Errors
 /// An input that cannot be read.
-pub(super) fn name_and_password(text: &str, prompt: &str) -> Result<(String, String), Exit> {
+pub(super) fn name_and_password(text: &str, prompt: &str) -> Result<(String, String), CommandError> {
     if let Some((name, password)) = text.split_once(':') {
         return Ok((name.to_owned(), password.to_owned()));
     }
     let password = password::ask(prompt);
-    let password = password.map_err(|failure| Exit::usage(format!("Error reading password: {}", failure.message)))?;
+    let password =
+        password.map_err(|failure| CommandError::usage(format!("Error reading password: {}", failure.message)))?;
     Ok((text.to_owned(), password))
 }

@@ -1,35 +1,35 @@
 //! Reads the endpoints from the flags and the environment, and parses them as Go parses URLs.
 
-use super::Exit;
-use super::flags::Given;
+use super::CommandError;
+use super::flags::ParsedFlags;
 use quorate_cli_common::discovery::{Discovery, ignore_plain};
 use quorate_dns::look_up;
 use quorate_go_compat::quote;
 
-/// Where etcdctl looks when nobody says anything.
+/// etcdctl's default endpoints.
 const DEFAULT: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
 /// A flag, or the variable for it.
-pub(super) fn flag_or_variable(given: &Given, flag: &str, variable: &str) -> String {
-    match given.text(flag) {
+pub(super) fn flag_or_variable(args: &ParsedFlags, flag: &str, variable: &str) -> String {
+    match args.text(flag) {
         "" => std::env::var(variable).unwrap_or_default(),
         text => text.to_owned(),
     }
 }
 
 /// The domain whose records list the cluster, and whether plain endpoints are accepted from them.
-pub(super) fn discovery(given: &Given) -> (String, bool) {
+pub(super) fn discovery(args: &ParsedFlags) -> (String, bool) {
     let insecure = std::env::var_os("ETCDCTL_INSECURE_DISCOVERY").is_some_and(|value| !value.is_empty());
-    (flag_or_variable(given, "discovery-srv", "ETCDCTL_DISCOVERY_SRV"), given.is_set("insecure-discovery") || insecure)
+    (flag_or_variable(args, "discovery-srv", "ETCDCTL_DISCOVERY_SRV"), args.is_set("insecure-discovery") || insecure)
 }
 
-fn discovered(given: &Given) -> Result<Vec<String>, Exit> {
-    let (domain, insecure) = discovery(given);
+fn discovered(args: &ParsedFlags) -> Result<Vec<String>, CommandError> {
+    let (domain, insecure) = discovery(args);
     if domain.is_empty() {
         return Ok(Vec::new());
     }
     let service_name = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
-    let mut found = Discovery { domain, service_name }.endpoints(look_up).map_err(Exit::usage)?;
+    let mut found = Discovery { domain, service_name }.endpoints(look_up).map_err(CommandError::usage)?;
     if !insecure {
         ignore_plain(&mut found);
     }
@@ -40,16 +40,16 @@ fn discovered(given: &Given) -> Result<Vec<String>, Exit> {
 ///
 /// # Errors
 /// A domain without records, or a text that is no URL.
-pub(super) fn endpoints(given: &Given) -> Result<Vec<String>, Exit> {
-    let mut endpoints = discovered(given)?;
+pub(super) fn endpoints(args: &ParsedFlags) -> Result<Vec<String>, CommandError> {
+    let mut endpoints = discovered(args)?;
     if endpoints.is_empty() {
-        let said = [("endpoints", "ETCDCTL_ENDPOINTS"), ("endpoint", "ETCDCTL_ENDPOINT"), ("peers", "ETCDCTL_PEERS")]
+        let value = [("endpoints", "ETCDCTL_ENDPOINTS"), ("endpoint", "ETCDCTL_ENDPOINT"), ("peers", "ETCDCTL_PEERS")]
             .into_iter()
-            .map(|(flag, variable)| flag_or_variable(given, flag, variable))
-            .find(|said| !said.is_empty());
-        endpoints = said.as_deref().unwrap_or(DEFAULT).split(',').map(str::to_owned).collect();
+            .map(|(flag, variable)| flag_or_variable(args, flag, variable))
+            .find(|value| !value.is_empty());
+        endpoints = value.as_deref().unwrap_or(DEFAULT).split(',').map(str::to_owned).collect();
     }
-    endpoints.into_iter().map(|endpoint| url(&endpoint).map_err(Exit::usage)).collect()
+    endpoints.into_iter().map(|endpoint| url(&endpoint).map_err(CommandError::usage)).collect()
 }
 
 /// An endpoint with its scheme.

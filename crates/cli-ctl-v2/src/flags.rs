@@ -7,7 +7,7 @@ use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What every command and the program itself have.
+/// The names of the help flag, which every command has.
 const HELP: &[&str] = &["help", "h"];
 
 /// The beginning of the error for a flag that is given under two of its names.
@@ -37,9 +37,9 @@ pub(super) struct Flag {
 
 /// The parsed flags and arguments of a command line.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Given {
+pub(super) struct ParsedFlags {
     values: BTreeMap<&'static str, Vec<String>>,
-    /// The words that are no flags.
+    /// The positional arguments.
     pub(super) words: Vec<String>,
     /// Whether help was asked for.
     pub(super) help: bool,
@@ -47,7 +47,7 @@ pub(super) struct Given {
     pub(super) version: bool,
 }
 
-impl Given {
+impl ParsedFlags {
     pub(super) fn text(&self, flag: &str) -> &str {
         self.values.get(flag).and_then(|values| values.last()).map_or("", String::as_str)
     }
@@ -73,7 +73,7 @@ fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
     flags.iter().find(|flag| flag.names.contains(&name))
 }
 
-/// The name of a word that is a flag's.
+/// Returns the flag name in an argument, or `None` if the argument is not a flag.
 fn flag_name(word: &str) -> Option<&str> {
     let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|name| !name.is_empty())?;
     Some(name.split_once('=').map_or(name, |(name, _)| name))
@@ -105,9 +105,9 @@ pub(super) fn reordered(flags: &[Flag], words: &[String]) -> Vec<String> {
 }
 
 /// Refuses a flag that was given by two of its names.
-fn check_forms(flags: &[Flag], said: &BTreeSet<&str>) -> Result<(), String> {
+fn check_forms(flags: &[Flag], seen_names: &BTreeSet<&str>) -> Result<(), String> {
     for names in flags.iter().map(|flag| flag.names).chain([HELP]) {
-        let mut forms = names.iter().filter(|name| said.contains(*name));
+        let mut forms = names.iter().filter(|name| seen_names.contains(*name));
         if let (Some(first), Some(second)) = (forms.next(), forms.next()) {
             return Err(format!("{TWO_FORMS}: {second} {first}"));
         }
@@ -119,41 +119,42 @@ fn check_forms(flags: &[Flag], said: &BTreeSet<&str>) -> Result<(), String> {
 ///
 /// # Errors
 /// A flag is unknown or invalid. The message is Go's.
-pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Result<Given, String> {
-    let mut given = Given::default();
+pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Result<ParsedFlags, String> {
+    let mut args = ParsedFlags::default();
     for flag in flags.iter().filter(|flag| !flag.default.is_empty()) {
-        given.values.insert(flag.names[0], vec![flag.default.to_owned()]);
+        args.values.insert(flag.names[0], vec![flag.default.to_owned()]);
     }
-    let mut said = BTreeSet::new();
+    let mut seen_names = BTreeSet::new();
     let mut reader = Reader::new(words);
     while let Some(written) = reader.flag()? {
         let name = written.name;
-        said.insert(name);
+        seen_names.insert(name);
         if HELP.contains(&name) {
-            given.help = true;
+            args.help = true;
             continue;
         }
         if has_version && matches!(name, "version" | "v") {
-            given.version = true;
+            args.version = true;
             continue;
         }
         let flag = find(flags, name).ok_or_else(|| written.unknown())?;
         let is_bool = flag.kind == Kind::Bool;
         let value = reader.value(written, is_bool)?;
-        let value = checked(flag.kind, value).map_err(|reason| written.refused(is_bool, value, &brief(reason)))?;
-        let values = given.values.entry(flag.names[0]).or_default();
+        let value =
+            canonical_value(flag.kind, value).map_err(|reason| written.refused(is_bool, value, &brief(reason)))?;
+        let values = args.values.entry(flag.names[0]).or_default();
         if flag.kind != Kind::Texts {
             values.clear();
         }
         values.push(value);
     }
-    check_forms(flags, &said)?;
-    given.words = reader.rest().to_vec();
-    Ok(given)
+    check_forms(flags, &seen_names)?;
+    args.words = reader.rest().to_vec();
+    Ok(args)
 }
 
-/// A value in the form in which it is kept.
-fn checked(kind: Kind, value: &str) -> Result<String, String> {
+/// Validates a flag's value, and returns its canonical text.
+fn canonical_value(kind: Kind, value: &str) -> Result<String, String> {
     match kind {
         Kind::Text | Kind::Texts => Ok(value.to_owned()),
         Kind::Bool => parse_bool(value).map(|value| value.to_string()),
@@ -197,9 +198,9 @@ mod tests {
 
     #[test]
     fn flags_are_read_as_go_does() {
-        let given = read(FLAGS, true, &words("--ttl 5 -r --roles a --roles=b x --ttl 6")).unwrap();
-        assert_eq!((given.int("ttl"), given.is_set("recursive"), given.texts("roles")), (5, true, words("a b")));
-        assert_eq!(given.words, words("x --ttl 6"));
+        let args = read(FLAGS, true, &words("--ttl 5 -r --roles a --roles=b x --ttl 6")).unwrap();
+        assert_eq!((args.int("ttl"), args.is_set("recursive"), args.texts("roles")), (5, true, words("a b")));
+        assert_eq!(args.words, words("x --ttl 6"));
         assert_eq!(read(FLAGS, true, &words("-- -r")).unwrap().words, words("-r"));
         for (line, want) in [
             ("--nope", "flag provided but not defined: -nope"),

@@ -2,40 +2,40 @@
 
 use super::context::Context;
 use super::http::{Client, HttpRequest};
-use super::listing::{listed, urls};
+use super::listing::{list_members, urls};
 use super::show::{print, text};
 use super::watch::listen;
-use super::{Exit, SERVER, UNHEALTHY};
+use super::{CommandError, SERVER, UNHEALTHY};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long `cluster-health --forever` rests.
-const HEALTH_PAUSE: Duration = Duration::from_secs(10);
+/// The interval between the checks of `cluster-health --forever`.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a member's page says, or why it says nothing.
+/// Requests `/health` from one URL.
 async fn is_healthy(client: &Client, url: &str, deadline: Option<tokio::time::Instant>) -> Result<bool, String> {
     let client = Client { endpoints: vec![url.to_owned()], credentials: None, ..client.clone() };
-    let asked = HttpRequest::new("GET", "/health");
-    match client.ask_raw(&asked, deadline).await {
+    let request = HttpRequest::new("GET", "/health");
+    match client.send_to_first(&request, deadline).await {
         Err(reason) => Err(format!("Get \"{url}/health\": {reason}")),
-        Ok(answer) => match serde_json::from_slice::<Value>(&answer.body) {
+        Ok(response) => match serde_json::from_slice::<Value>(&response.body) {
             Ok(page) => Ok(page["health"] == "true" || page["health"] == true),
             Err(error) => Err(error.to_string()),
         },
     }
 }
 
-pub(super) async fn cluster_health(context: Context) -> Result<(), Exit> {
+pub(super) async fn cluster_health(context: Context) -> Result<(), CommandError> {
     let mut interrupt = listen()?;
-    let client = context.client_as_told()?;
+    let client = context.client_without_sync()?;
     if client.debug {
         eprintln!("Cluster-Endpoints: {}", client.endpoints.join(", "));
     }
-    let members = match listed(&client, None).await {
+    let members = match list_members(&client, None).await {
         Ok(members) => members,
-        Err(fault) => {
+        Err(error) => {
             print("cluster may be unhealthy: failed to list members\n")?;
-            return Err(Exit::error(SERVER, &fault));
+            return Err(CommandError::error(SERVER, &error));
         }
     };
     loop {
@@ -48,20 +48,20 @@ pub(super) async fn cluster_health(context: Context) -> Result<(), Exit> {
             0 => "cluster is unavailable\n",
             _ => "cluster is degraded\n",
         })?;
-        if !context.given.is_set("forever") {
+        if !context.args.is_set("forever") {
             let code = UNHEALTHY;
-            return if healthy == members.len() { Ok(()) } else { Err(Exit { code, text: String::new() }) };
+            return if healthy == members.len() { Ok(()) } else { Err(CommandError { code, text: String::new() }) };
         }
         print("\nnext check after 10 second...\n\n")?;
         tokio::select! {
-            () = tokio::time::sleep(HEALTH_PAUSE) => {}
+            () = tokio::time::sleep(HEALTH_INTERVAL) => {}
             () = interrupt.wait() => return Ok(()),
         }
     }
 }
 
-/// Tells how a member is; whether it is well.
-async fn check(context: &Context, client: &Client, member: &Value) -> Result<bool, Exit> {
+/// Prints the health of a member, and returns whether it is healthy.
+async fn check(context: &Context, client: &Client, member: &Value) -> Result<bool, CommandError> {
     let id = text(member, "id");
     let urls = urls(member, "clientURLs");
     if urls.is_empty() {

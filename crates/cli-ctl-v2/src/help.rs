@@ -1,7 +1,7 @@
 //! Prints help in the format of etcdctl 3.4.
 
 use super::flags::{Flag, Kind};
-use super::tree::{Command, Doing, FLAGS};
+use super::tree::{Command, CommandKind, FLAGS};
 use quorate_go_compat::quote;
 
 /// The release whose command line this is.
@@ -14,7 +14,7 @@ pub(super) fn version() -> String {
     format!("etcdctl version: {VERSION}\nAPI version: 2\n")
 }
 
-/// Two columns, each line begun the same way.
+/// Formats rows as two aligned columns, with `indent` before each line.
 fn columns(rows: &[(String, String)], indent: &str) -> Vec<String> {
     let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0) + GAP;
     rows.iter().map(|(name, usage)| format!("{indent}{name:width$}{usage}")).collect()
@@ -95,7 +95,7 @@ pub(super) fn command(path: &str, command: &Command) -> String {
     if !command.description.is_empty() {
         page += &format!("\nDESCRIPTION:\n   {}\n", command.description);
     }
-    if !command.flags.is_empty() && matches!(command.action, Doing::Run(_)) {
+    if !command.flags.is_empty() && matches!(command.action, CommandKind::Run(_)) {
         page += &format!("\nOPTIONS:\n{}\n   \n", flag_lines(command.flags, &[]).join("\n"));
     }
     page

@@ -20,27 +20,26 @@ use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of an answer at the most.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// Redirections at the most.
+/// The largest response body that is accepted.
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 const REDIRECTS_MAX: usize = 10;
 
 /// Later releases of Go put this before the reason why a certificate is refused. The v2 client is older.
 const VERIFICATION_PREFIX: &str = "tls: failed to verify certificate: ";
 
-/// Why an endpoint did not answer.
+/// The failure of a request at one endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Miss {
+pub(crate) struct EndpointError {
     text: String,
-    /// Whether nobody was there at all.
+    /// Whether the connection failed.
     is_connection: bool,
 }
 
-/// Why there is no answer.
+/// The failure of a request as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum ClientError {
     /// No endpoint answered.
-    Cluster(Vec<Miss>),
+    Cluster(Vec<EndpointError>),
     /// The time for the whole command is over.
     Deadline,
     /// The cluster publishes no endpoints.
@@ -49,12 +48,15 @@ pub(crate) enum Fault {
     Refusal(String),
 }
 
-impl Display for Fault {
+impl Display for ClientError {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cluster(misses) => {
+            Self::Cluster(failures) => {
                 out.write_str("client: etcd cluster is unavailable or misconfigured")?;
-                misses.iter().enumerate().try_for_each(|(at, miss)| writeln!(out, "; error #{at}: {}", miss.text))
+                failures
+                    .iter()
+                    .enumerate()
+                    .try_for_each(|(at, failure)| writeln!(out, "; error #{at}: {}", failure.text))
             }
             Self::Deadline => out.write_str("context deadline exceeded"),
             Self::NoEndpoints => out.write_str("client: no endpoints available"),
@@ -63,17 +65,17 @@ impl Display for Fault {
     }
 }
 
-impl Fault {
+impl ClientError {
     /// Returns the details that etcdctl prints after the error.
     pub(crate) fn detail(&self) -> Option<String> {
-        let Self::Cluster(misses) = self else { return None };
-        Some(misses.iter().enumerate().map(|(at, miss)| format!("error #{at}: {}\n", miss.text)).collect())
+        let Self::Cluster(failures) = self else { return None };
+        Some(failures.iter().enumerate().map(|(at, failure)| format!("error #{at}: {}\n", failure.text)).collect())
     }
 
-    /// Whether nobody could be reached.
+    /// Returns whether no endpoint could be reached.
     pub(crate) fn is_connection(&self) -> bool {
         match self {
-            Self::Cluster(misses) => misses.iter().all(|miss| miss.is_connection),
+            Self::Cluster(failures) => failures.iter().all(|failure| failure.is_connection),
             Self::Deadline => true,
             _ => false,
         }
@@ -89,7 +91,7 @@ pub(crate) struct HttpRequest {
     /// The content type and the body.
     pub(crate) body: Option<(&'static str, String)>,
     /// Whether the request is a long poll, which has no timeout.
-    pub(crate) is_wait: bool,
+    pub(crate) is_long_poll: bool,
     /// Whether the request must not be retried at another endpoint, because a repetition would fail if the first
     /// attempt took effect.
     pub(crate) is_one_shot: bool,
@@ -97,7 +99,7 @@ pub(crate) struct HttpRequest {
 
 impl HttpRequest {
     pub(crate) fn new(method: &'static str, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), body: None, is_wait: false, is_one_shot: false }
+        Self { method, path: path.into(), body: None, is_long_poll: false, is_one_shot: false }
     }
 
     /// Sets a JSON body.
@@ -106,7 +108,6 @@ impl HttpRequest {
     }
 }
 
-/// An answer.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -143,8 +144,8 @@ pub(crate) struct Client {
     pub(super) debug: bool,
 }
 
-/// What an endpoint behind another server has in front of each path.
-fn own_path(endpoint: &str) -> &str {
+/// Returns the path of an endpoint's URL. Behind a reverse proxy, it precedes the path of each request.
+fn path_prefix(endpoint: &str) -> &str {
     match endpoint.split_once("://") {
         Some(("http" | "https", rest)) => rest.find('/').map_or("", |at| rest[at..].trim_end_matches('/')),
         _ => "",
@@ -156,7 +157,7 @@ fn with_port(endpoint: &str) -> String {
     let port = if endpoint.starts_with("https://") { 443 } else { 80 };
     let Some((scheme @ ("http" | "https"), rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    // Colons within brackets are an address's own.
+    // Colons within brackets belong to an IPv6 address.
     match host.rsplit_once(':') {
         Some((_, last)) if !last.contains(']') => endpoint.to_owned(),
         _ => format!("{scheme}://{host}:{port}{path}"),
@@ -169,23 +170,27 @@ impl Client {
         self.endpoints.shuffle(&mut rand::rng());
     }
 
-    /// Asks one endpoint after the other; `deadline` is for all of it.
+    /// Sends a request to one endpoint after the other until one responds. `deadline` covers all attempts.
     ///
     /// # Errors
     /// No endpoint answered in time.
-    pub(crate) async fn ask(&self, asked: &HttpRequest, deadline: Option<Instant>) -> Result<HttpResponse, Fault> {
-        let mut misses = Vec::new();
+    pub(crate) async fn send(
+        &self,
+        request: &HttpRequest,
+        deadline: Option<Instant>,
+    ) -> Result<HttpResponse, ClientError> {
+        let mut failures = Vec::new();
         for endpoint in &self.endpoints {
             if self.debug {
-                let data = asked.body.as_ref().map(|(_, text)| format!(" -d {text:?}")).unwrap_or_default();
-                eprintln!("cURL Command: curl -X {} {endpoint}{}{data}", asked.method, asked.path);
+                let data = request.body.as_ref().map(|(_, text)| format!(" -d {text:?}")).unwrap_or_default();
+                eprintln!("cURL Command: curl -X {} {endpoint}{}{data}", request.method, request.path);
             }
-            let head = (!asked.is_wait && !self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
-            let far = Instant::now() + Duration::from_secs(86_400 * 365);
-            let until = [head, deadline].into_iter().flatten().min().unwrap_or(far);
-            match timeout_at(until, self.follow(endpoint, asked)).await {
-                Ok(Ok(answer)) if answer.status / 100 == 5 => {
-                    let text = match answer.status {
+            let head = (!request.is_long_poll && !self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
+            let far_future = Instant::now() + Duration::from_secs(86_400 * 365);
+            let until = [head, deadline].into_iter().flatten().min().unwrap_or(far_future);
+            match timeout_at(until, self.send_following_redirects(endpoint, request)).await {
+                Ok(Ok(response)) if response.status / 100 == 5 => {
+                    let text = match response.status {
                         500 | 503 => format!("client: etcd member {endpoint} has no leader"),
                         status => {
                             let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
@@ -193,56 +198,66 @@ impl Client {
                             format!("client: etcd member {endpoint} returns server error [{reason}]")
                         }
                     };
-                    misses.push(Miss { text, is_connection: false });
+                    failures.push(EndpointError { text, is_connection: false });
                 }
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(miss)) => misses.push(miss),
-                Err(_) if deadline.is_some_and(|deadline| deadline <= Instant::now()) => return Err(Fault::Deadline),
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(failure)) => failures.push(failure),
+                Err(_) if deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
+                    return Err(ClientError::Deadline);
+                }
                 Err(_) => {
                     let text = format!("client: endpoint {endpoint} exceeded header timeout");
-                    misses.push(Miss { text, is_connection: false });
+                    failures.push(EndpointError { text, is_connection: false });
                 }
             }
-            if let Some(miss) = misses.pop_if(|_| asked.is_one_shot) {
-                return Err(Fault::Refusal(miss.text));
+            if let Some(failure) = failures.pop_if(|_| request.is_one_shot) {
+                return Err(ClientError::Refusal(failure.text));
             }
         }
-        Err(Fault::Cluster(misses))
+        Err(ClientError::Cluster(failures))
     }
 
-    /// Asks the first endpoint and takes whatever it answers.
+    /// Sends a request to the first endpoint only, and returns its response whatever the status.
     ///
     /// # Errors
-    /// Why it did not answer in time.
-    pub(crate) async fn ask_raw(&self, asked: &HttpRequest, deadline: Option<Instant>) -> Result<HttpResponse, String> {
-        let Some(endpoint) = self.endpoints.first() else { return Err(Fault::NoEndpoints.to_string()) };
-        let asking = self.follow(endpoint, asked);
-        let answered = match deadline {
-            Some(deadline) => timeout_at(deadline, asking).await.map_err(|_| Fault::Deadline.to_string())?,
-            None => asking.await,
+    /// The request failed or timed out.
+    pub(crate) async fn send_to_first(
+        &self,
+        request: &HttpRequest,
+        deadline: Option<Instant>,
+    ) -> Result<HttpResponse, String> {
+        let Some(endpoint) = self.endpoints.first() else { return Err(ClientError::NoEndpoints.to_string()) };
+        let sending = self.send_following_redirects(endpoint, request);
+        let result = match deadline {
+            Some(deadline) => timeout_at(deadline, sending).await.map_err(|_| ClientError::Deadline.to_string())?,
+            None => sending.await,
         };
-        answered.map_err(|miss| miss.text)
+        result.map_err(|failure| failure.text)
     }
 
-    async fn follow(&self, endpoint: &str, asked: &HttpRequest) -> Result<HttpResponse, Miss> {
-        let mut path = format!("{}{}", own_path(endpoint), asked.path);
+    async fn send_following_redirects(
+        &self,
+        endpoint: &str,
+        request: &HttpRequest,
+    ) -> Result<HttpResponse, EndpointError> {
+        let mut path = format!("{}{}", path_prefix(endpoint), request.path);
         for _ in 0..=REDIRECTS_MAX {
-            match self.once(endpoint, asked, &path).await? {
-                Ok(answer) => return Ok(answer),
+            match self.send_once(endpoint, request, &path).await? {
+                Ok(response) => return Ok(response),
                 Err(location) => path = location,
             }
         }
-        Err(Miss { text: "client: too many redirects".to_owned(), is_connection: false })
+        Err(EndpointError { text: "client: too many redirects".to_owned(), is_connection: false })
     }
 
-    /// The answer, or where on the same server it is.
-    async fn once(
+    /// Makes one HTTP request. The inner error is the path of a redirect on the same server.
+    async fn send_once(
         &self,
         endpoint: &str,
-        asked: &HttpRequest,
+        request: &HttpRequest,
         path: &str,
-    ) -> Result<Result<HttpResponse, String>, Miss> {
-        let other = |text: String| Miss { text, is_connection: false };
+    ) -> Result<Result<HttpResponse, String>, EndpointError> {
+        let other = |text: String| EndpointError { text, is_connection: false };
         if !endpoint.contains("://") {
             let scheme = endpoint.split(':').next().unwrap_or_default();
             return Err(other(format!("unsupported protocol scheme {scheme:?}")));
@@ -251,30 +266,30 @@ impl Client {
         let target = route.targets.first().expect("one endpoint was read");
         let stream = dial_for_http1(target, route.tls.as_ref()).await.map_err(|error| match &error {
             DialError::Socket { address, reason, .. } => {
-                Miss { text: format!("dial {address}: {reason}"), is_connection: true }
+                EndpointError { text: format!("dial {address}: {reason}"), is_connection: true }
             }
             _ => other(error.reason().trim_start_matches(VERIFICATION_PREFIX).to_owned()),
         })?;
         let read = |error: hyper::Error| {
-            if let Some(text) = broken_off(&error) {
+            if let Some(text) = tls_alert_text(&error) {
                 return other(text);
             }
-            Miss {
+            EndpointError {
                 text: if error.is_incomplete_message() { "EOF".to_owned() } else { error.to_string() },
                 is_connection: !error.is_incomplete_message(),
             }
         };
-        let mut request = Request::builder().method(asked.method).uri(path).header(HOST, &target.name);
+        let mut builder = Request::builder().method(request.method).uri(path).header(HOST, &target.name);
         if let Some((name, password)) = &self.credentials {
-            request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))));
+            builder = builder.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))));
         }
         let mut body = Bytes::new();
-        if let Some((kind, text)) = &asked.body {
-            request = request.header(CONTENT_TYPE, *kind);
+        if let Some((kind, text)) = &request.body {
+            builder = builder.header(CONTENT_TYPE, *kind);
             body = text.clone().into();
         }
-        let request = request.body(Full::new(body)).map_err(|error| other(error.to_string()))?;
-        let reply = http1::send(stream, request).await.map_err(read)?;
+        let outgoing = builder.body(Full::new(body)).map_err(|error| other(error.to_string()))?;
+        let reply = http1::send(stream, outgoing).await.map_err(read)?;
         if reply.head.status.is_redirection() {
             let location = reply.head.headers.get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
             if !location.starts_with('/') {
@@ -284,14 +299,14 @@ impl Client {
         }
         let status = reply.head.status.as_u16();
         let index = reply.head.headers.get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
-        let body = reply.body.read(ANSWER_BYTES_MAX).await;
+        let body = reply.body.read(RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|error| other(error.to_string()))?;
         Ok(Ok(HttpResponse { status, index: index.unwrap_or(0), body }))
     }
 }
 
-/// Why a server broke off an encrypted connection, if it said so: since TLS 1.3 only behind the handshake.
-fn broken_off(error: &hyper::Error) -> Option<String> {
+/// Returns the text of the TLS alert that caused an error, if any. In TLS 1.3 such an alert can arrive after the handshake.
+fn tls_alert_text(error: &hyper::Error) -> Option<String> {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.find_map(|cause| match cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref()? {
         rustls::Error::AlertReceived(alert) => Some(alert_text((*alert).into())),
@@ -305,13 +320,13 @@ mod tests {
     use quorate_go_compat::percent::escaped;
 
     #[test]
-    fn faults_are_told_in_the_clients_words() {
-        let miss = |text: &str| Miss { text: text.to_owned(), is_connection: true };
-        let fault = Fault::Cluster(vec![miss("a"), miss("b")]);
+    fn errors_match_the_go_client() {
+        let failure = |text: &str| EndpointError { text: text.to_owned(), is_connection: true };
+        let error = ClientError::Cluster(vec![failure("a"), failure("b")]);
         let text = "client: etcd cluster is unavailable or misconfigured; error #0: a\n; error #1: b\n";
-        assert_eq!(fault.to_string(), text);
-        assert_eq!(fault.detail().as_deref(), Some("error #0: a\nerror #1: b\n"));
-        assert!(fault.is_connection() && !Fault::NoEndpoints.is_connection());
+        assert_eq!(error.to_string(), text);
+        assert_eq!(error.detail().as_deref(), Some("error #0: a\nerror #1: b\n"));
+        assert!(error.is_connection() && !ClientError::NoEndpoints.is_connection());
         assert_eq!(escaped(b"a b/\xff~"), "a+b%2F%FF~");
     }
 
@@ -330,10 +345,10 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoints_own_path_comes_first() {
+    fn the_path_of_an_endpoint_is_a_prefix() {
         for (endpoint, path) in [("http://a:1", ""), ("http://a:1/", ""), ("https://a/b/c/", "/b/c"), ("unix:///a", "")]
         {
-            assert_eq!(own_path(endpoint), path);
+            assert_eq!(path_prefix(endpoint), path);
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::http::HttpRequest;
 use super::show::{self, KeyResponse, is_dir, text};
-use super::{Exit, SERVER, USAGE};
+use super::{CommandError, SERVER, USAGE};
 use quorate_go_compat::percent::escaped;
 use quorate_go_compat::word;
 use quorate_store::v2::clean;
@@ -32,37 +32,40 @@ fn encoded(fields: &[(&str, &str)]) -> String {
 }
 
 /// A request about a key, with the fields of its query.
-pub(super) fn request(method: &'static str, key: &str, query: &[(&str, &str)]) -> HttpRequest {
+pub(super) fn key_request(method: &'static str, key: &str, query: &[(&str, &str)]) -> HttpRequest {
     let path = path(key);
     HttpRequest::new(method, if query.is_empty() { path } else { format!("{path}?{}", encoded(query)) })
 }
 
 /// The same request with a form as its body.
-pub(super) fn with_form(asked: HttpRequest, form: &[(&str, &str)]) -> HttpRequest {
-    HttpRequest { body: Some((FORM, encoded(form))), ..asked }
+pub(super) fn with_form(request: HttpRequest, form: &[(&str, &str)]) -> HttpRequest {
+    HttpRequest { body: Some((FORM, encoded(form))), ..request }
 }
 
-pub(super) fn key_of(context: &Context) -> Result<String, Exit> {
-    context.words().first().cloned().ok_or_else(|| Exit::plain(USAGE, "key required"))
+pub(super) fn key_of(context: &Context) -> Result<String, CommandError> {
+    context.words().first().cloned().ok_or_else(|| CommandError::plain(USAGE, "key required"))
 }
 
-/// The second word, else what standard input holds.
-fn value_of(context: &Context) -> Result<String, Exit> {
+/// Returns the second argument, or else the contents of standard input.
+fn value_of(context: &Context) -> Result<String, CommandError> {
     if let Some(value) = context.words().get(1) {
         return Ok(value.clone());
     }
     let mut bytes = Vec::new();
     match std::io::stdin().lock().read_to_end(&mut bytes) {
         Ok(_) if !bytes.is_empty() => Ok(word::from_bytes(&bytes)),
-        _ => Err(Exit::plain(USAGE, "value required")),
+        _ => Err(CommandError::plain(USAGE, "value required")),
     }
 }
 
-async fn ask(context: &Context, asked: impl FnOnce() -> Result<HttpRequest, Exit>) -> Result<KeyResponse, Exit> {
+async fn send_request(
+    context: &Context,
+    build: impl FnOnce() -> Result<HttpRequest, CommandError>,
+) -> Result<KeyResponse, CommandError> {
     let client = context.client().await?;
-    let asked = asked()?;
-    let answer = client.ask(&asked, context.deadline()).await?;
-    show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "client: response body is empty"))
+    let request = build()?;
+    let response = client.send(&request, context.deadline()).await?;
+    show::read(&response)?.ok_or_else(|| CommandError::plain(SERVER, "client: response body is empty"))
 }
 
 /// The parameters of a write, apart from its key.
@@ -98,100 +101,106 @@ pub(super) fn change(key: &str, change: &Change) -> HttpRequest {
     if change.ttl_s > 0 {
         form.push(("ttl", &ttl_s));
     }
-    let asked = with_form(request(change.method.unwrap_or("PUT"), key, &query), &form);
-    HttpRequest { is_one_shot: change.prev_exist == Some("false"), ..asked }
+    let request = with_form(key_request(change.method.unwrap_or("PUT"), key, &query), &form);
+    HttpRequest { is_one_shot: change.prev_exist == Some("false"), ..request }
 }
 
-/// Writes the command's value and time to live, in the way that `how` says, and shows the key.
-async fn write(context: &Context, how: Change) -> Result<(), Exit> {
-    let ttl_s = context.given.int("ttl");
-    let asked = || Ok(change(&key_of(context)?, &Change { value: Some(value_of(context)?), ttl_s, ..how }));
-    show::key(&ask(context, asked).await?, context.output())
+/// Writes the command's value and time to live, in the way that `options` says, and shows the key.
+async fn write(context: &Context, options: Change) -> Result<(), CommandError> {
+    let ttl_s = context.args.int("ttl");
+    let build = || Ok(change(&key_of(context)?, &Change { value: Some(value_of(context)?), ttl_s, ..options }));
+    show::key(&send_request(context, build).await?, context.output())
 }
 
-pub(super) async fn set(context: Context) -> Result<(), Exit> {
-    let prev_value = context.given.text("swap-with-value").to_owned();
-    let prev_index = context.given.int("swap-with-index");
+pub(super) async fn set(context: Context) -> Result<(), CommandError> {
+    let prev_value = context.args.text("swap-with-value").to_owned();
+    let prev_index = context.args.int("swap-with-index");
     write(&context, Change { prev_value, prev_index, ..Change::default() }).await
 }
 
-pub(super) async fn update(context: Context) -> Result<(), Exit> {
+pub(super) async fn update(context: Context) -> Result<(), CommandError> {
     write(&context, Change { prev_exist: Some("true"), ..Change::default() }).await
 }
 
-pub(super) async fn mk(context: Context) -> Result<(), Exit> {
-    let how = match context.given.is_set("in-order") {
+pub(super) async fn mk(context: Context) -> Result<(), CommandError> {
+    let options = match context.args.is_set("in-order") {
         true => Change { method: Some("POST"), ..Change::default() },
         false => Change { prev_exist: Some("false"), ..Change::default() },
     };
-    write(&context, how).await
+    write(&context, options).await
 }
 
-async fn directory(context: Context, prev_exist: Option<&'static str>) -> Result<(), Exit> {
-    let how = Change { ttl_s: context.given.int("ttl"), prev_exist, ..Change::default() };
-    let reply = ask(&context, || Ok(change(&key_of(&context)?, &how))).await?;
+async fn directory(context: Context, prev_exist: Option<&'static str>) -> Result<(), CommandError> {
+    let options = Change { ttl_s: context.args.int("ttl"), prev_exist, ..Change::default() };
+    let reply = send_request(&context, || Ok(change(&key_of(&context)?, &options))).await?;
     if context.output() == "simple" { Ok(()) } else { show::key(&reply, context.output()) }
 }
 
-pub(super) async fn mkdir(context: Context) -> Result<(), Exit> {
+pub(super) async fn mkdir(context: Context) -> Result<(), CommandError> {
     directory(context, Some("false")).await
 }
 
-pub(super) async fn setdir(context: Context) -> Result<(), Exit> {
+pub(super) async fn setdir(context: Context) -> Result<(), CommandError> {
     directory(context, None).await
 }
 
-pub(super) async fn updatedir(context: Context) -> Result<(), Exit> {
+pub(super) async fn updatedir(context: Context) -> Result<(), CommandError> {
     directory(context, Some("true")).await
 }
 
-async fn removed(context: &Context, query: &[(&str, &str)]) -> Result<(), Exit> {
-    let reply =
-        ask(context, || Ok(HttpRequest { is_one_shot: true, ..request("DELETE", &key_of(context)?, query) })).await?;
+async fn delete(context: &Context, query: &[(&str, &str)]) -> Result<(), CommandError> {
+    let reply = send_request(context, || {
+        Ok(HttpRequest { is_one_shot: true, ..key_request("DELETE", &key_of(context)?, query) })
+    })
+    .await?;
     if is_dir(&reply.document["node"]) && context.output() == "simple" {
         return Ok(());
     }
     show::key(&reply, context.output())
 }
 
-pub(super) async fn rm(context: Context) -> Result<(), Exit> {
-    let prev_index = context.given.int("with-index").cast_unsigned().to_string();
+pub(super) async fn rm(context: Context) -> Result<(), CommandError> {
+    let prev_index = context.args.int("with-index").cast_unsigned().to_string();
     let mut query = Vec::new();
     for name in ["recursive", "dir"] {
-        if context.given.is_set(name) {
+        if context.args.is_set(name) {
             query.push((name, "true"));
         }
     }
-    if !context.given.text("with-value").is_empty() {
-        query.push(("prevValue", context.given.text("with-value")));
+    if !context.args.text("with-value").is_empty() {
+        query.push(("prevValue", context.args.text("with-value")));
     }
-    if context.given.int("with-index") != 0 {
+    if context.args.int("with-index") != 0 {
         query.push(("prevIndex", &prev_index));
     }
-    removed(&context, &query).await
+    delete(&context, &query).await
 }
 
-pub(super) async fn rmdir(context: Context) -> Result<(), Exit> {
-    removed(&context, &[("dir", "true")]).await
+pub(super) async fn rmdir(context: Context) -> Result<(), CommandError> {
+    delete(&context, &[("dir", "true")]).await
 }
 
 fn read(context: &Context, key: &str) -> HttpRequest {
-    let said = |flag| if context.given.is_set(flag) { "true" } else { "false" };
-    request("GET", key, &[("quorum", said("quorum")), ("recursive", said("recursive")), ("sorted", said("sort"))])
+    let flag_text = |flag| if context.args.is_set(flag) { "true" } else { "false" };
+    key_request(
+        "GET",
+        key,
+        &[("quorum", flag_text("quorum")), ("recursive", flag_text("recursive")), ("sorted", flag_text("sort"))],
+    )
 }
 
-pub(super) async fn get(context: Context) -> Result<(), Exit> {
-    let reply = ask(&context, || Ok(read(&context, &key_of(&context)?))).await?;
+pub(super) async fn get(context: Context) -> Result<(), CommandError> {
+    let reply = send_request(&context, || Ok(read(&context, &key_of(&context)?))).await?;
     let node = &reply.document["node"];
     if is_dir(node) {
-        return Err(Exit { code: USAGE, text: format!("{}: is a directory\n", text(node, "key")) });
+        return Err(CommandError { code: USAGE, text: format!("{}: is a directory\n", text(node, "key")) });
     }
     show::key(&reply, context.output())
 }
 
-pub(super) async fn ls(context: Context) -> Result<(), Exit> {
+pub(super) async fn ls(context: Context) -> Result<(), CommandError> {
     let key = context.words().first().map_or("/", String::as_str);
-    let reply = ask(&context, || Ok(read(&context, key))).await?;
+    let reply = send_request(&context, || Ok(read(&context, key))).await?;
     if context.output() != "simple" {
         return show::key(&reply, context.output());
     }
@@ -200,11 +209,11 @@ pub(super) async fn ls(context: Context) -> Result<(), Exit> {
     if !is_dir(node) {
         out += &format!("{}\n", text(node, "key"));
     }
-    list_below(&mut out, node, context.given.is_set("p"));
+    list_below(&mut out, node, context.args.is_set("p"));
     show::print(&out)
 }
 
-/// Sorted, since servers give no order unless they are asked to.
+/// Lists the children in sorted order, because servers sort them only on request.
 fn list_below(out: &mut String, node: &serde_json::Value, with_slashes: bool) {
     let mut nodes: Vec<_> = node["nodes"].as_array().into_iter().flatten().collect();
     nodes.sort_by_key(|child| text(child, "key"));
@@ -236,10 +245,10 @@ mod tests {
 
     #[test]
     fn changes_are_forms() {
-        let asked = change("/a", &Change { value: Some("x y".to_owned()), ttl_s: 5, ..Change::default() });
-        assert_eq!((asked.method, &*asked.path), ("PUT", "/v2/keys/a"));
-        assert_eq!(asked.body, Some((FORM, "value=x+y&ttl=5".to_owned())));
-        let asked = change("/d", &Change { prev_exist: Some("true"), prev_index: 4, ..Change::default() });
-        assert_eq!(asked.path, "/v2/keys/d?dir=true&prevExist=true&prevIndex=4");
+        let request = change("/a", &Change { value: Some("x y".to_owned()), ttl_s: 5, ..Change::default() });
+        assert_eq!((request.method, &*request.path), ("PUT", "/v2/keys/a"));
+        assert_eq!(request.body, Some((FORM, "value=x+y&ttl=5".to_owned())));
+        let request = change("/d", &Change { prev_exist: Some("true"), prev_index: 4, ..Change::default() });
+        assert_eq!(request.path, "/v2/keys/d?dir=true&prevExist=true&prevIndex=4");
     }
 }

@@ -29,7 +29,7 @@ pub use run::main;
 
 /// The exit code and message of a failed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Exit {
+pub(crate) struct CommandError {
     pub(crate) code: i32,
     /// The text for standard error, including its line feed. It may be empty.
     pub(crate) text: String,
@@ -44,16 +44,16 @@ pub(crate) const SERVER: i32 = 4;
 /// A member is not healthy.
 pub(crate) const UNHEALTHY: i32 = 5;
 
-impl Exit {
+impl CommandError {
     /// Returns a failure with this message and exit code 1.
     pub(crate) fn usage(text: impl std::fmt::Display) -> Self {
         Self { code: USAGE, text: format!("{text}\n") }
     }
 
     /// Formats a failed request as etcdctl's key commands do.
-    pub(crate) fn error(code: i32, fault: &http::Fault) -> Self {
-        let detail = fault.detail().map(|detail| detail + "\n").unwrap_or_default();
-        Self { code, text: format!("Error:  {fault}\n{detail}") }
+    pub(crate) fn error(code: i32, error: &http::ClientError) -> Self {
+        let detail = error.detail().map(|detail| detail + "\n").unwrap_or_default();
+        Self { code, text: format!("Error:  {error}\n{detail}") }
     }
 
     /// Formats an error text as etcdctl's key commands do.
@@ -62,9 +62,9 @@ impl Exit {
     }
 }
 
-/// A request about keys got no answer.
-impl From<http::Fault> for Exit {
-    fn from(fault: http::Fault) -> Self {
-        Self::error(SERVER, &fault)
+/// Converts the failure of a key request.
+impl From<http::ClientError> for CommandError {
+    fn from(error: http::ClientError) -> Self {
+        Self::error(SERVER, &error)
     }
 }

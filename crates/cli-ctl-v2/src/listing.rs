@@ -1,6 +1,6 @@
 //! Reads the list of members, which the client needs for its endpoints and some commands show.
 
-use super::http::{Client, Fault, HttpRequest, HttpResponse};
+use super::http::{Client, ClientError, HttpRequest, HttpResponse};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -8,9 +8,9 @@ use tokio::time::Instant;
 ///
 /// # Errors
 /// No endpoint answers, or the answer is not a list.
-pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, Fault> {
-    let answer = client.ask(&HttpRequest::new("GET", "/v2/members"), deadline).await?;
-    Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
+pub(super) async fn list_members(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, ClientError> {
+    let response = client.send(&HttpRequest::new("GET", "/v2/members"), deadline).await?;
+    Ok(expect_json(&response, &[200])?["members"].as_array().cloned().unwrap_or_default())
 }
 
 /// The URLs that a member lists under a name.
@@ -23,9 +23,9 @@ pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
 ///
 /// # Errors
 /// Another status.
-pub(super) fn expect_json(answer: &HttpResponse, statuses: &[u16]) -> Result<Value, Fault> {
-    if !statuses.contains(&answer.status) {
-        return Err(Fault::Refusal(format!("unexpected status code {}", answer.status)));
+pub(super) fn expect_json(response: &HttpResponse, statuses: &[u16]) -> Result<Value, ClientError> {
+    if !statuses.contains(&response.status) {
+        return Err(ClientError::Refusal(format!("unexpected status code {}", response.status)));
     }
-    answer.document().map_err(Fault::Refusal)
+    response.document().map_err(ClientError::Refusal)
 }

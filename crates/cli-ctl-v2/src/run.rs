@@ -3,10 +3,10 @@
 //! Commands return their failures to this file, and never exit the process themselves.
 
 use super::context::Context;
-use super::flags::{self, Given};
+use super::flags::{self, ParsedFlags};
 use super::show::print;
-use super::tree::{COMMANDS, Command, Doing, FLAGS, OWN_COMMANDS};
-use super::{Exit, help};
+use super::tree::{COMMANDS, Command, CommandKind, FLAGS, OWN_COMMANDS};
+use super::{CommandError, help};
 use quorate_cli_common::command_line::Called;
 
 /// Runs etcdctl's commands of v2; `arguments` are the words behind the program's name. Returns the exit code.
@@ -17,23 +17,23 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
     };
     match start(arguments, program) {
         Ok(()) => 0,
-        Err(exit) => {
-            eprint!("{}", exit.text);
-            exit.code
+        Err(error) => {
+            eprint!("{}", error.text);
+            error.code
         }
     }
 }
 
-/// Wrong use: a page on standard output, and the reason on standard error.
-fn misused(reason: &str, page: &str) -> Exit {
+/// Prints the help page to standard output, and returns the usage error.
+fn usage_error(reason: &str, page: &str) -> CommandError {
     match print(page) {
-        Ok(()) => Exit::usage(reason),
-        Err(exit) => exit,
+        Ok(()) => CommandError::usage(reason),
+        Err(error) => error,
     }
 }
 
-fn no_topic(name: &str) -> Exit {
-    Exit { code: 3, text: format!("No help topic for '{name}'\n") }
+fn no_topic(name: &str) -> CommandError {
+    CommandError { code: 3, text: format!("No help topic for '{name}'\n") }
 }
 
 fn is_help(word: &str) -> bool {
@@ -43,15 +43,15 @@ fn is_help(word: &str) -> bool {
 /// The program by etcd's name.
 const ETCDCTL: &str = "etcdctl";
 
-fn start(arguments: &[String], program: &'static str) -> Result<(), Exit> {
-    // Commands that etcdctl has not exist only under the program's own name.
+fn start(arguments: &[String], program: &'static str) -> Result<(), CommandError> {
+    // Quorate's additional commands are hidden when the program is called as etcdctl.
     let commands = [COMMANDS, if program == ETCDCTL { &[] } else { OWN_COMMANDS }];
     let page = help::program(program, "A simple command line client for etcd.", &commands, false);
     let global = flags::read(FLAGS, true, arguments).map_err(|reason| {
-        // As in etcdctl, only this one is told without a word in front.
+        // etcdctl prints only this error without the prefix.
         let is_plain = reason.starts_with(flags::TWO_FORMS);
-        let told = if is_plain { format!("{reason}\n") } else { format!("Incorrect Usage. {reason}\n\n") };
-        misused(&reason, &(told + &page))
+        let message = if is_plain { format!("{reason}\n") } else { format!("Incorrect Usage. {reason}\n\n") };
+        usage_error(&reason, &(message + &page))
     })?;
     if global.help {
         return print(&page);
@@ -59,11 +59,11 @@ fn start(arguments: &[String], program: &'static str) -> Result<(), Exit> {
     if global.version {
         return print(&help::version());
     }
-    Menu { path: program, commands: &commands, overview: page, help_path: "" }.choose(&global, &global.words)
+    CommandGroup { path: program, commands: &commands, overview: page, help_path: "" }.choose(&global, &global.words)
 }
 
 /// The commands of the program or of a group, of which the next word chooses one.
-struct Menu<'a> {
+struct CommandGroup<'a> {
     /// The words that lead here.
     path: &'a str,
     commands: &'a [&'a [Command]],
@@ -73,8 +73,8 @@ struct Menu<'a> {
     help_path: &'a str,
 }
 
-impl Menu<'_> {
-    fn choose(&self, global: &Given, words: &[String]) -> Result<(), Exit> {
+impl CommandGroup<'_> {
+    fn choose(&self, global: &ParsedFlags, words: &[String]) -> Result<(), CommandError> {
         let Self { path, commands, overview, help_path } = self;
         let find = |name: &str| {
             commands.iter().copied().flatten().find(|command| command.name == name).ok_or_else(|| no_topic(name))
@@ -88,36 +88,37 @@ impl Menu<'_> {
     }
 }
 
-fn run_of_group(
+fn run_group(
     group: &Command,
     commands: &[Command],
     path: &str,
-    global: &Given,
+    global: &ParsedFlags,
     words: &[String],
-) -> Result<(), Exit> {
+) -> Result<(), CommandError> {
     let page = help::group(path, group, commands);
-    let given = flags::read(&[], false, words)
-        .map_err(|reason| misused(&reason, &format!("Incorrect Usage. {reason}\n\n{page}")))?;
-    if given.help || given.words.is_empty() {
+    let args = flags::read(&[], false, words)
+        .map_err(|reason| usage_error(&reason, &format!("Incorrect Usage. {reason}\n\n{page}")))?;
+    if args.help || args.words.is_empty() {
         return print(&page);
     }
     let overview = help::program(path, group.usage, &[commands], true);
-    Menu { path, commands: &[commands], overview, help_path: &format!("{path} help") }.choose(global, &given.words)
+    CommandGroup { path, commands: &[commands], overview, help_path: &format!("{path} help") }
+        .choose(global, &args.words)
 }
 
-fn run(command: &Command, path: &str, global: &Given, words: &[String]) -> Result<(), Exit> {
+fn run(command: &Command, path: &str, global: &ParsedFlags, words: &[String]) -> Result<(), CommandError> {
     let action = match command.action {
-        Doing::Run(action) => action,
-        Doing::Group(commands) => return run_of_group(command, commands, path, global, words),
+        CommandKind::Run(action) => action,
+        CommandKind::Group(commands) => return run_group(command, commands, path, global, words),
     };
     let page = help::command(path, command);
-    let given = flags::read(command.flags, false, &flags::reordered(command.flags, words))
-        .map_err(|reason| misused(&reason, &format!("Incorrect Usage: {reason}\n\n{page}")))?;
-    if given.help {
+    let args = flags::read(command.flags, false, &flags::reordered(command.flags, words))
+        .map_err(|reason| usage_error(&reason, &format!("Incorrect Usage: {reason}\n\n{page}")))?;
+    if args.help {
         return print(&page);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Exit::usage)?;
-    let context = Context { global: global.clone(), given, is_etcdctl: path.starts_with(ETCDCTL) };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CommandError::usage)?;
+    let context = Context { global: global.clone(), args, is_etcdctl: path.starts_with(ETCDCTL) };
     let result = runtime.block_on(action.start(context));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();

@@ -1,7 +1,7 @@
 //! Prints responses about keys as etcdctl does.
 
 use super::http::HttpResponse;
-use super::{Exit, SERVER};
+use super::{CommandError, SERVER};
 use quorate_cli_common::print::json::{list, object, with};
 use quorate_cli_common::print::write_out;
 use quorate_go_compat::json::go_string;
@@ -14,21 +14,21 @@ pub(super) struct KeyResponse {
     pub(super) index: u64,
 }
 
-/// Reads an answer about keys; `None` is an empty one, which a watch gets when its server stops.
+/// Parses a response about keys. Returns `None` for an empty response, which a watch gets when its server stops.
 ///
 /// # Errors
 /// The server's refusal.
-pub(super) fn read(answer: &HttpResponse) -> Result<Option<KeyResponse>, Exit> {
-    let refused = |text: &str| Err(Exit::plain(SERVER, text));
-    let succeeded = matches!(answer.status, 200 | 201);
-    if succeeded && answer.body.is_empty() {
+pub(super) fn read(response: &HttpResponse) -> Result<Option<KeyResponse>, CommandError> {
+    let refused = |text: &str| Err(CommandError::plain(SERVER, text));
+    let succeeded = matches!(response.status, 200 | 201);
+    if succeeded && response.body.is_empty() {
         return Ok(None);
     }
-    let Ok(document) = serde_json::from_slice::<Value>(&answer.body) else {
+    let Ok(document) = serde_json::from_slice::<Value>(&response.body) else {
         return refused("client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint");
     };
     if succeeded {
-        return Ok(Some(KeyResponse { document, index: answer.index }));
+        return Ok(Some(KeyResponse { document, index: response.index }));
     }
     let text = |name: &str| text(&document, name);
     let number = |name: &str| document[name].as_u64().unwrap_or(0);
@@ -70,15 +70,15 @@ fn node_json(node: &Value) -> String {
 ///
 /// # Errors
 /// The output is closed.
-pub(super) fn print(text: &str) -> Result<(), Exit> {
-    write_out(text.as_bytes()).map_err(|failure| Exit::usage(failure.message))
+pub(super) fn print(text: &str) -> Result<(), CommandError> {
+    write_out(text.as_bytes()).map_err(|failure| CommandError::usage(failure.message))
 }
 
 /// Shows a key in the form that `--output` asks for.
 ///
 /// # Errors
 /// As [`print()`].
-pub(super) fn key(reply: &KeyResponse, form: &str) -> Result<(), Exit> {
+pub(super) fn key(reply: &KeyResponse, form: &str) -> Result<(), CommandError> {
     let (document, empty) = (&reply.document, Value::Object(Map::new()));
     let action = text(document, "action");
     let (node, prev) = (&document["node"], document.get("prevNode").unwrap_or(&empty));
@@ -117,17 +117,17 @@ pub(super) fn key(reply: &KeyResponse, form: &str) -> Result<(), Exit> {
 mod tests {
     use super::*;
 
-    fn answer(status: u16, body: &str) -> HttpResponse {
+    fn response(status: u16, body: &str) -> HttpResponse {
         HttpResponse { status, index: 7, body: body.to_owned().into() }
     }
 
     #[test]
     fn refusals_have_their_index() {
         let body = r#"{"errorCode":100,"message":"Key not found","cause":"/two","index":4}"#;
-        let exit = read(&answer(404, body)).err().unwrap();
-        assert_eq!(exit, Exit { code: SERVER, text: "Error:  100: Key not found (/two) [4]\n".to_owned() });
-        assert!(read(&answer(200, "")).unwrap().is_none());
-        assert!(read(&answer(200, "x")).err().unwrap().text.starts_with("Error:  client: response is invalid json."));
+        let error = read(&response(404, body)).err().unwrap();
+        assert_eq!(error, CommandError { code: SERVER, text: "Error:  100: Key not found (/two) [4]\n".to_owned() });
+        assert!(read(&response(200, "")).unwrap().is_none());
+        assert!(read(&response(200, "x")).err().unwrap().text.starts_with("Error:  client: response is invalid json."));
     }
 
     #[test]

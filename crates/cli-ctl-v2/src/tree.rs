@@ -4,11 +4,11 @@
 
 use super::context::Context;
 use super::flags::{Flag, Kind};
-use super::{Exit, accounts, backup, copy, health, keys, members, watch};
+use super::{CommandError, accounts, backup, copy, health, keys, members, watch};
 use quorate_cli_common::command_line::tree::AsyncAction;
 
 /// The work that a command performs.
-pub(super) type Action = &'static dyn AsyncAction<Context, Exit>;
+pub(super) type Action = &'static dyn AsyncAction<Context, CommandError>;
 
 /// A command.
 pub(super) struct Command {
@@ -17,11 +17,11 @@ pub(super) struct Command {
     pub(super) words: &'static str,
     pub(super) description: &'static str,
     pub(super) flags: &'static [Flag],
-    pub(super) action: Doing,
+    pub(super) action: CommandKind,
 }
 
 /// Whether a command runs an action, or groups other commands.
-pub(super) enum Doing {
+pub(super) enum CommandKind {
     Run(Action),
     Group(&'static [Command]),
 }
@@ -80,11 +80,11 @@ const fn command(
     flags: &'static [Flag],
     action: Action,
 ) -> Command {
-    Command { name, usage, words, description: "", flags, action: Doing::Run(action) }
+    Command { name, usage, words, description: "", flags, action: CommandKind::Run(action) }
 }
 
 const fn group(name: &'static str, usage: &'static str, commands: &'static [Command]) -> Command {
-    Command { name, usage, words: "", description: "", flags: &[], action: Doing::Group(commands) }
+    Command { name, usage, words: "", description: "", flags: &[], action: CommandKind::Group(commands) }
 }
 
 pub(super) const COMMANDS: &[Command] = &[

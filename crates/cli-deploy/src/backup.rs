@@ -21,12 +21,12 @@ const KEY_SETTING: &str = "quorate-backup-key-file";
 
 /// The flags `--backup-to` and `--backup-key`.
 #[derive(Default)]
-pub(crate) struct Wanted {
+pub(crate) struct BackupOptions {
     url: Option<String>,
     key: Option<Vec<u8>>,
 }
 
-impl Wanted {
+impl BackupOptions {
     pub(crate) fn read(values: &Values) -> Result<Self, Failure> {
         let url = values.given("backup-to");
         let is_url = |url: &str| ["/", "s3://", "gs://", "az://"].iter().any(|start| url.starts_with(start));
@@ -45,11 +45,11 @@ impl Wanted {
     }
 }
 
-/// Enters the wanted backup in the sources, and gives each member's subdirectory a copy of the keys and the credentials.
+/// Adds the backup's configuration to the sources, and gives each member's subdirectory a copy of the keys and the credentials.
 pub(crate) fn set_up(
     directory: &Directory,
     sources: &mut Sources,
-    wanted: Wanted,
+    wanted: BackupOptions,
     files: &mut Files,
 ) -> anyhow::Result<()> {
     let mut keys = find_keys(directory, sources)?;

@@ -16,12 +16,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
-const AUTHORITY_DAYS: u32 = 3_650;
+const CA_VALIDITY_DAYS: u32 = 3_650;
 /// A certificate's validity begins this far in the past, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = DAY;
 
 /// The name, hosts and usages in a certificate. A renewal keeps them all.
-pub(crate) struct Holder {
+pub(crate) struct Subject {
     /// At the client port this is the user. It is empty for a client that logs in with a password.
     pub(crate) name: String,
     pub(crate) hosts: Vec<String>,
@@ -29,12 +29,12 @@ pub(crate) struct Holder {
 }
 
 /// A certificate and its key, as PEM.
-pub(crate) struct Pair {
+pub(crate) struct CertificateAndKey {
     pub(crate) certificate: String,
     pub(crate) key: String,
 }
 
-/// A certificate that was read.
+/// A parsed certificate.
 pub(crate) struct Certificate {
     der: CertificateDer<'static>,
     pub(crate) names: CertificateNames,
@@ -68,15 +68,15 @@ impl Certificate {
         )
     }
 
-    pub(crate) fn is_signed_by(&self, authority: &Self) -> bool {
-        self.parsed().verify_signature(Some(authority.parsed().public_key())).is_ok()
+    pub(crate) fn is_signed_by(&self, ca: &Self) -> bool {
+        self.parsed().verify_signature(Some(ca.parsed().public_key())).is_ok()
     }
 
     pub(crate) fn not_after(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.names.not_after.try_into().unwrap_or(0))
     }
 
-    pub(crate) fn holder(&self) -> Holder {
+    pub(crate) fn subject(&self) -> Subject {
         let addresses = self.names.ip_addresses.iter().map(ToString::to_string);
         let hosts = self.names.dns_names.iter().cloned().chain(addresses).collect();
 
@@ -85,30 +85,30 @@ impl Certificate {
         let (serves, connects) = given.map_or((true, true), |usages| (usages.server_auth, usages.client_auth));
         let usages = [serves.then_some(ServerAuth), connects.then_some(ClientAuth)].into_iter().flatten().collect();
 
-        Holder { name: self.names.common_name.clone(), hosts, usages }
+        Subject { name: self.names.common_name.clone(), hosts, usages }
     }
 }
 
 /// Creates a CA. Its name ends in a random number, because clients choose a certificate by the name of its CA.
-pub(crate) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
+pub(crate) fn new_ca(purpose: &str) -> anyhow::Result<CertificateAndKey> {
     let name = format!("Quorate {purpose} {:08x}", rand::random::<u32>());
-    let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * AUTHORITY_DAYS)?;
+    let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * CA_VALIDITY_DAYS)?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
     let key = KeyPair::generate()?;
-    Ok(Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    Ok(CertificateAndKey { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
 impl Signer {
-    /// Finds the key of `authority` among those of a PEM text.
-    pub(crate) fn new(authority: &Certificate, keys: &str) -> anyhow::Result<Self> {
-        let public = authority.parsed().public_key().subject_public_key.data.to_vec();
+    /// Finds the key of `ca` among those of a PEM text.
+    pub(crate) fn new(ca: &Certificate, keys: &str) -> anyhow::Result<Self> {
+        let public = ca.parsed().public_key().subject_public_key.data.to_vec();
         let mut keys = PrivateKeyDer::pem_slice_iter(keys.as_bytes()).filter_map(|der| key_pair(&der.ok()?));
         let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
-            anyhow!("it contains no key of the CA {:?} in PKCS #8 without a passphrase", authority.names.common_name)
+            anyhow!("it contains no key of the CA {:?} in PKCS #8 without a passphrase", ca.names.common_name)
         })?;
-        Ok(Self { issuer: Issuer::from_ca_cert_der(&authority.der, key)?, not_after: authority.not_after() })
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&ca.der, key)?, not_after: ca.not_after() })
     }
 
     pub(crate) fn key(&self) -> String {
@@ -116,18 +116,18 @@ impl Signer {
     }
 
     /// Signs a certificate with a new key. It expires with the CA at the latest, since nobody would accept it afterwards.
-    pub(crate) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
+    pub(crate) fn issue(&self, subject: &Subject, not_after: SystemTime) -> anyhow::Result<CertificateAndKey> {
         let now = SystemTime::now();
         ensure!(now < self.not_after, "the CA has expired: rotate it with `quorate cert authority add`");
 
-        let mut parameters = parameters(&holder.name, holder.hosts.clone(), self.not_after.min(not_after))?;
+        let mut parameters = parameters(&subject.name, subject.hosts.clone(), self.not_after.min(not_after))?;
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        parameters.extended_key_usages.clone_from(&holder.usages);
+        parameters.extended_key_usages.clone_from(&subject.usages);
         parameters.use_authority_key_identifier_extension = true;
 
         let key = KeyPair::generate()?;
-        Ok(Pair { certificate: parameters.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+        Ok(CertificateAndKey { certificate: parameters.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
     }
 }
 

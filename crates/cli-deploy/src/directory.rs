@@ -2,7 +2,7 @@
 //!
 //! Only certificates are readable by others. A command holds the directory's lock until it exits.
 
-use super::certificate::{Certificate, Pair, Signer};
+use super::certificate::{Certificate, CertificateAndKey, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_go_compat::{hex, io_text, saved};
 use sha2::{Digest, Sha256};
@@ -27,7 +27,7 @@ pub(crate) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer",
 
 impl Port {
     /// The file with the port's CAs. The first one signs, and the others are being retired.
-    pub(crate) fn authorities_file(self) -> &'static str {
+    pub(crate) fn ca_file(self) -> &'static str {
         match self {
             Self::Client => "ca.crt",
             Self::Peer => "peer-ca.crt",
@@ -71,7 +71,7 @@ impl Files {
         Self(self.0.extract_if(.., |(path, _)| path.split('/').next() == Some(name)).collect())
     }
 
-    fn tops(&self) -> BTreeSet<&str> {
+    fn top_level_names(&self) -> BTreeSet<&str> {
         self.0.iter().filter_map(|(path, _)| path.split('/').next()).collect()
     }
 
@@ -80,20 +80,20 @@ impl Files {
         self.0.iter().map(|(path, _)| path.as_str()).filter(|path| !path.contains("/.")).collect()
     }
 
-    pub(crate) fn add_pair(&mut self, stem: &str, pair: Pair) {
+    pub(crate) fn add_pair(&mut self, stem: &str, pair: CertificateAndKey) {
         self.add(format!("{stem}.key"), pair.key);
         self.add(format!("{stem}.crt"), pair.certificate);
     }
 }
 
 /// The CAs of one port.
-pub(crate) struct CertificateAuthorities {
+pub(crate) struct CaBundle {
     pub(crate) all: Vec<Certificate>,
     pub(crate) signer: Signer,
 }
 
-impl CertificateAuthorities {
-    pub(crate) fn of_new(pair: &Pair) -> anyhow::Result<Self> {
+impl CaBundle {
+    pub(crate) fn from_new_ca(pair: &CertificateAndKey) -> anyhow::Result<Self> {
         let all = Certificate::read_all(&pair.certificate)?;
         Ok(Self { signer: Signer::new(&all[0], &pair.key)?, all })
     }
@@ -152,9 +152,9 @@ impl Directory {
     }
 
     /// Reads a certificate that is to be reissued. A stray certificate of another cluster must not become valid in this one.
-    pub(crate) fn leaf(&self, file: &str, authorities: &CertificateAuthorities) -> anyhow::Result<Certificate> {
+    pub(crate) fn leaf(&self, file: &str, cas: &CaBundle) -> anyhow::Result<Certificate> {
         let leaf = self.certificates(file)?.remove(0);
-        let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
+        let is_own = cas.all.iter().any(|ca| leaf.is_signed_by(ca));
         ensure!(is_own, "{} is not signed by a CA of this directory: move it away", self.show(file));
         Ok(leaf)
     }
@@ -168,7 +168,7 @@ impl Directory {
     }
 
     /// The subdirectories of members and users.
-    pub(crate) fn holders(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn leaf_directories(&self) -> anyhow::Result<Vec<String>> {
         let mut names = self.names("")?;
         names.retain(|name| {
             !name.starts_with('.') && LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt")))
@@ -178,17 +178,22 @@ impl Directory {
 
     /// Whether the peer port has its own CA. A member's copy counts, so that a lost file is reported as
     /// missing.
-    pub(crate) fn has_peer_authority(&self) -> bool {
-        let file = Port::Peer.authorities_file();
-        self.has(file) || self.holders().unwrap_or_default().iter().any(|holder| self.has(&format!("{holder}/{file}")))
+    pub(crate) fn has_peer_ca(&self) -> bool {
+        let file = Port::Peer.ca_file();
+        self.has(file)
+            || self
+                .leaf_directories()
+                .unwrap_or_default()
+                .iter()
+                .any(|subdirectory| self.has(&format!("{subdirectory}/{file}")))
     }
 
     /// The port whose CA signs for `port`.
     pub(crate) fn signing_port(&self, port: Port) -> Port {
-        if self.has_peer_authority() { port } else { Port::Client }
+        if self.has_peer_ca() { port } else { Port::Client }
     }
 
-    pub(crate) fn authorities(&self, port: Port) -> anyhow::Result<CertificateAuthorities> {
+    pub(crate) fn ca_bundle(&self, port: Port) -> anyhow::Result<CaBundle> {
         let port = self.signing_port(port);
         ensure!(
             self.has(port.key_file()),
@@ -196,14 +201,14 @@ impl Directory {
             self.show(port.key_file())
         );
 
-        let all = self.certificates(port.authorities_file())?;
+        let all = self.certificates(port.ca_file())?;
         let signer = Signer::new(&all[0], &self.read(port.key_file())?).with_context(|| self.show(port.key_file()))?;
-        Ok(CertificateAuthorities { all, signer })
+        Ok(CaBundle { all, signer })
     }
 
     /// Fails if a file or a subdirectory exists.
     pub(crate) fn ensure_new(&self, files: &Files) -> anyhow::Result<()> {
-        match files.tops().into_iter().find(|top| self.has(top)) {
+        match files.top_level_names().into_iter().find(|top| self.has(top)) {
             Some(taken) => bail!("{} exists, and nothing is overwritten", self.show(taken)),
             None => Ok(()),
         }
@@ -214,7 +219,7 @@ impl Directory {
         self.ensure_new(files)?;
         let written = self.replace(files);
         if written.is_err() {
-            for path in files.tops().iter().map(|top| self.path.join(top)) {
+            for path in files.top_level_names().iter().map(|top| self.path.join(top)) {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
         }
@@ -226,13 +231,13 @@ impl Directory {
         self.extend_histories(files)?;
         for (file, contents) in &files.0 {
             let path = self.path.join(file);
-            write_whole(&path, contents).map_err(failed("write", &path))?;
+            write_atomically(&path, contents).map_err(failed("write", &path))?;
         }
         self.lock.sync_all().map_err(failed("write", &self.path))
     }
 
     /// Returns whether a file of this member has ever had these contents.
-    pub(crate) fn has_held(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
+    pub(crate) fn is_in_history(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
         Ok(self.history(member)?.contains(&history_line(contents)))
     }
 
@@ -242,7 +247,7 @@ impl Directory {
 
     /// Notes the present and the next version of the members' files, because either may be on a machine.
     fn extend_histories(&self, files: &Files) -> anyhow::Result<()> {
-        for member in files.tops() {
+        for member in files.top_level_names() {
             let (prefix, certificate) = (format!("{member}/"), format!("{member}/peer.crt"));
             if !self.has(&certificate) && !files.paths().contains(&certificate.as_str()) {
                 continue;
@@ -257,7 +262,7 @@ impl Directory {
                 }
             }
             let path = self.path.join(member).join(HISTORY_FILE);
-            write_whole(&path, history.as_bytes()).map_err(failed("write", &path))?;
+            write_atomically(&path, history.as_bytes()).map_err(failed("write", &path))?;
         }
         Ok(())
     }
@@ -267,7 +272,7 @@ fn history_line(contents: &[u8]) -> String {
     hex(&Sha256::digest(contents)[..]) + "\n"
 }
 
-fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, contents: &[u8]) -> io::Result<()> {
     // A configuration file may be a link into the operator's repository, which must get the change.
     let is_link = path.extension().is_some_and(|ending| ending == "yaml") && path.is_symlink();
     let path = &if is_link { path.canonicalize()? } else { path.to_owned() };
@@ -275,10 +280,10 @@ fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
     let parent = path.parent().expect("it lies below the directory");
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
 
-    let aside = parent.join(".quorate-new");
-    let _ = fs::remove_file(&aside);
+    let temporary = parent.join(".quorate-new");
+    let _ = fs::remove_file(&temporary);
     let mode = if path.extension().is_some_and(|ending| ending == "crt") { 0o644 } else { 0o600 };
-    let mut file = File::options().write(true).create_new(true).mode(mode).open(&aside)?;
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
 
     // A member that runs as another user must still be able to read its renewed key.
     if let Ok(old) = fs::metadata(path) {
@@ -288,7 +293,7 @@ fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
 
     file.write_all(contents)?;
     file.sync_all()?;
-    fs::rename(&aside, path)?;
+    fs::rename(&temporary, path)?;
     File::open(parent)?.sync_all()
 }
 

@@ -133,13 +133,13 @@ impl Document {
 
     /// Removes a key, and keeps the comments above it.
     pub(crate) fn remove(&mut self, key: &str) {
-        let Some(place) = self.keys().position(|known| known == key) else { return };
-        let above = self.entries.remove(place).above;
-        self.entries.get_mut(place).map_or(&mut self.end, |next| &mut next.above).insert_str(0, &above);
+        let Some(index) = self.keys().position(|known| known == key) else { return };
+        let above = self.entries.remove(index).above;
+        self.entries.get_mut(index).map_or(&mut self.end, |next| &mut next.above).insert_str(0, &above);
     }
 
     /// Returns this document's keys, followed by those of `shared` that it does not name.
-    pub(crate) fn over(&self, shared: &Self) -> Self {
+    pub(crate) fn merged_over(&self, shared: &Self) -> Self {
         let inherited = shared.entries.iter().filter(|entry| !self.has(&entry.key));
         Self { entries: self.entries.iter().chain(inherited).cloned().collect(), ..Self::default() }
     }

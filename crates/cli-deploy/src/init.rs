@@ -1,11 +1,11 @@
 //! `quorate init`: writes the directory of a new cluster, or generates the members' files in a directory that exists.
 
-use super::backup::{self, Wanted};
-use super::certificate::new_authority;
-use super::directory::{CertificateAuthorities, Directory, Files, Port};
+use super::backup::{self, BackupOptions};
+use super::certificate::new_ca;
+use super::directory::{CaBundle, Directory, Files, Port};
 use super::installed::compare;
 use super::issue::{add_member, add_user, end_of_validity, is_issued};
-use super::member::{Listed, Member, ensure_distinct, shared_settings};
+use super::member::{Member, MemberEntry, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
 use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
 use quorate_cli_common::failure::Failure;
@@ -30,7 +30,7 @@ pub(crate) fn init(values: &Values) -> Result<(), Failure> {
     if let Some(flag) = ["config-dir", "data-dir"].into_iter().find(|flag| values.text(flag).is_empty()) {
         return Err(Failure::arguments(format!("--{flag} is empty")));
     }
-    let backup = Wanted::read(values)?;
+    let backup = BackupOptions::read(values)?;
 
     if let Some(name) = values.given("compare") {
         return Ok(compare(&Directory::open(directory)?, name)?);
@@ -52,7 +52,7 @@ fn create(
     directory: &Directory,
     mut sources: Sources,
     mut files: Files,
-    backup: Wanted,
+    backup: BackupOptions,
     values: &Values,
 ) -> Result<(), Failure> {
     directory.ensure_new(&files)?;
@@ -81,7 +81,7 @@ fn create(
 }
 
 /// Generates the members' files in a directory that exists.
-fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(), Failure> {
+fn refresh(directory: &Directory, backup: BackupOptions, values: &Values) -> Result<(), Failure> {
     let (mut sources, mut files) = (Sources::load(directory)?, Files::default());
     if sources.members.is_empty() {
         return Err(Failure::arguments(format!("{} contains no member's configuration; {USAGE}", values.words[0])));
@@ -112,12 +112,12 @@ fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(),
 
 /// Returns the configuration of a new cluster, and the files that are not generated from it.
 fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), Failure> {
-    let (cluster, not_after): (Vec<Listed>, _) =
-        (members.iter().map(Member::listed).collect(), end_of_validity(values)?);
+    let (cluster, not_after): (Vec<MemberEntry>, _) =
+        (members.iter().map(Member::entry).collect(), end_of_validity(values)?);
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
     let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
-    taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
+    taken.extend(ports.iter().flat_map(|port| [port.ca_file(), port.key_file()]));
     if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
         return Err(Failure::arguments(format!(
             "no member can be named {}, because the directory uses that name for something else",
@@ -127,10 +127,10 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
 
     let mut files = Files::default();
     let [clients, peers] = ports.map(|port| {
-        let pair = new_authority(port.word())?;
+        let pair = new_ca(port.word())?;
         files.add(port.key_file(), &pair.key);
-        files.add(port.authorities_file(), &pair.certificate);
-        CertificateAuthorities::of_new(&pair)
+        files.add(port.ca_file(), &pair.certificate);
+        CaBundle::from_new_ca(&pair)
     });
     let (clients, peers) = (clients?, peers?);
 
@@ -153,7 +153,7 @@ fn secret() -> String {
 }
 
 /// The script finds its own directory, so the directory may be moved, or be written from a container.
-fn environment(cluster: &[Listed]) -> String {
+fn environment(cluster: &[MemberEntry]) -> String {
     format!(
         "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . DIRECTORY/env\n\
          {}\n\

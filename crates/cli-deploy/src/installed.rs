@@ -2,7 +2,7 @@
 
 use super::directory::Directory;
 use super::document::Document;
-use super::member::relist;
+use super::member::update_member_lists;
 use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
 use anyhow::{Context, anyhow, ensure};
 use quorate_go_compat::saved;
@@ -25,7 +25,7 @@ pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let wanted = member.config(&sources.shared);
 
     let mut objections = Vec::new();
-    if !directory.has_held(name, &bytes)? {
+    if !directory.is_in_history(name, &bytes)? {
         objections.extend(foreign_settings(directory, &sources, name, &text, [installed.clone(), wanted.clone()])?);
     }
     for key in ["data-dir", "wal-dir"] {
@@ -66,9 +66,9 @@ fn foreign_settings(
         }
 
         // Such a file need not name the members that were added after it was copied.
-        let cluster = sources.listed(directory)?;
+        let cluster = sources.member_entries(directory)?;
         for document in known.iter_mut().chain([&mut installed]) {
-            relist(document, &cluster);
+            update_member_lists(document, &cluster);
         }
     }
 

@@ -1,8 +1,8 @@
 //! `quorate cert user`, `member` and `renew`: the certificates in the subdirectories.
 
-use super::backup::Wanted;
-use super::certificate::{DAY, Holder};
-use super::directory::{CertificateAuthorities, Directory, Files, LEAVES, Port};
+use super::backup::BackupOptions;
+use super::certificate::{DAY, Subject};
+use super::directory::{CaBundle, Directory, Files, LEAVES, Port};
 use super::document::{Document, Entry};
 use super::member::{Member, NAME_CHARS_MAX};
 use super::sources::{CONFIG_FILE, Sources};
@@ -28,12 +28,12 @@ pub(crate) fn add_user(
     files: &mut Files,
     subdirectory: &str,
     user: &str,
-    clients: &CertificateAuthorities,
+    clients: &CaBundle,
     not_after: SystemTime,
 ) -> anyhow::Result<()> {
-    let holder = Holder { name: user.to_owned(), hosts: Vec::new(), usages: vec![ClientAuth] };
-    files.add(format!("{subdirectory}/{}", Port::Client.authorities_file()), clients.pem());
-    files.add_pair(&format!("{subdirectory}/client"), clients.signer.issue(&holder, not_after)?);
+    let subject = Subject { name: user.to_owned(), hosts: Vec::new(), usages: vec![ClientAuth] };
+    files.add(format!("{subdirectory}/{}", Port::Client.ca_file()), clients.pem());
+    files.add_pair(&format!("{subdirectory}/client"), clients.signer.issue(&subject, not_after)?);
     Ok(())
 }
 
@@ -41,25 +41,25 @@ pub(crate) fn add_user(
 pub(crate) fn add_member(
     files: &mut Files,
     member: &Member,
-    clients: &CertificateAuthorities,
-    peers: Option<&CertificateAuthorities>,
+    clients: &CaBundle,
+    peers: Option<&CaBundle>,
     not_after: SystemTime,
 ) -> anyhow::Result<()> {
     let name = &member.name;
-    let holder = |more_hosts: &[&str], usages| {
+    let subject = |more_hosts: &[&str], usages| {
         let more = more_hosts.iter().map(|&host| host.to_owned()).filter(|host| !member.hosts.contains(host));
-        Holder { name: name.clone(), hosts: member.hosts.iter().cloned().chain(more).collect(), usages }
+        Subject { name: name.clone(), hosts: member.hosts.iter().cloned().chain(more).collect(), usages }
     };
 
     // The names of the loopback interface let an operator connect through a tunnel.
-    let server = holder(&["localhost", "127.0.0.1"], vec![ServerAuth]);
-    files.add(format!("{name}/{}", Port::Client.authorities_file()), clients.pem());
+    let server = subject(&["localhost", "127.0.0.1"], vec![ServerAuth]);
+    files.add(format!("{name}/{}", Port::Client.ca_file()), clients.pem());
     files.add_pair(&format!("{name}/server"), clients.signer.issue(&server, not_after)?);
 
     // The peer port checks the address that a certificate comes from, which is 127.0.0.1 for all members on loopback.
-    let peer = holder(if member.is_on_loopback() { &["127.0.0.1"] } else { &[] }, vec![ServerAuth, ClientAuth]);
+    let peer = subject(if member.is_on_loopback() { &["127.0.0.1"] } else { &[] }, vec![ServerAuth, ClientAuth]);
     if let Some(peers) = peers {
-        files.add(format!("{name}/{}", Port::Peer.authorities_file()), peers.pem());
+        files.add(format!("{name}/{}", Port::Peer.ca_file()), peers.pem());
     }
     files.add_pair(&format!("{name}/peer"), peers.unwrap_or(clients).signer.issue(&peer, not_after)?);
     Ok(())
@@ -79,8 +79,8 @@ pub(crate) fn user(values: &Values) -> Result<(), Failure> {
 
     let (directory, mut files) = (Directory::open(path(directory))?, Files::default());
     let user = if values.is_set("password-login") { "" } else { name };
-    add_user(&mut files, name, user, &directory.authorities(Port::Client)?, end_of_validity(values)?)?;
-    if directory.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].holder().name == user) {
+    add_user(&mut files, name, user, &directory.ca_bundle(Port::Client)?, end_of_validity(values)?)?;
+    if directory.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].subject().name == user) {
         println!(
             "{} exists, and nothing was changed. `quorate cert renew` issues a new certificate.",
             directory.show(name)
@@ -101,7 +101,7 @@ pub(crate) fn user(values: &Values) -> Result<(), Failure> {
 
 /// Returns whether the directory has certificates for this member's name and all of its hosts.
 pub(crate) fn is_issued(directory: &Directory, member: &Member) -> bool {
-    let hosts = directory.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].holder().hosts);
+    let hosts = directory.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].subject().hosts);
     hosts.is_ok_and(|hosts| member.hosts.iter().all(|host| hosts.contains(host)))
 }
 
@@ -127,8 +127,8 @@ pub(crate) fn member(values: &Values) -> Result<(), Failure> {
                 values.words[0]
             )));
         }
-        let clients = directory.authorities(Port::Client)?;
-        let peers = directory.has_peer_authority().then(|| directory.authorities(Port::Peer)).transpose()?;
+        let clients = directory.ca_bundle(Port::Client)?;
+        let peers = directory.has_peer_ca().then(|| directory.ca_bundle(Port::Peer)).transpose()?;
         add_member(&mut files, member, &clients, peers.as_ref(), end_of_validity(values)?)?;
         directory.ensure_new(&files)?;
     }
@@ -148,7 +148,7 @@ pub(crate) fn member(values: &Values) -> Result<(), Failure> {
     }
 
     let has_new_role = set_role_and_priority(&mut sources, &name, values);
-    update::plan(&directory, &mut sources, Wanted::default(), &mut files)?;
+    update::plan(&directory, &mut sources, BackupOptions::default(), &mut files)?;
     let is_replica = sources.find(&name).is_some_and(|member| is_replica(&member.config(&sources.shared)));
     if new.is_some() {
         directory.write_new(&files.take_subdirectory(&name))?;
@@ -208,9 +208,9 @@ fn is_replica(config: &Document) -> bool {
 pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     let [directory, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the directory")) };
     let (directory, not_after) = (Directory::open(path(directory))?, end_of_validity(values)?);
-    let (clients, peers) = (directory.authorities(Port::Client)?, directory.authorities(Port::Peer)?);
+    let (clients, peers) = (directory.ca_bundle(Port::Client)?, directory.ca_bundle(Port::Peer)?);
 
-    let mut holders = directory.holders()?;
+    let mut subdirectories = directory.leaf_directories()?;
     let extended =
         chosen.iter().filter(|word| word.contains('=') && !directory.has(word)).map(|word| Member::parse(word));
     let extended = extended.collect::<Result<Vec<_>, _>>().map_err(Failure::arguments)?;
@@ -220,33 +220,35 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     let plain =
         chosen.iter().filter(|word| !word.contains('=') || directory.has(word)).map(|name| name.trim_end_matches('/'));
     let chosen: Vec<&str> = plain.chain(extended.iter().map(|member| member.name.as_str())).collect();
-    if let Some(unknown) = chosen.iter().find(|name| !holders.iter().any(|holder| holder == *name)) {
+    if let Some(unknown) = chosen.iter().find(|name| !subdirectories.iter().any(|subdirectory| subdirectory == *name)) {
         return Err(Failure::failed(format!("{} is not the directory of a member or a user", directory.show(unknown))));
     }
-    holders.retain(|holder| chosen.is_empty() || chosen.contains(&holder.as_str()));
-    if holders.is_empty() {
+    subdirectories.retain(|subdirectory| chosen.is_empty() || chosen.contains(&subdirectory.as_str()));
+    if subdirectories.is_empty() {
         return Err(Failure::failed(format!("{} contains no directory of a member or a user", directory.show(""))));
     }
 
     let mut files = Files::default();
-    for (holder, (leaf, port)) in holders.iter().flat_map(|holder| LEAVES.map(|leaf| (holder, leaf))) {
-        let file = format!("{holder}/{leaf}.crt");
+    for (subdirectory, (leaf, port)) in
+        subdirectories.iter().flat_map(|subdirectory| LEAVES.map(|leaf| (subdirectory, leaf)))
+    {
+        let file = format!("{subdirectory}/{leaf}.crt");
         if !directory.has(&file) {
             continue;
         }
 
-        let authorities = if port == Port::Peer { &peers } else { &clients };
-        let mut names = directory.leaf(&file, authorities)?.holder();
-        for host in extended.iter().filter(|member| member.name == *holder).flat_map(|member| &member.hosts) {
+        let cas = if port == Port::Peer { &peers } else { &clients };
+        let mut names = directory.leaf(&file, cas)?.subject();
+        for host in extended.iter().filter(|member| member.name == *subdirectory).flat_map(|member| &member.hosts) {
             if !names.hosts.contains(host) {
                 names.hosts.push(host.clone());
             }
         }
-        files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&names, not_after)?);
+        files.add_pair(&format!("{subdirectory}/{leaf}"), cas.signer.issue(&names, not_after)?);
     }
     directory.replace(&files)?;
 
-    println!("Renewed the certificates and keys of {}.", holders.join(", "));
+    println!("Renewed the certificates and keys of {}.", subdirectories.join(", "));
     println!("Copy the .crt and .key files of each directory to its machine. Members need no restart.");
     Ok(())
 }

@@ -19,7 +19,6 @@
 #[macro_use]
 extern crate quorate_cli_common;
 
-mod authority;
 mod backup;
 mod certificate;
 mod directory;
@@ -29,6 +28,7 @@ mod installed;
 mod issue;
 mod list;
 mod member;
+mod rotate_ca;
 mod sources;
 mod tree;
 mod update;

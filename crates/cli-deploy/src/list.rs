@@ -15,10 +15,12 @@ pub(crate) fn list(values: &Values) -> Result<(), Failure> {
     // A subdirectory's copy of a CA would only repeat its line.
     let mut files = directory.names("")?;
     let own = files.clone();
-    for holder in directory.holders()? {
-        let names =
-            directory.names(&holder)?.into_iter().filter(|name| !(name.ends_with("ca.crt") && own.contains(name)));
-        files.extend(names.map(|name| format!("{holder}/{name}")));
+    for subdirectory in directory.leaf_directories()? {
+        let names = directory
+            .names(&subdirectory)?
+            .into_iter()
+            .filter(|name| !(name.ends_with("ca.crt") && own.contains(name)));
+        files.extend(names.map(|name| format!("{subdirectory}/{name}")));
     }
 
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
@@ -37,7 +39,7 @@ pub(crate) fn list(values: &Values) -> Result<(), Failure> {
     println!("{:10}  {:10}  {:width$}  FOR", "EXPIRES", "LEFT", "FILE");
     for (file, certificate) in &found {
         let date = time_text(certificate.names.not_after.saturating_mul(1_000_000_000));
-        println!("{date:.10}  {:10}  {file:width$}  {}", time_left(certificate), holder_text(certificate));
+        println!("{date:.10}  {:10}  {file:width$}  {}", time_left(certificate), subject_text(certificate));
     }
     if unreadable.is_empty() { Ok(()) } else { Err(Failure::failed(unreadable.join("; "))) }
 }
@@ -49,9 +51,10 @@ fn time_left(certificate: &Certificate) -> String {
     }
 }
 
-fn holder_text(certificate: &Certificate) -> String {
-    let holder = certificate.holder();
-    let name = if holder.name.is_empty() { "(no name)" } else { &holder.name };
-    let text = if holder.hosts.is_empty() { name.to_owned() } else { format!("{name} at {}", holder.hosts.join(", ")) };
+fn subject_text(certificate: &Certificate) -> String {
+    let subject = certificate.subject();
+    let name = if subject.name.is_empty() { "(no name)" } else { &subject.name };
+    let text =
+        if subject.hosts.is_empty() { name.to_owned() } else { format!("{name} at {}", subject.hosts.join(", ")) };
     text.escape_debug().to_string()
 }

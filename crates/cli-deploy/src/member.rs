@@ -19,7 +19,7 @@ pub(crate) struct Member {
 }
 
 /// A member as the configuration files of all members name it.
-pub(crate) struct Listed {
+pub(crate) struct MemberEntry {
     pub(crate) name: String,
     pub(crate) peer_urls: String,
     pub(crate) client_urls: String,
@@ -49,9 +49,9 @@ impl Member {
         self.hosts[0] == "localhost" || self.hosts[0].parse().is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
-    pub(crate) fn listed(&self) -> Listed {
+    pub(crate) fn entry(&self) -> MemberEntry {
         let host = &self.hosts[0];
-        Listed {
+        MemberEntry {
             name: self.name.clone(),
             peer_urls: url(host, PEER_PORT),
             client_urls: url(host, CLIENT_PORT),
@@ -61,13 +61,13 @@ impl Member {
 
     /// Returns the first version of this member's `member.yaml`.
     pub(crate) fn own_settings(&self) -> Document {
-        // A member listens on addresses only, and cannot know the one that a name will have.
+        // A member can listen only on an IP address, and the address of a host name is not known here.
         let host = &self.hosts[0];
         let listening = if host == "localhost" || host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" };
 
         let head = "# The configuration of this member alone. A key here replaces the whole key of cluster.yaml.\n";
         let mut own = Document::read(head).expect("it is a comment");
-        let Listed { name, peer_urls, client_urls, .. } = self.listed();
+        let MemberEntry { name, peer_urls, client_urls, .. } = self.entry();
         for (key, value) in [
             ("name", name),
             ("listen-client-urls", url(listening, CLIENT_PORT)),
@@ -85,7 +85,7 @@ impl Member {
 ///
 /// A machine that loses its disk gets its file again, and with an outdated list it could bootstrap a second cluster.
 /// Origins that the operator has added to `cors` stay.
-pub(crate) fn relist(config: &mut Document, cluster: &[Listed]) -> Vec<String> {
+pub(crate) fn update_member_lists(config: &mut Document, cluster: &[MemberEntry]) -> Vec<String> {
     if let Some(given) = config.string("cors").filter(|origins| *origins != "*") {
         let mut origins: Vec<&str> = given.split(',').collect();
         for url in cluster.iter().flat_map(|member| member.client_urls.split(',')) {
@@ -104,7 +104,7 @@ pub(crate) fn relist(config: &mut Document, cluster: &[Listed]) -> Vec<String> {
     dropped
 }
 
-fn peer_entries(cluster: &[Listed]) -> Vec<String> {
+fn peer_entries(cluster: &[MemberEntry]) -> Vec<String> {
     cluster.iter().flat_map(|member| member.peer_urls.split(',').map(|url| format!("{}={url}", member.name))).collect()
 }
 
@@ -134,9 +134,9 @@ fn quoted(text: &str) -> String {
 }
 
 /// Refuses a cluster in which two members have one name or one address.
-pub(crate) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
-    for (place, one) in cluster.iter().enumerate() {
-        for other in &cluster[..place] {
+pub(crate) fn ensure_distinct(cluster: &[MemberEntry]) -> anyhow::Result<()> {
+    for (index, one) in cluster.iter().enumerate() {
+        for other in &cluster[..index] {
             ensure!(one.name != other.name, "two members have the name {}", one.name);
             ensure!(
                 one.peer_urls != other.peer_urls,
@@ -149,7 +149,7 @@ pub(crate) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Listed {
+impl MemberEntry {
     pub(crate) fn read(name: &str, config: &Document) -> anyhow::Result<Self> {
         let urls = |key: &str| {
             let urls = config.string(key).with_context(|| format!("it lacks {key}"))?;
@@ -166,7 +166,7 @@ impl Listed {
 
 /// Returns the first version of `cluster.yaml`.
 pub(crate) fn shared_settings(
-    cluster: &[Listed],
+    cluster: &[MemberEntry],
     token: &str,
     config_dir: &str,
     data_dir: &str,
@@ -246,13 +246,13 @@ mod tests {
     #[test]
     fn the_lists_follow_the_members_and_keep_other_origins() {
         let [first, second] = ["no=[fd00::1]", "2=M2.example.com.,10.0.0.2"].map(|word| Member::parse(word).unwrap());
-        let shared = shared_settings(&[first.listed()], "0123", "/etc/a: b/", "data").unwrap().text();
+        let shared = shared_settings(&[first.entry()], "0123", "/etc/a: b/", "data").unwrap().text();
         let shared =
             shared.replace("cors: ", "cors: >-\n  https://app:1,").replace("cluster: ", "cluster: gone=http://g:1,");
         let mut shared = Document::read(&shared).unwrap();
-        assert_eq!(relist(&mut shared, &[first.listed(), second.listed()]), ["gone=http://g:1"]);
+        assert_eq!(update_member_lists(&mut shared, &[first.entry(), second.entry()]), ["gone=http://g:1"]);
 
-        let text = second.own_settings().over(&shared).bare_text();
+        let text = second.own_settings().merged_over(&shared).bare_text();
         let settings: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text).unwrap();
         assert_eq!(settings["name"], "2");
         assert_eq!(settings["listen-peer-urls"], "https://0.0.0.0:2380");

@@ -6,7 +6,7 @@
 
 use super::directory::{Directory, Files};
 use super::document::{Document, Entry};
-use super::member::{Listed, Member, ensure_distinct, relist};
+use super::member::{Member, MemberEntry, ensure_distinct, update_member_lists};
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
 use serde_yaml_ng::Value;
@@ -103,7 +103,7 @@ impl MemberSource {
 
     /// Returns the member's complete configuration.
     pub(crate) fn config(&self, shared: &Source) -> Document {
-        self.own.document.over(&shared.document)
+        self.own.document.merged_over(&shared.document)
     }
 }
 
@@ -116,7 +116,7 @@ impl Sources {
     pub(crate) fn load(directory: &Directory) -> anyhow::Result<Self> {
         let (mut members, mut warnings) = (Vec::new(), Vec::new());
         let shared = Source::load(directory, SHARED_FILE, &mut warnings)?;
-        for name in directory.holders()? {
+        for name in directory.leaf_directories()? {
             members.extend(MemberSource::load(directory, &name, &mut warnings)?);
         }
 
@@ -220,10 +220,10 @@ impl Sources {
     }
 
     /// Returns the members in the order of their names, with their URLs.
-    pub(crate) fn listed(&self, directory: &Directory) -> anyhow::Result<Vec<Listed>> {
+    pub(crate) fn member_entries(&self, directory: &Directory) -> anyhow::Result<Vec<MemberEntry>> {
         let read = |member: &MemberSource| {
             let file = || directory.show(&format!("{}/{OWN_FILE}", member.name));
-            Listed::read(&member.name, &member.config(&self.shared)).with_context(file)
+            MemberEntry::read(&member.name, &member.config(&self.shared)).with_context(file)
         };
         let mut cluster = self.members.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
         cluster.sort_by(|one, other| one.name.cmp(&other.name));
@@ -243,11 +243,11 @@ impl Sources {
     ///
     /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
     pub(crate) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
-        let cluster = self.listed(directory)?;
-        let mut dropped = relist(&mut self.shared.document, &cluster);
+        let cluster = self.member_entries(directory)?;
+        let mut dropped = update_member_lists(&mut self.shared.document, &cluster);
         for member in &mut self.members {
-            dropped.extend(relist(&mut member.own.document, &cluster));
-            dropped.extend(member.edited.iter().flat_map(|(_, keys)| relist(&mut keys.clone(), &cluster)));
+            dropped.extend(update_member_lists(&mut member.own.document, &cluster));
+            dropped.extend(member.edited.iter().flat_map(|(_, keys)| update_member_lists(&mut keys.clone(), &cluster)));
             member.own.write(&format!("{}/{OWN_FILE}", member.name), files);
         }
         self.shared.write(SHARED_FILE, files);

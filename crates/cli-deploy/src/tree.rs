@@ -1,6 +1,6 @@
 //! The commands `quorate init` and `quorate cert`, with their flags and texts.
 
-use super::{authority, init, issue, list};
+use super::{init, issue, list, rotate_ca};
 use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
@@ -41,19 +41,19 @@ pub(crate) static CERT: Command<Action> = Command::parent(
                 Command::leaf(
                     "add <directory> members|clients",
                     "Step 1: creates a new CA, which signs from now on, and keeps trusting the old CA",
-                    run(authority::add),
+                    run(rotate_ca::add),
                 )
                 .lesson("PROGRAM authority add prod members"),
                 Command::leaf(
                     "renew <directory> members|clients",
                     "Step 2: reissues the old CA's certificates with the new CA, with new keys and the same expiry dates",
-                    run(authority::renew),
+                    run(rotate_ca::renew),
                 )
                 .lesson("PROGRAM authority renew prod members"),
                 Command::leaf(
                     "retire <directory> members|clients",
                     "Step 3: removes the old CA, once all certificates are reissued",
-                    run(authority::retire),
+                    run(rotate_ca::retire),
                 )
                 .lesson("PROGRAM authority retire prod members"),
             ],

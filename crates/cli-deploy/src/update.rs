@@ -1,8 +1,8 @@
 //! Updates the files that are derived from a cluster's configuration, after any command that may change it.
 
-use super::backup::{self, Wanted};
+use super::backup::{self, BackupOptions};
 use super::directory::{Directory, Files};
-use super::member::Listed;
+use super::member::MemberEntry;
 use super::sources::Sources;
 use quorate_go_compat::shell_word;
 
@@ -16,7 +16,7 @@ const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 pub(crate) fn plan(
     directory: &Directory,
     sources: &mut Sources,
-    backup: Wanted,
+    backup: BackupOptions,
     files: &mut Files,
 ) -> anyhow::Result<()> {
     backup::set_up(directory, sources, backup, files)?;
@@ -29,8 +29,8 @@ pub(crate) fn plan(
         files.add(SCRIPT_FILE, include_str!("machines.sh").replacen("quorate_etc=/etc/quorate", &line, 1));
     }
 
-    let cluster = sources.listed(directory)?;
-    let line = |member: &Listed| {
+    let cluster = sources.member_entries(directory)?;
+    let line = |member: &MemberEntry| {
         format!("{} {} {}\n", member.name, member.host, member.client_urls.split(',').next().unwrap_or_default())
     };
     let members: String = cluster.iter().map(line).collect();
@@ -69,7 +69,7 @@ pub(crate) fn write(directory: &Directory, sources: &Sources, files: &Files) -> 
 }
 
 /// Returns the line of the shell script `env` that names the members.
-pub(crate) fn endpoints_line(cluster: &[Listed]) -> String {
+pub(crate) fn endpoints_line(cluster: &[MemberEntry]) -> String {
     let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
     format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
 }

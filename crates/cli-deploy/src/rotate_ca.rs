@@ -4,13 +4,13 @@
 //! the port's certificates, and `retire` removes the old one. Each step can be repeated after an interruption,
 //! because the key file always holds the key of the first CA.
 
-use super::certificate::{Certificate, new_authority};
-use super::directory::{CertificateAuthorities, Directory, Files, LEAVES, Port};
+use super::certificate::{Certificate, new_ca};
+use super::directory::{CaBundle, Directory, Files, LEAVES, Port};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
 
-fn chosen(values: &Values) -> Result<(Directory, Port), Failure> {
+fn parse_arguments(values: &Values) -> Result<(Directory, Port), Failure> {
     let wanted = || Failure::arguments("name the directory, and the CA to rotate: members or clients");
     let [directory, word] = &values.words[..] else { return Err(wanted()) };
     let port = [Port::Client, Port::Peer].into_iter().find(|port| port.word() == word).ok_or_else(wanted)?;
@@ -19,26 +19,26 @@ fn chosen(values: &Values) -> Result<(Directory, Port), Failure> {
 
 /// `cert authority add`
 pub(crate) fn add(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = chosen(values)?;
-    let old = directory.authorities(port)?;
+    let (directory, port) = parse_arguments(values)?;
+    let old = directory.ca_bundle(port)?;
     let is_first = directory.signing_port(port) != port;
 
     let mut files = Files::default();
-    let is_under_way = old.all.len() > 1 && !is_first;
-    let bundle = if is_under_way {
+    let is_rotating = old.all.len() > 1 && !is_first;
+    let bundle = if is_rotating {
         old.pem()
     } else {
-        let new = new_authority(port.word())?;
+        let new = new_ca(port.word())?;
         files.add(port.key_file(), if is_first { new.key } else { new.key + &old.signer.key() });
         new.certificate + &old.pem()
     };
     distribute(&directory, port, &bundle, &mut files)?;
     directory.replace(&files)?;
 
-    let (file, whom) = (port.authorities_file(), port.word());
-    match is_under_way {
-        true => println!("The {whom} already have a new CA beside the old one."),
-        false => println!("The {whom} have a new CA beside the old one."),
+    let (file, port_users) = (port.ca_file(), port.word());
+    match is_rotating {
+        true => println!("The {port_users} already have a new CA beside the old one."),
+        false => println!("The {port_users} have a new CA beside the old one."),
     }
     println!("Copy {file} to {}.", receivers(port));
     if is_first {
@@ -49,29 +49,26 @@ pub(crate) fn add(values: &Values) -> Result<(), Failure> {
 }
 
 /// Returns the CAs of a port, and fails unless a rotation is in progress.
-fn under_way(directory: &Directory, port: Port) -> Result<CertificateAuthorities, Failure> {
-    let authorities = directory.authorities(port)?;
-    if directory.signing_port(port) != port || authorities.all.len() == 1 {
+fn rotating_cas(directory: &Directory, port: Port) -> Result<CaBundle, Failure> {
+    let cas = directory.ca_bundle(port)?;
+    if directory.signing_port(port) != port || cas.all.len() == 1 {
         let reason = format!("the {} have no old CA: begin with `quorate cert authority add`", port.word());
         return Err(Failure::failed(reason));
     }
-    Ok(authorities)
+    Ok(cas)
 }
 
 /// Returns the certificates of a port that an old CA has signed, each with its path without the extension.
-fn outdated(
-    directory: &Directory,
-    port: Port,
-    authorities: &CertificateAuthorities,
-) -> anyhow::Result<Vec<(String, Certificate)>> {
+fn outdated(directory: &Directory, port: Port, cas: &CaBundle) -> anyhow::Result<Vec<(String, Certificate)>> {
     let mut found = Vec::new();
-    for holder in directory.holders()? {
+    for subdirectory in directory.leaf_directories()? {
         let leaves = LEAVES.iter().filter(|(_, of)| directory.signing_port(*of) == port);
-        for stem in
-            leaves.map(|(leaf, _)| format!("{holder}/{leaf}")).filter(|stem| directory.has(&format!("{stem}.crt")))
+        for stem in leaves
+            .map(|(leaf, _)| format!("{subdirectory}/{leaf}"))
+            .filter(|stem| directory.has(&format!("{stem}.crt")))
         {
-            let certificate = directory.leaf(&format!("{stem}.crt"), authorities)?;
-            if !certificate.is_signed_by(&authorities.all[0]) {
+            let certificate = directory.leaf(&format!("{stem}.crt"), cas)?;
+            if !certificate.is_signed_by(&cas.all[0]) {
                 found.push((stem, certificate));
             }
         }
@@ -81,12 +78,12 @@ fn outdated(
 
 /// `cert authority renew`. The certificates keep their expiry dates, and those of the other port do not change.
 pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = chosen(values)?;
-    let authorities = under_way(&directory, port)?;
+    let (directory, port) = parse_arguments(values)?;
+    let cas = rotating_cas(&directory, port)?;
 
     let mut files = Files::default();
-    for (stem, old) in outdated(&directory, port, &authorities)? {
-        files.add_pair(&stem, authorities.signer.issue(&old.holder(), old.not_after())?);
+    for (stem, old) in outdated(&directory, port, &cas)? {
+        files.add_pair(&stem, cas.signer.issue(&old.subject(), old.not_after())?);
     }
     directory.replace(&files)?;
 
@@ -97,17 +94,17 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
 
 /// `cert authority retire`
 pub(crate) fn retire(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = chosen(values)?;
-    let authorities = under_way(&directory, port)?;
-    if let Some((stem, _)) = outdated(&directory, port, &authorities)?.first() {
+    let (directory, port) = parse_arguments(values)?;
+    let cas = rotating_cas(&directory, port)?;
+    if let Some((stem, _)) = outdated(&directory, port, &cas)?.first() {
         let reason = "is not signed by the new CA: run `quorate cert authority renew`, and copy the files first";
         return Err(Failure::failed(format!("{}.crt {reason}", directory.show(stem))));
     }
 
     // Any certificate of a CA that only the peer port trusts counts as a member's, and this CA has signed for clients.
-    let (newest, old) = authorities.all.split_first().expect("a file has at least one");
-    if port == Port::Client && directory.has_peer_authority() {
-        let of_peers = directory.certificates(Port::Peer.authorities_file())?;
+    let (newest, old) = cas.all.split_first().expect("a file has at least one");
+    if port == Port::Client && directory.has_peer_ca() {
+        let of_peers = directory.certificates(Port::Peer.ca_file())?;
         if of_peers.iter().any(|trusted| old.iter().any(|old| trusted.is_signed_by(old))) {
             return Err(Failure::failed(
                 "the members still trust this CA, so its clients could act as members: retire it for the members first",
@@ -116,24 +113,24 @@ pub(crate) fn retire(values: &Values) -> Result<(), Failure> {
     }
 
     let mut files = Files::default();
-    files.add(port.key_file(), authorities.signer.key());
+    files.add(port.key_file(), cas.signer.key());
     distribute(&directory, port, &newest.pem(), &mut files)?;
     directory.replace(&files)?;
 
     println!("The {} have only the new CA.", port.word());
-    println!("Copy {} to {}.", port.authorities_file(), receivers(port));
+    println!("Copy {} to {}.", port.ca_file(), receivers(port));
     println!("Open connections stay open. To close those that use the old CA, restart the members one at a time.");
     Ok(())
 }
 
 /// Adds the copies of a port's CAs, and then the original, which marks the step as done.
 fn distribute(directory: &Directory, port: Port, bundle: &str, files: &mut Files) -> anyhow::Result<()> {
-    for holder in directory.holders()? {
-        if port == Port::Client || directory.has(&format!("{holder}/peer.crt")) {
-            files.add(format!("{holder}/{}", port.authorities_file()), bundle);
+    for subdirectory in directory.leaf_directories()? {
+        if port == Port::Client || directory.has(&format!("{subdirectory}/peer.crt")) {
+            files.add(format!("{subdirectory}/{}", port.ca_file()), bundle);
         }
     }
-    files.add(port.authorities_file(), bundle);
+    files.add(port.ca_file(), bundle);
     Ok(())
 }
 
