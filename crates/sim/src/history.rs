@@ -6,7 +6,7 @@ use quorate_proto::quoratepb::Caller;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
 
-/// What a client asks.
+/// A client's request.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// A replicated command.
@@ -24,7 +24,7 @@ pub enum Request {
     },
 }
 
-/// What a client was told.
+/// The reply that a client received.
 #[derive(Clone, Debug)]
 pub enum Observed {
     /// The reply to a command.

@@ -11,7 +11,7 @@ use quorate_testing::MemoryDisk;
 
 /// How many values hold such pieces, thousandths.
 const HOSTILE_PERMILLE: u64 = 300;
-/// What tells values apart stands at their beginning, bytes.
+/// The length of the unique prefix of a value, which is kept.
 const KEPT_BYTES: usize = 10;
 
 /// Replaces the filling of some of a request's values; their lengths stay.
@@ -40,14 +40,14 @@ fn fill_put(put: &mut PutRequest, disks: &[&MemoryDisk], random: &mut Random) {
     let mut value = put.value[..KEPT_BYTES].to_vec();
     let length = put.value.len();
     while value.len() < length {
-        let piece = piece_of_a_file(disks, random, length - value.len());
-        value.extend_from_slice(&piece);
+        let fragment = file_fragment(disks, random, length - value.len());
+        value.extend_from_slice(&fragment);
     }
     put.value = Bytes::from(value);
 }
 
-/// Some bytes as they lie on a disk, mostly from where something begins; at least one, at most `bytes_max`.
-fn piece_of_a_file(disks: &[&MemoryDisk], random: &mut Random, bytes_max: usize) -> Vec<u8> {
+/// Returns 1 to `bytes_max` bytes of a random file, preferably from the start of a frame, a record or a footer.
+fn file_fragment(disks: &[&MemoryDisk], random: &mut Random, bytes_max: usize) -> Vec<u8> {
     let disk = random.pick(disks);
     let paths = disk.paths();
     if paths.is_empty() {
@@ -63,6 +63,6 @@ fn piece_of_a_file(disks: &[&MemoryDisk], random: &mut Random, bytes_max: usize)
         1 => (if used > 4096 { 4096 } else { 16 }).min(used),
         _ => random.below(used as u64 + 1) as usize,
     };
-    let piece = &content[offset..(offset + bytes_max).min(content.len())];
-    if piece.is_empty() { vec![0; bytes_max.min(8)] } else { piece.to_vec() }
+    let fragment = &content[offset..(offset + bytes_max).min(content.len())];
+    if fragment.is_empty() { vec![0; bytes_max.min(8)] } else { fragment.to_vec() }
 }

@@ -88,12 +88,12 @@ pub struct Model {
 }
 
 /// One transaction being built: the writes so far, visible to its own reads.
-struct Draft {
+struct PendingTxn {
     revision: i64,
     changes: Vec<(Bytes, Option<KeyValue>)>,
 }
 
-impl Draft {
+impl PendingTxn {
     fn get<'a>(&'a self, model: &'a Model, key: &[u8]) -> Option<&'a KeyValue> {
         match self.changes.iter().rev().find(|(changed, _)| changed == key) {
             Some((_, value)) => value.as_ref(),
@@ -170,7 +170,7 @@ impl Model {
         let range = range_of(&request.key, &request.range_end);
         let records = self.history.keys().filter(|key| range.contains(key));
         let records = records.filter_map(|key| self.get_at(key, revision).cloned()).collect();
-        answer(request, records)
+        range_response(request, records)
     }
 
     /// Applies one command of an entry with this term, and returns the new revision and the reply. An error changes
@@ -184,15 +184,15 @@ impl Model {
             }
             self.accounts.authorize(caller, operation, &self.leases)?;
         }
-        let mut draft = Draft { revision: self.revision + 1, changes: Vec::new() };
+        let mut pending = PendingTxn { revision: self.revision + 1, changes: Vec::new() };
         let body = match command.operation.as_ref() {
-            Some(Operation::Put(request)) => Body::Put(self.put(&mut draft, request)?),
-            Some(Operation::DeleteRange(request)) => Body::DeleteRange(self.delete_range(&mut draft, request)),
+            Some(Operation::Put(request)) => Body::Put(self.put(&mut pending, request)?),
+            Some(Operation::DeleteRange(request)) => Body::DeleteRange(self.delete_range(&mut pending, request)),
             Some(Operation::Txn(request)) => {
                 // Nested comparisons too look at the state before the transaction.
                 let mut branches = Vec::new();
                 self.decide(request, &mut branches);
-                Body::Txn(self.txn(&mut draft, request, &mut branches.into_iter())?)
+                Body::Txn(self.txn(&mut pending, request, &mut branches.into_iter())?)
             }
             Some(Operation::Compact(request)) => {
                 if request.revision <= self.compact_revision {
@@ -223,14 +223,14 @@ impl Model {
                 Body::Lease { id: request.id, ttl_s }
             }
             Some(Operation::LeaseRevoke(request)) => {
-                self.end_lease(&mut draft, request.id)?;
+                self.end_lease(&mut pending, request.id)?;
                 self.lease_steps.push(LeaseStep::Revoked(request.id));
                 Body::Done
             }
             Some(Operation::LeaseExpire(request)) => {
                 let renewals = self.leases.get(&request.id).map(|lease| lease.renewals);
                 if request.term == term && renewals == Some(request.renewals) {
-                    self.end_lease(&mut draft, request.id)?;
+                    self.end_lease(&mut pending, request.id)?;
                     self.lease_steps.push(LeaseStep::Expired(request.id));
                 }
                 Body::Done
@@ -254,37 +254,37 @@ impl Model {
             }
             None => Body::Done,
         };
-        self.commit(draft);
+        self.commit(pending);
         Ok((self.revision, body))
     }
 
-    fn commit(&mut self, draft: Draft) {
-        if draft.changes.is_empty() {
+    fn commit(&mut self, pending: PendingTxn) {
+        if pending.changes.is_empty() {
             return;
         }
-        let mut events = Vec::with_capacity(draft.changes.len());
-        for (key, value) in draft.changes {
-            let previous = self.get_at(&key, draft.revision).cloned();
+        let mut events = Vec::with_capacity(pending.changes.len());
+        for (key, value) in pending.changes {
+            let previous = self.get_at(&key, pending.revision).cloned();
             if let Some(lease) = previous.as_ref().and_then(|previous| self.leases.get_mut(&previous.lease)) {
                 lease.keys.remove(&key);
             }
             if let Some(lease) = value.as_ref().and_then(|value| self.leases.get_mut(&value.lease)) {
                 lease.keys.insert(key.clone());
             }
-            let deleted = || KeyValue { key: key.clone(), mod_revision: draft.revision, ..KeyValue::default() };
+            let deleted = || KeyValue { key: key.clone(), mod_revision: pending.revision, ..KeyValue::default() };
             events.push(Event {
                 r#type: if value.is_some() { EventType::Put } else { EventType::Delete } as i32,
                 kv: Some(value.clone().unwrap_or_else(deleted)),
                 prev_kv: previous,
             });
-            self.history.entry(key).or_default().push((draft.revision, value));
+            self.history.entry(key).or_default().push((pending.revision, value));
         }
-        self.revision = draft.revision;
-        self.events.insert(draft.revision, events);
+        self.revision = pending.revision;
+        self.events.insert(pending.revision, events);
     }
 
-    fn put(&self, draft: &mut Draft, request: &PutRequest) -> Result<PutResponse, Error> {
-        let previous = draft.get(self, &request.key).cloned();
+    fn put(&self, pending: &mut PendingTxn, request: &PutRequest) -> Result<PutResponse, Error> {
+        let previous = pending.get(self, &request.key).cloned();
         if request.lease != 0 && !self.leases.contains_key(&request.lease) {
             return Err(Error::LeaseNotFound);
         }
@@ -296,18 +296,18 @@ impl Model {
         let written = KeyValue {
             key: request.key.clone(),
             value: if request.ignore_value { kept.value } else { request.value.clone() },
-            create_revision: if previous.is_some() { kept.create_revision } else { draft.revision },
-            mod_revision: draft.revision,
+            create_revision: if previous.is_some() { kept.create_revision } else { pending.revision },
+            mod_revision: pending.revision,
             version: kept.version + 1,
             lease,
         };
-        draft.changes.push((request.key.clone(), Some(written)));
+        pending.changes.push((request.key.clone(), Some(written)));
         Ok(PutResponse { header: None, prev_kv: previous.filter(|_| request.prev_kv) })
     }
 
-    fn delete_range(&self, draft: &mut Draft, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let previous = draft.keys(self, &range_of(&request.key, &request.range_end));
-        draft.changes.extend(previous.iter().map(|record| (record.key.clone(), None)));
+    fn delete_range(&self, pending: &mut PendingTxn, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+        let previous = pending.keys(self, &range_of(&request.key, &request.range_end));
+        pending.changes.extend(previous.iter().map(|record| (record.key.clone(), None)));
         DeleteRangeResponse {
             header: None,
             deleted: previous.len() as i64,
@@ -315,9 +315,9 @@ impl Model {
         }
     }
 
-    fn end_lease(&mut self, draft: &mut Draft, id: i64) -> Result<(), Error> {
+    fn end_lease(&mut self, pending: &mut PendingTxn, id: i64) -> Result<(), Error> {
         let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound)?;
-        draft.changes.extend(lease.keys.into_iter().map(|key| (key, None)));
+        pending.changes.extend(lease.keys.into_iter().map(|key| (key, None)));
         Ok(())
     }
 
@@ -348,7 +348,7 @@ impl Model {
 
     fn txn(
         &self,
-        draft: &mut Draft,
+        pending: &mut PendingTxn,
         request: &TxnRequest,
         branches: &mut impl Iterator<Item = bool>,
     ) -> Result<TxnResponse, Error> {
@@ -356,28 +356,28 @@ impl Model {
         let operations = if succeeded { &request.success } else { &request.failure };
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
-            responses.push(ResponseOp { response: Some(self.operation(draft, operation, branches)?) });
+            responses.push(ResponseOp { response: Some(self.operation(pending, operation, branches)?) });
         }
         Ok(TxnResponse { header: None, succeeded, responses })
     }
 
     fn operation(
         &self,
-        draft: &mut Draft,
+        pending: &mut PendingTxn,
         operation: &RequestOp,
         branches: &mut impl Iterator<Item = bool>,
     ) -> Result<response_op::Response, Error> {
         use request_op::Request;
         use response_op::Response;
         Ok(match operation.request.as_ref().expect("clients fill every operation") {
-            Request::RequestRange(request) => Response::ResponseRange(self.range_in(draft, request)?),
-            Request::RequestPut(request) => Response::ResponsePut(self.put(draft, request)?),
-            Request::RequestDeleteRange(request) => Response::ResponseDeleteRange(self.delete_range(draft, request)),
-            Request::RequestTxn(request) => Response::ResponseTxn(self.txn(draft, request, branches)?),
+            Request::RequestRange(request) => Response::ResponseRange(self.range_in(pending, request)?),
+            Request::RequestPut(request) => Response::ResponsePut(self.put(pending, request)?),
+            Request::RequestDeleteRange(request) => Response::ResponseDeleteRange(self.delete_range(pending, request)),
+            Request::RequestTxn(request) => Response::ResponseTxn(self.txn(pending, request, branches)?),
         })
     }
 
-    fn range_in(&self, draft: &Draft, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    fn range_in(&self, pending: &PendingTxn, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if request.revision > self.revision {
             return Err(Error::FutureRevision);
         }
@@ -387,7 +387,7 @@ impl Model {
             }
             return Ok(self.range_at(request, request.revision));
         }
-        Ok(answer(request, draft.keys(self, &range_of(&request.key, &request.range_end))))
+        Ok(range_response(request, pending.keys(self, &range_of(&request.key, &request.range_end))))
     }
 }
 
@@ -410,7 +410,7 @@ fn holds_for(comparison: &Compare, record: &KeyValue) -> bool {
 }
 
 /// Cuts and shapes the records of a range (in key order) as the request wants them.
-fn answer(request: &RangeRequest, mut records: Vec<KeyValue>) -> RangeResponse {
+fn range_response(request: &RangeRequest, mut records: Vec<KeyValue>) -> RangeResponse {
     let count = records.len() as i64;
     if request.count_only {
         return RangeResponse { header: None, kvs: Vec::new(), more: false, count };

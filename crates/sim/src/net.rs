@@ -41,8 +41,9 @@ pub struct Net {
     random: Random,
     /// How bad it is at the moment.
     pub faults: NetFaults,
-    /// For each member, what its line adds to every message, us. The slower of the two ends counts. May be empty.
-    pub lines_us: Vec<u64>,
+    /// For each member, the delay that its network link adds to every message, us. The slower of the two ends counts. May be
+    /// empty.
+    pub link_delays_us: Vec<u64>,
     /// Directions that carry nothing: (from, to).
     cut: BTreeSet<(usize, usize)>,
     last_arrival_us: BTreeMap<(usize, usize), u64>,
@@ -51,7 +52,7 @@ pub struct Net {
 impl Net {
     /// A network where everybody reaches everybody.
     pub fn new(random: Random, faults: NetFaults) -> Self {
-        Self { random, faults, lines_us: Vec::new(), cut: BTreeSet::new(), last_arrival_us: BTreeMap::new() }
+        Self { random, faults, link_delays_us: Vec::new(), cut: BTreeSet::new(), last_arrival_us: BTreeMap::new() }
     }
 
     /// Stops messages of one direction.
@@ -60,7 +61,7 @@ impl Net {
     }
 
     /// Heals all partitions.
-    pub fn join_all(&mut self) {
+    pub fn heal_partitions(&mut self) {
         self.cut.clear();
     }
 
@@ -82,8 +83,8 @@ impl Net {
             if self.random.permille(faults.straggler_permille) {
                 delay_us *= 100;
             }
-            let line_us = self.lines_us.get(from).max(self.lines_us.get(to)).unwrap_or(&0);
-            *arrival_us = now_us + line_us + delay_us;
+            let link_us = self.link_delays_us.get(from).max(self.link_delays_us.get(to)).unwrap_or(&0);
+            *arrival_us = now_us + link_us + delay_us;
             if faults.in_order {
                 let last_us = self.last_arrival_us.entry((from, to)).or_insert(0);
                 *arrival_us = (*arrival_us).max(*last_us + 1);
@@ -122,7 +123,7 @@ mod tests {
         net.cut(0, 1);
         assert_eq!(net.arrivals(0, 1, 5).1, 0);
         assert_eq!(net.arrivals(1, 0, 5).1, 1);
-        net.join_all();
+        net.heal_partitions();
         assert_eq!(net.arrivals(0, 1, 5).1, 1);
     }
 

@@ -57,8 +57,8 @@ pub const FAULTS: [Fault; 14] = [
     Fault::Stop,
 ];
 
-/// Grows the generators of leader priorities.
-const PRIORITIES: u64 = 0x7072_696f_0000_0000;
+/// The seed salt for the leader priorities.
+const PRIORITIES_SALT: u64 = 0x7072_696f_0000_0000;
 
 /// The longest that a disk takes for anything, us.
 pub const DISK_DELAY_US_MAX: u64 = 400_000;
@@ -68,10 +68,10 @@ pub const REQUEST_KINDS: usize = 10;
 
 /// How one member differs from the others.
 #[derive(Clone, Copy, Debug)]
-pub struct Quirks {
+pub struct MemberProfile {
     /// What each sync takes beyond the usual time, us.
     pub sync_us: u64,
-    /// The round trip to any member with a faster line, us.
+    /// The round-trip time to any member with a faster network link, us.
     pub round_trip_us: u64,
     /// The member's election timeout, ticks.
     pub election_ticks: usize,
@@ -142,7 +142,7 @@ pub struct Scenario {
     /// A stream's queue, bytes.
     pub watch_queue_bytes_max: usize,
     /// One for each of the first members; empty: all are alike.
-    pub quirks: Vec<Quirks>,
+    pub profiles: Vec<MemberProfile>,
 }
 
 impl Scenario {
@@ -172,7 +172,7 @@ impl Scenario {
                 *weight = random.range(1..10);
             }
         }
-        // One seed in ten is peaceful: what fails there is no fault's fault.
+        // One seed in ten has no faults, so that a failure there points to a plain bug.
         if random.below(10) == 0 {
             fault_weights = [0; FAULTS.len()];
             net = NetFaults::healthy(delay_us);
@@ -217,11 +217,11 @@ impl Scenario {
             store_buffer_bytes: *random.pick(&[0, 512, 4 << 10]),
             checkpoint_bytes: *random.pick(&[1 << 10, 8 << 10, 64 << 10]),
             watch_queue_bytes_max: *random.pick(&[64, 1 << 10, 64 << 10]),
-            quirks: Vec::new(),
+            profiles: Vec::new(),
         }
     }
 
-    /// Gives each member a disk, a line and flags of its own. Times range from microseconds to just under the election
+    /// Gives each member its own disk speed, network delay and flags. Times range from microseconds to just under the election
     /// timeout.
     pub fn slow_down(&mut self) {
         let mut random = Random::new(self.seed ^ 0x736c_6f77_0000_0000);
@@ -244,33 +244,33 @@ impl Scenario {
         // A leader must hear a reply to its first heartbeat within an election timeout.
         let (syncs_us, round_trips_us) = (draw(95), draw(80));
 
-        let quirks = syncs_us.into_iter().zip(round_trips_us).map(|(sync_us, round_trip_us)| Quirks {
+        let profiles = syncs_us.into_iter().zip(round_trips_us).map(|(sync_us, round_trip_us)| MemberProfile {
             sync_us,
             round_trip_us,
             election_ticks: *random.pick(&[10, 10, 10, 12]),
             entry_bytes_max: *random.pick(&[300, 4 << 10, 64 << 10]),
             log_bytes_max: *random.pick(&[4 << 10, 64 << 10]),
         });
-        self.quirks = quirks.collect();
+        self.profiles = profiles.collect();
     }
 
-    /// The disk, line and flags of a member.
-    pub fn quirks_of(&self, member: usize) -> Quirks {
+    /// Returns the disk speed, network delay and flags of a member.
+    pub fn profile_of(&self, member: usize) -> MemberProfile {
         let Self { election_ticks, entry_bytes_max, log_bytes_max, .. } = *self;
-        let usual = Quirks { sync_us: 0, round_trip_us: 0, election_ticks, entry_bytes_max, log_bytes_max };
-        self.quirks.get(member).copied().unwrap_or(usual)
+        let usual = MemberProfile { sync_us: 0, round_trip_us: 0, election_ticks, entry_bytes_max, log_bytes_max };
+        self.profiles.get(member).copied().unwrap_or(usual)
     }
 
     /// Returns a member's leader priority. In half of the seeds, all members have the same.
     pub fn priority_of(&self, member: usize) -> i64 {
-        let draw = |salt: u64| Random::new(self.seed ^ PRIORITIES ^ salt << 16);
+        let draw = |salt: u64| Random::new(self.seed ^ PRIORITIES_SALT ^ salt << 16);
         if draw(0).coin() { draw(member as u64 + 1).below(3) as i64 } else { 0 }
     }
 
     /// The slowest sync and the slowest round trip together, us: one step of Raft.
     pub fn step_us(&self) -> u64 {
-        let slowest = |of: fn(&Quirks) -> u64| self.quirks.iter().map(of).max().unwrap_or(0);
-        slowest(|quirks| quirks.sync_us) + slowest(|quirks| quirks.round_trip_us)
+        let slowest = |of: fn(&MemberProfile) -> u64| self.profiles.iter().map(of).max().unwrap_or(0);
+        slowest(|profile| profile.sync_us) + slowest(|profile| profile.round_trip_us)
     }
 
     /// How long a write may take after a single fault, us: noticing it, an election that may fail once, a first commit,

@@ -14,7 +14,7 @@ impl Trace {
     }
 
     /// Adds an event: its kind and the numbers that tell it from another.
-    pub fn note(&mut self, now_us: u64, kind: &'static str, numbers: &[u64]) {
+    pub fn record(&mut self, now_us: u64, kind: &'static str, numbers: &[u64]) {
         self.events += 1;
         self.mix(now_us);
         for byte in kind.bytes() {
@@ -35,7 +35,7 @@ impl Trace {
     }
 
     /// Adds bytes: a message, an answer.
-    pub fn note_bytes(&mut self, bytes: &[u8]) {
+    pub fn record_bytes(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];
             word[..chunk.len()].copy_from_slice(chunk);
@@ -45,7 +45,7 @@ impl Trace {
     }
 
     /// Prints a line if the trace is printed. Otherwise `text` is not called.
-    pub fn say(&self, now_us: u64, text: impl FnOnce() -> String) {
+    pub fn print(&self, now_us: u64, text: impl FnOnce() -> String) {
         if self.printing {
             println!("{:>10.6}   {}", now_us as f64 / 1e6, text());
         }

@@ -19,13 +19,13 @@ const LEASES: u64 = 6;
 /// How deep transactions nest.
 const NESTING_MAX: u32 = 2;
 
-/// What parts of our own files begin with: a key may hold anything.
-const MARKS: [&[u8]; 4] = [b"", b"QSEG\x01\0\0\0", b"QFrm\0\0\0\0", b"QIDX\xff\xff\xff\xff"];
+/// The magic numbers of our file formats. Keys contain them, because a key may hold any bytes.
+const MAGIC_NUMBERS: [&[u8]; 4] = [b"", b"QSEG\x01\0\0\0", b"QFrm\0\0\0\0", b"QIDX\xff\xff\xff\xff"];
 
 /// The name of a key.
 pub fn key(number: u64) -> Bytes {
-    let mark = MARKS[number as usize % MARKS.len()];
-    Bytes::from([format!("k{number:02}").as_bytes(), mark].concat())
+    let magic = MAGIC_NUMBERS[number as usize % MAGIC_NUMBERS.len()];
+    Bytes::from([format!("k{number:02}").as_bytes(), magic].concat())
 }
 
 fn some_range(random: &mut Random, scenario: &Scenario) -> (Bytes, Bytes) {

@@ -14,13 +14,13 @@ mod clients;
 mod faults;
 mod finish;
 mod integrity;
+mod lasting_faults;
 mod limits;
 mod locks;
 mod lost_directories;
 mod member;
 mod operator;
 mod record_repair;
-mod shocks;
 mod snapshots;
 mod watchers;
 
@@ -47,25 +47,25 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Events that one run may have at the most: a run that does not end is a finding too.
 const EVENTS_MAX: u64 = 3_000_000;
-/// How often the end of the run is looked for once all is well, us.
+/// How often convergence is checked after the faults have ended, us.
 const SETTLE_POLL_US: u64 = 20_000;
 
-/// Grows the generator that says whether a seed's operator replaces voters by one change.
-const REPLACES: u64 = 0x7265_706c_0000_0000;
-/// The same for members that move to other addresses.
-const MOVES: u64 = 0x6d6f_7665_0000_0000;
+/// The seed salt that decides whether the operator replaces voters by one change.
+const REPLACES_SALT: u64 = 0x7265_706c_0000_0000;
+/// The seed salt that decides whether members move to other addresses.
+const MOVES_SALT: u64 = 0x6d6f_7665_0000_0000;
 
-/// The same for replicas.
-const REPLICAS: u64 = 0x7265_6164_0000_0000;
+/// The seed salt that decides whether the operator adds replicas.
+const REPLICAS_SALT: u64 = 0x7265_6164_0000_0000;
 
-/// Grows the generator of what values hold.
-const HOSTILE: u64 = 0x686f_7374_0000_0000;
+/// The seed salt for the contents of values.
+const HOSTILE_SALT: u64 = 0x686f_7374_0000_0000;
 
 /// The clients of a busy run, and their usual pause between two calls, us.
 const BUSY_CLIENTS: usize = 30;
 const BUSY_THINK_US: u64 = 1_000;
 
-/// How much likelier a pause is where single threads stand still.
+/// The additional weight of the pause fault in runs that pause single threads.
 const THREADS_PAUSE_WEIGHT: u64 = 20;
 
 /// The clients of a lock, and how much longer faults strike with them, us: leases have to run out meanwhile.
@@ -100,8 +100,8 @@ pub struct Options {
     pub integrity: bool,
     /// Whether the members upload a continuous backup.
     pub backup: bool,
-    /// Whether each member has a slow disk, a slow line and flags of its own, and must show progress under single
-    /// lasting faults.
+    /// Whether each member has a slow disk, a slow network link and its own flags, and must make progress during single lasting
+    /// faults.
     pub slow: bool,
 }
 
@@ -195,30 +195,30 @@ pub struct Counts {
 struct Machine {
     disk: MemoryDisk,
     process: Option<member::Process>,
-    /// Counts the lives of the process; events of an earlier life are void.
-    life: u64,
-    /// What of the process does nothing. Its events wait in `held`.
+    /// Grows at each start and exit of the process. Events of an earlier generation are dropped.
+    generation: u64,
+    /// The part of the process that is paused. Its events wait in `deferred_events`.
     paused: Option<Pause>,
-    held: Vec<Event>,
+    deferred_events: Vec<Event>,
     /// The member's clock runs so much faster, millionths; may be negative.
     drift_ppm: i64,
-    /// And began here, us.
+    /// The member's clock at the start of the run, us.
     clock_start_us: u64,
     /// Disk operations take so many times as long.
     disk_slowness: u64,
-    /// The disk was found broken for good: the process stays down.
-    condemned: bool,
-    /// Since which entry its store differs from the others'; `u64::MAX`: from the next one on.
-    differs: Option<u64>,
+    /// The disk is permanently corrupt or lost, so the process stays down.
+    is_permanently_down: bool,
+    /// The index from which the store has diverged. `u64::MAX` means that it will diverge at the next entry.
+    diverged_since: Option<u64>,
     /// Whether it ever was made to differ.
-    ever_differed: bool,
+    has_ever_diverged: bool,
     /// Whether a restart is on its way.
     restarting: bool,
     /// Whether it was added to a cluster that ran already.
     joins: bool,
-    /// The members as somebody told it when it joined.
-    table: Option<Vec<Member>>,
-    /// It was told that it is out.
+    /// The member list that it received when it joined.
+    join_members: Option<Vec<Member>>,
+    /// Whether the member has learned of its removal.
     removed: bool,
     /// Where its process listens.
     address: String,
@@ -229,18 +229,18 @@ impl Machine {
         Self {
             disk,
             process: None,
-            life: 0,
+            generation: 0,
             paused: None,
-            held: Vec::new(),
+            deferred_events: Vec::new(),
             drift_ppm,
             clock_start_us,
             disk_slowness: 1,
-            condemned: false,
-            differs: None,
-            ever_differed: false,
+            is_permanently_down: false,
+            diverged_since: None,
+            has_ever_diverged: false,
             restarting: false,
             joins: false,
-            table: None,
+            join_members: None,
             removed: false,
             address,
         }
@@ -252,7 +252,7 @@ impl Machine {
     }
 }
 
-/// What stands still.
+/// The part of a process that is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pause {
     /// The whole process.
@@ -273,27 +273,27 @@ enum Thread {
 
 const THREADS: [Thread; 5] = [Thread::Node, Thread::Disk, Thread::Apply, Thread::Checkpoint, Thread::Clients];
 
-/// What can be next.
+/// An event in the queue.
 #[derive(Debug)]
 enum Event {
-    Tick { member: usize, life: u64 },
-    NodeTurn { member: usize, life: u64 },
-    NodeDue { member: usize, life: u64 },
-    DiskDone { member: usize, life: u64 },
-    ApplyDone { member: usize, life: u64 },
-    CheckpointDone { member: usize, life: u64 },
-    ServeRead { member: usize, life: u64, ticket: u64 },
-    StreamTurn { member: usize, life: u64, connection: u64 },
+    Tick { member: usize, generation: u64 },
+    NodeTurn { member: usize, generation: u64 },
+    NodeDue { member: usize, generation: u64 },
+    DiskDone { member: usize, generation: u64 },
+    ApplyDone { member: usize, generation: u64 },
+    CheckpointDone { member: usize, generation: u64 },
+    ServeRead { member: usize, generation: u64, ticket: u64 },
+    StreamTurn { member: usize, generation: u64, connection: u64 },
     Peer { from: usize, to: usize, message: Bytes },
-    PeerLost { member: usize, life: u64, peer: usize },
-    SnapshotPiece { transfer: u64 },
-    SnapshotSent { member: usize, life: u64, to: u64, delivered: bool },
+    PeerLost { member: usize, generation: u64, peer: usize },
+    SnapshotChunk { transfer: u64 },
+    SnapshotSent { member: usize, generation: u64, to: u64, delivered: bool },
     ClientTurn { client: usize },
     LockTurn { client: usize },
     LockCleanUp { member: usize, place: Place },
     RequestArrives { call: usize, member: usize },
-    Admitted { member: usize, life: u64, call: usize },
-    AnswerArrives { call: usize, outcome: Outcome },
+    Admitted { member: usize, generation: u64, call: usize },
+    ReplyArrives { call: usize, outcome: Outcome },
     CallTimeout { call: usize },
     WatchTurn { client: usize },
     WatchRequest { client: usize, connection: u64, member: usize, request: watchers::ToServer },
@@ -307,35 +307,35 @@ enum Event {
     Settle,
     OperatorTurn,
     LoseDirectory,
-    AskForPlace { member: usize },
+    RequestJoin { member: usize },
     AdministratorTurn,
     Move { member: usize },
-    Removed { member: usize, life: u64 },
+    Removed { member: usize, generation: u64 },
 }
 
 impl Event {
-    /// The member whose process has to be awake for it, and the life it belongs to (`None`: any).
+    /// Returns the member whose process handles the event, and the generation that the event belongs to (`None`: any).
     fn process(&self) -> Option<(usize, Option<u64>)> {
         match self {
-            Self::Tick { member, life }
-            | Self::NodeTurn { member, life }
-            | Self::NodeDue { member, life }
-            | Self::DiskDone { member, life }
-            | Self::ApplyDone { member, life }
-            | Self::CheckpointDone { member, life }
-            | Self::ServeRead { member, life, .. }
-            | Self::StreamTurn { member, life, .. }
-            | Self::PeerLost { member, life, .. }
-            | Self::Removed { member, life }
-            | Self::Admitted { member, life, .. }
-            | Self::SnapshotSent { member, life, .. } => Some((*member, Some(*life))),
+            Self::Tick { member, generation }
+            | Self::NodeTurn { member, generation }
+            | Self::NodeDue { member, generation }
+            | Self::DiskDone { member, generation }
+            | Self::ApplyDone { member, generation }
+            | Self::CheckpointDone { member, generation }
+            | Self::ServeRead { member, generation, .. }
+            | Self::StreamTurn { member, generation, .. }
+            | Self::PeerLost { member, generation, .. }
+            | Self::Removed { member, generation }
+            | Self::Admitted { member, generation, .. }
+            | Self::SnapshotSent { member, generation, .. } => Some((*member, Some(*generation))),
             Self::Peer { to, .. } => Some((*to, None)),
             Self::RequestArrives { member, .. } | Self::WatchRequest { member, .. } => Some((*member, None)),
             _ => None,
         }
     }
 
-    /// Whose turn it is, of a process's threads.
+    /// Returns the thread that handles the event.
     fn thread(&self) -> Thread {
         match self {
             Self::DiskDone { .. } => Thread::Disk,
@@ -407,7 +407,7 @@ struct World {
     administrator: administrator::Administrator,
     locks: locks::Locks,
     backups: backup::Backups,
-    shocks: shocks::Shocks,
+    lasting_faults: lasting_faults::LastingFaults,
     /// From when on a leader raises the feature level, us.
     level_us: u64,
     quota: Quota,
@@ -423,12 +423,12 @@ struct World {
     next_connection: u64,
     transfers: BTreeMap<u64, snapshots::Transfer>,
     next_transfer: u64,
-    // The judges.
+    // The checkers.
     log: CommittedLog,
     state_check: StateCheck,
     live_check: LiveCheck,
     limits_check: LimitsCheck,
-    /// Planted bugs strike once or a few times: how often it did.
+    /// How often the planted bug has triggered. Some bugs trigger only once.
     planted: u64,
 }
 
@@ -457,14 +457,14 @@ pub fn run(seed: u64, options: Options) -> Report {
     run_scenario(scenario, options)
 }
 
-/// Runs a scenario that somebody drew up by hand.
+/// Runs a given scenario.
 pub fn run_scenario(scenario: Scenario, options: Options) -> Report {
     let seed = scenario.seed;
     let whole_run = move || {
         let mut world = World::new(scenario, options);
         world.start();
-        world.turn_until_over();
-        world.judge();
+        world.run_events();
+        world.run_checkers();
         world.report(seed)
     };
     // A broken invariant of a member is a finding like any other. (A release build aborts instead.)
@@ -480,7 +480,7 @@ impl World {
     fn new(scenario: Scenario, options: Options) -> Self {
         let mut random = Random::new(scenario.seed);
         let mut net = Net::new(random.fork(), scenario.net);
-        net.lines_us = scenario.quirks.iter().map(|quirks| quirks.round_trip_us / 2).collect();
+        net.link_delays_us = scenario.profiles.iter().map(|profile| profile.round_trip_us / 2).collect();
         let (fault_random, mut client_random) = (random.fork(), random.fork());
         let machines = (0..scenario.members)
             .map(|member| {
@@ -496,15 +496,19 @@ impl World {
             trace: Trace::new(options.printing),
             log: CommittedLog::with_voters(scenario.members),
             operator_random: Random::new(scenario.seed ^ 0x6f70_6572_0000_0000),
-            hostile_random: Random::new(scenario.seed ^ HOSTILE),
-            replaces: Random::new(scenario.seed ^ REPLACES).coin(),
-            has_replicas: Random::new(scenario.seed ^ REPLICAS).coin(),
-            moves: options.members && Random::new(scenario.seed ^ MOVES).coin(),
+            hostile_random: Random::new(scenario.seed ^ HOSTILE_SALT),
+            replaces: Random::new(scenario.seed ^ REPLACES_SALT).coin(),
+            has_replicas: Random::new(scenario.seed ^ REPLICAS_SALT).coin(),
+            moves: options.members && Random::new(scenario.seed ^ MOVES_SALT).coin(),
             joiners: Vec::new(),
             administrator: administrator::Administrator::new(scenario.seed, scenario.keys),
             locks: locks::Locks::new(&scenario),
             backups: backup::Backups::new(scenario.seed),
-            shocks: if options.slow { shocks::Shocks::new(&scenario) } else { shocks::Shocks::default() },
+            lasting_faults: if options.slow {
+                lasting_faults::LastingFaults::new(&scenario)
+            } else {
+                lasting_faults::LastingFaults::default()
+            },
             // One seed in four begins like a cluster in the middle of an upgrade, with renewals in the log.
             level_us: if scenario.seed % 4 == 3 { scenario.chaos_us / 2 } else { 0 },
             quota: if options.admin { limits::draw_quota(scenario.seed) } else { Quota { bytes: 0 } },
@@ -539,69 +543,69 @@ impl World {
         for member in 0..self.machines.len() {
             let after_us = self.random.below(5_000);
             self.machines[member].restarting = true;
-            self.after(after_us, Event::Restart { member });
+            self.schedule_after(after_us, Event::Restart { member });
         }
         for client in 0..self.clients.len() {
             let after_us = self.random.below(50_000);
-            self.after(after_us, Event::ClientTurn { client });
+            self.schedule_after(after_us, Event::ClientTurn { client });
         }
         for client in 0..self.scenario.lock_clients {
-            self.after(0, Event::LockTurn { client });
+            self.schedule_after(0, Event::LockTurn { client });
         }
         for client in 0..self.watch_clients.len() {
             let after_us = self.random.below(200_000);
-            self.after(after_us, Event::WatchTurn { client });
+            self.schedule_after(after_us, Event::WatchTurn { client });
         }
         if self.scenario.fault_weights.iter().any(|weight| *weight > 0) {
             let after_us = self.fault_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::Fault);
+            self.schedule_after(after_us, Event::Fault);
         }
         if self.options.members {
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::OperatorTurn);
+            self.schedule_after(after_us, Event::OperatorTurn);
         }
         if self.options.auto {
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::LoseDirectory);
+            self.schedule_after(after_us, Event::LoseDirectory);
         }
         if self.options.admin {
-            self.after(1_000, Event::AdministratorTurn);
+            self.schedule_after(1_000, Event::AdministratorTurn);
         }
-        self.after(self.scenario.chaos_us, Event::Heal);
+        self.schedule_after(self.scenario.chaos_us, Event::Heal);
     }
 
-    fn after(&mut self, delay_us: u64, event: Event) {
-        self.at(self.now_us + delay_us, event);
+    fn schedule_after(&mut self, delay_us: u64, event: Event) {
+        self.schedule_at(self.now_us + delay_us, event);
     }
 
-    fn at(&mut self, time_us: u64, event: Event) {
+    fn schedule_at(&mut self, time_us: u64, event: Event) {
         self.queued += 1;
         self.queue.push(Reverse(Queued { time_us, number: self.queued, event }));
     }
 
-    fn found(&mut self, violation: Violation) {
-        self.trace.say(self.now_us, || format!("VIOLATION {violation}"));
+    fn report_violation(&mut self, violation: Violation) {
+        self.trace.print(self.now_us, || format!("VIOLATION {violation}"));
         self.violation.get_or_insert(violation);
         self.phase = Phase::Over;
     }
 
-    fn held_against(&mut self, result: Result<(), Violation>) {
+    fn record_check(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
-            self.found(violation);
+            self.report_violation(violation);
         }
     }
 
-    fn turn_until_over(&mut self) {
+    fn run_events(&mut self) {
         while self.phase != Phase::Over {
             let Some(Reverse(Queued { time_us, event, .. })) = self.queue.pop() else { break };
             self.now_us = time_us;
             self.counts.events += 1;
             if self.counts.events > EVENTS_MAX {
-                self.found(Violation::new("liveness", "the run does not come to an end"));
+                self.report_violation(Violation::new("liveness", "the run does not come to an end"));
             }
-            if let Some((member, life)) = event.process() {
+            if let Some((member, generation)) = event.process() {
                 let machine = &mut self.machines[member];
-                if life.is_some_and(|life| life != machine.life) {
+                if generation.is_some_and(|generation| generation != machine.generation) {
                     continue;
                 }
                 let waits = machine.paused.is_some_and(|pause| match pause {
@@ -609,7 +613,7 @@ impl World {
                     Pause::Thread(thread) => thread == event.thread(),
                 });
                 if waits && machine.process.is_some() {
-                    machine.held.push(event);
+                    machine.deferred_events.push(event);
                     continue;
                 }
             }
@@ -629,18 +633,18 @@ impl World {
             Event::ServeRead { member, ticket, .. } => self.serve_read(member, ticket),
             Event::StreamTurn { member, connection, .. } => self.stream_turn(member, connection),
             Event::Peer { from, to, message } => {
-                self.trace.note(now_us, "peer", &[from as u64 + 1, to as u64 + 1]);
+                self.trace.record(now_us, "peer", &[from as u64 + 1, to as u64 + 1]);
                 self.peer(from, to, message);
             }
             Event::PeerLost { member, peer, .. } => self.peer_lost(member, peer),
-            Event::SnapshotPiece { transfer } => self.snapshot_piece(transfer),
+            Event::SnapshotChunk { transfer } => self.snapshot_chunk(transfer),
             Event::SnapshotSent { member, to, delivered, .. } => self.snapshot_sent(member, to, delivered),
             Event::ClientTurn { client } => self.client_turn(client),
             Event::LockTurn { client } => self.lock_turn(client),
             Event::LockCleanUp { member, place } => self.clean_up_lock_call(member, &place),
             Event::RequestArrives { call, member } => self.request_arrives(call, member),
             Event::Admitted { member, call, .. } => self.admitted(call, member),
-            Event::AnswerArrives { call, outcome } => self.answer_arrives(call, outcome),
+            Event::ReplyArrives { call, outcome } => self.reply_arrives(call, outcome),
             Event::CallTimeout { call } => self.call_timeout(call),
             Event::WatchTurn { client } => self.watch_turn(client),
             Event::WatchRequest { client, connection, member, request } => {
@@ -656,10 +660,10 @@ impl World {
             Event::Settle => self.settle(),
             Event::OperatorTurn => self.operator_turn(),
             Event::LoseDirectory => self.lose_directory(),
-            Event::AskForPlace { member } => self.ask_for_place(member),
-            Event::Move { member } => self.follow_address(member),
+            Event::RequestJoin { member } => self.request_join(member),
+            Event::Move { member } => self.restart_if_moved(member),
             Event::AdministratorTurn => self.administrator_turn(),
-            Event::Removed { member, .. } => self.end(member, member::End::Removed),
+            Event::Removed { member, .. } => self.stop_process(member, member::StopReason::Removed),
         }
     }
 
@@ -676,7 +680,7 @@ impl World {
         self.counts.entries = self.log.last_index();
         self.counts.recovery_us = self.live_check.slowest_us();
         let events = self.counts.events;
-        self.trace.note(self.now_us, "end", &[events, self.counts.entries]);
+        self.trace.record(self.now_us, "end", &[events, self.counts.entries]);
         Report { seed, violation: self.violation, trace_digest: self.trace.digest(), counts: self.counts }
     }
 }

@@ -16,7 +16,7 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     if history.is_empty() {
         return Ok(());
     }
-    // When each command's outcome was known, and the newest place in the log that anybody knew of by then.
+    // For the time at which each command completed, the highest log position that any client knew of by then.
     let mut known: Vec<(u64, u64)> = calls
         .iter()
         .filter(|call| matches!(call.outcome, Outcome::Answered(_) | Outcome::Rejected(_)))
@@ -30,7 +30,7 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     }
     for (number, call) in calls.iter().enumerate() {
         let Request::Range(request) = &call.request else { continue };
-        let told = match &call.outcome {
+        let reported = match &call.outcome {
             Outcome::Answered(Observed::Range { .. }) | Outcome::Rejected(Error::Compacted | Error::FutureRevision) => {
                 Ok(())
             }
@@ -44,11 +44,11 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
         };
         let first = history.partition_point(|state| state.position <= acknowledged).saturating_sub(1);
         let mut seen = history[first..].iter().filter(|state| state.applied_us <= call.completed_us);
-        if !seen.any(|state| state.accounts.authorize_range(call.caller.as_ref(), request) == told) {
+        if !seen.any(|state| state.accounts.authorize_range(call.caller.as_ref(), request) == reported) {
             return Err(Violation::new(
                 NAME,
                 format!(
-                    "call {number} of {:?} at member {} ({:.6} s to {:.6} s), {request:?}: told {told:?}, which users and \
+                    "call {number} of {:?} at member {} ({:.6} s to {:.6} s), {request:?}: told {reported:?}, which users and \
                      roles never said that it can have seen",
                     call.caller,
                     call.member,
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_right_that_was_taken_away_is_gone() {
+    fn a_revoked_permission_allows_no_read() {
         let answered = || Outcome::Answered(Observed::Range { revision: 1, response: RangeResponse::default() });
         let denied = || Outcome::Rejected(Error::Auth(AuthError::PermissionDenied));
         let revocation = Call {
@@ -125,11 +125,11 @@ mod tests {
             outcome: Outcome::Answered(Observed::Command { revision: 1, body: crate::model::Body::Done }),
             ..read(90, 110, Outcome::Unknown)
         };
-        let judged = |call: Call| check(&log(), &[revocation.clone(), call]);
-        judged(read(20, 30, answered())).unwrap();
-        judged(read(95, 120, answered())).unwrap();
-        judged(read(120, 130, denied())).unwrap();
-        assert!(judged(read(120, 130, answered())).is_err(), "after the acknowledgement");
-        assert!(judged(read(20, 30, denied())).is_err(), "before anybody took it away");
+        let verdict = |call: Call| check(&log(), &[revocation.clone(), call]);
+        verdict(read(20, 30, answered())).unwrap();
+        verdict(read(95, 120, answered())).unwrap();
+        verdict(read(120, 130, denied())).unwrap();
+        assert!(verdict(read(120, 130, answered())).is_err(), "after the acknowledgement");
+        assert!(verdict(read(20, 30, denied())).is_err(), "before anybody took it away");
     }
 }

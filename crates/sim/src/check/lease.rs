@@ -30,7 +30,7 @@ pub fn shortest_us(ttl_s: i64, drift_ppm: u64) -> u64 {
 
 /// Checks all steps of all leases, in the order of the log.
 pub fn check(events: &[LeaseEvent], calls: &[Call], bounds: LeaseBounds) -> Result<(), Violation> {
-    // Since when each living lease counts, and its TTL.
+    // For each live lease, the time of its last grant or renewal, and its TTL.
     let mut running: BTreeMap<i64, (u64, i64)> = BTreeMap::new();
     for event in events {
         match event.step {
@@ -68,42 +68,48 @@ pub fn check(events: &[LeaseEvent], calls: &[Call], bounds: LeaseBounds) -> Resu
             ));
         }
     }
-    remaining(events, calls)?;
-    promises(events, calls, bounds.drift_ppm)
+    check_remaining_ttls(events, calls)?;
+    check_reported_ttls(events, calls, bounds.drift_ppm)
 }
 
 /// One lease from its grant to its end, if it had one.
-struct Life<'a> {
+struct Lifetime<'a> {
     granted: &'a LeaseEvent,
     ended: Option<&'a LeaseEvent>,
 }
 
-/// What the leader says of a lease holds: it lives as long as was said, and one that is said to be gone was gone.
-fn promises(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(), Violation> {
-    let mut lives: BTreeMap<i64, Vec<Life<'_>>> = BTreeMap::new();
+/// Checks the leader's replies: a lease lives at least for the reported time, and a lease that is reported as missing did not
+/// exist.
+fn check_reported_ttls(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(), Violation> {
+    let mut lifetimes: BTreeMap<i64, Vec<Lifetime<'_>>> = BTreeMap::new();
     for event in events {
         match event.step {
-            LeaseStep::Granted(id) => lives.entry(id).or_default().push(Life { granted: event, ended: None }),
+            LeaseStep::Granted(id) => lifetimes.entry(id).or_default().push(Lifetime { granted: event, ended: None }),
             LeaseStep::Revoked(id) | LeaseStep::Expired(id) => {
-                lives.get_mut(&id).and_then(|lives| lives.last_mut()).expect("only living leases end").ended =
-                    Some(event);
+                lifetimes
+                    .get_mut(&id)
+                    .and_then(|lifetimes| lifetimes.last_mut())
+                    .expect("only living leases end")
+                    .ended = Some(event);
             }
             LeaseStep::Renewed(_) => {}
         }
     }
 
     for call in calls {
-        let (Request::LeaseAtLeader { id, .. }, Outcome::Answered(Observed::Remaining(told_ms))) =
+        let (Request::LeaseAtLeader { id, .. }, Outcome::Answered(Observed::Remaining(reported_ms))) =
             (&call.request, &call.outcome)
         else {
             continue;
         };
-        let mut lives = lives.get(id).into_iter().flatten();
-        let is_true = match told_ms {
-            Some(told_ms) => lives.any(|life| keeps(life, call, told_ms * 1000, drift_ppm)),
-            None => !lives.any(|life| {
-                life.granted.applied_us < call.invoked_us
-                    && life.ended.is_none_or(|end| end.proposed_us > call.completed_us)
+        let mut lifetimes = lifetimes.get(id).into_iter().flatten();
+        let is_true = match reported_ms {
+            Some(reported_ms) => {
+                lifetimes.any(|lifetime| lasts_as_reported(lifetime, call, reported_ms * 1000, drift_ppm))
+            }
+            None => !lifetimes.any(|lifetime| {
+                lifetime.granted.applied_us < call.invoked_us
+                    && lifetime.ended.is_none_or(|end| end.proposed_us > call.completed_us)
             }),
         };
         if !is_true {
@@ -113,20 +119,20 @@ fn promises(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(),
     Ok(())
 }
 
-/// Whether this is a lease that existed during the call, and did not expire before the time that was told.
-fn keeps(life: &Life<'_>, call: &Call, told_us: u64, drift_ppm: u64) -> bool {
-    let promised_us = call.invoked_us + told_us - told_us * 2 * drift_ppm / 1_000_000;
+/// Returns whether the lease existed during the call, and did not expire before the reported time.
+fn lasts_as_reported(lifetime: &Lifetime<'_>, call: &Call, reported_us: u64, drift_ppm: u64) -> bool {
+    let promised_us = call.invoked_us + reported_us - reported_us * 2 * drift_ppm / 1_000_000;
     let lasts = |end: &LeaseEvent| {
-        let is_early = matches!(end.step, LeaseStep::Expired(_)) && told_us > 0 && end.proposed_us < promised_us;
+        let is_early = matches!(end.step, LeaseStep::Expired(_)) && reported_us > 0 && end.proposed_us < promised_us;
         end.applied_us >= call.invoked_us && !is_early
     };
-    life.granted.proposed_us <= call.completed_us
-        && told_us <= life.granted.ttl_s as u64 * 1_000_000
-        && life.ended.is_none_or(lasts)
+    lifetime.granted.proposed_us <= call.completed_us
+        && reported_us <= lifetime.granted.ttl_s as u64 * 1_000_000
+        && lifetime.ended.is_none_or(lasts)
 }
 
-/// Nobody is told of more time than the lease was granted.
-fn remaining(events: &[LeaseEvent], calls: &[Call]) -> Result<(), Violation> {
+/// Checks that no reported TTL exceeds the granted TTL.
+fn check_remaining_ttls(events: &[LeaseEvent], calls: &[Call]) -> Result<(), Violation> {
     let mut granted: BTreeMap<i64, i64> = BTreeMap::new();
     for event in events {
         if let LeaseStep::Granted(id) = event.step {
@@ -170,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_never_ends_is_found_unless_the_cluster_was_ill() {
+    fn a_lease_that_never_expires_is_found_in_a_healthy_cluster() {
         let granted = event(LeaseStep::Granted(1), 100);
         assert!(check(&[granted], &[], BOUNDS).is_err());
         check(&[granted], &[], LeaseBounds { healthy_since_us: 2_000_000, ..BOUNDS }).unwrap();

@@ -13,7 +13,7 @@ const NAME: &str = "limits";
 /// Records when members were over their quota.
 #[derive(Default)]
 pub struct LimitsCheck {
-    /// Members that run, and whether nothing fits into what they have applied.
+    /// The running members, each with whether its store is full.
     running: BTreeMap<u64, bool>,
     full_since_us: Option<u64>,
     /// Spans in which all members that ran were full, us.
@@ -24,17 +24,17 @@ impl LimitsCheck {
     /// Records whether a running member is full.
     pub fn observe(&mut self, member: u64, is_full: bool, now_us: u64) {
         if self.running.insert(member, is_full) != Some(is_full) {
-            self.look(now_us);
+            self.update_full_spans(now_us);
         }
     }
 
     /// Records that a member has stopped.
     pub fn ended(&mut self, member: u64, now_us: u64) {
         self.running.remove(&member);
-        self.look(now_us);
+        self.update_full_spans(now_us);
     }
 
-    fn look(&mut self, now_us: u64) {
+    fn update_full_spans(&mut self, now_us: u64) {
         let all_full = !self.running.is_empty() && self.running.values().all(|is_full| *is_full);
         match (all_full, self.full_since_us) {
             (true, None) => self.full_since_us = Some(now_us),
@@ -77,13 +77,13 @@ impl LimitsCheck {
 
     /// Checks the alarm and the cluster version after a long healthy period. `own_version` is the version of all
     /// members.
-    pub fn at_rest(&self, log: &CommittedLog, own_version: &str) -> Result<(), Violation> {
+    pub fn check_settled(&self, log: &CommittedLog, own_version: &str) -> Result<(), Violation> {
         let limits = log.model().limits();
         if limits.is_full() && !self.is_any_full() {
             return Err(Violation::new(NAME, "the alarm for want of space stands, though there is room"));
         }
         let (version, target) = limits.versions();
-        // A cluster goes one step below its members and no further, whatever it was told.
+        // A cluster downgrades at most one minor version below its members, whatever the target is.
         let wanted = match target {
             "" => Some(own_version.to_owned()),
             _ => lower(own_version).filter(|lower| lower == target),

@@ -12,10 +12,9 @@ use quorate_store::error::Error;
 
 const NAME: &str = "linearizability";
 
-/// A call's place: behind everything up to `after`, before everything that has `before` or more. Places are revisions,
-/// and for commands positions in the log too.
+/// The point in the history at which a call took effect: a range of revisions, and for a command also its log position.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct LinearizationPoint {
     invoked_us: u64,
     completed_us: u64,
     /// The smallest revision that a later call may be placed at.
@@ -40,14 +39,14 @@ fn describe(call: &Call, number: usize) -> String {
 
 /// Checks all calls of a run. Calls still under way count as unknown.
 pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
-    let mut places = Vec::with_capacity(calls.len());
+    let mut points = Vec::with_capacity(calls.len());
     for (number, call) in calls.iter().enumerate() {
         let found = match &call.request {
-            Request::Command(_) => command_place(log, call, number)?,
-            Request::Range(_) => read_place(log, call, number)?,
+            Request::Command(_) => command_point(log, call, number)?,
+            Request::Range(_) => read_point(log, call, number)?,
             Request::LeaseRemaining(_) | Request::LeaseAtLeader { .. } => None,
         };
-        places.extend(found.map(|(revision_before, revision_after, position)| Place {
+        points.extend(found.map(|(revision_before, revision_after, position)| LinearizationPoint {
             invoked_us: call.invoked_us,
             completed_us: call.completed_us,
             revision_after,
@@ -56,15 +55,15 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
             call: number,
         }));
     }
-    real_time(calls, places)?;
-    compacted_reads(log, calls)
+    check_real_time_order(calls, points)?;
+    check_reads_at_revisions(log, calls)
 }
 
-type KeyState = Option<(i64, i64, Option<u64>)>;
+type PointBounds = Option<(i64, i64, Option<u64>)>;
 
-fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeyState, Violation> {
+fn command_point(log: &CommittedLog, call: &Call, number: usize) -> Result<PointBounds, Violation> {
     let committed = call.command_id.and_then(|id| log.command(id));
-    let told = match &call.outcome {
+    let reported = match &call.outcome {
         Outcome::Unknown => return Ok(None),
         Outcome::Refused => {
             return match committed {
@@ -90,16 +89,20 @@ fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeySt
         ));
     };
     let expected = committed.result.clone().map(|body| (committed.revision_after, body));
-    if told != expected {
+    if reported != expected {
         return Err(Violation::new(
             NAME,
-            format!("{}: told {told:?}, the log (index {}) says {expected:?}", describe(call, number), committed.index),
+            format!(
+                "{}: told {reported:?}, the log (index {}) says {expected:?}",
+                describe(call, number),
+                committed.index
+            ),
         ));
     }
     Ok(Some((committed.revision_before, committed.revision_after, Some(committed.position))))
 }
 
-fn read_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeyState, Violation> {
+fn read_point(log: &CommittedLog, call: &Call, number: usize) -> Result<PointBounds, Violation> {
     let Request::Range(request) = &call.request else { unreachable!("only ranges come here") };
     let Outcome::Answered(Observed::Range { revision, response }) = &call.outcome else { return Ok(None) };
     if *revision > log.model().revision() || *revision < 1 {
@@ -125,15 +128,15 @@ fn read_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeyState
     Ok((!request.serializable).then_some((*revision, *revision, None)))
 }
 
-fn real_time(calls: &[Call], mut places: Vec<Place>) -> Result<(), Violation> {
-    let mut by_completion = places.clone();
-    by_completion.sort_by_key(|place| (place.completed_us, place.call));
-    places.sort_by_key(|place| (place.invoked_us, place.call));
+fn check_real_time_order(calls: &[Call], mut points: Vec<LinearizationPoint>) -> Result<(), Violation> {
+    let mut by_completion = points.clone();
+    by_completion.sort_by_key(|point| (point.completed_us, point.call));
+    points.sort_by_key(|point| (point.invoked_us, point.call));
     let mut completed = by_completion.iter().peekable();
-    let mut newest: Option<Place> = None;
-    let mut last_command: Option<Place> = None;
-    for place in &places {
-        while let Some(earlier) = completed.next_if(|earlier| earlier.completed_us < place.invoked_us) {
+    let mut newest: Option<LinearizationPoint> = None;
+    let mut last_command: Option<LinearizationPoint> = None;
+    for point in &points {
+        while let Some(earlier) = completed.next_if(|earlier| earlier.completed_us < point.invoked_us) {
             if newest.is_none_or(|newest| earlier.revision_after > newest.revision_after) {
                 newest = Some(*earlier);
             }
@@ -141,31 +144,31 @@ fn real_time(calls: &[Call], mut places: Vec<Place>) -> Result<(), Violation> {
                 last_command = Some(*earlier);
             }
         }
-        let wrong = |earlier: &Place| {
+        let wrong = |earlier: &LinearizationPoint| {
             Violation::new(
                 NAME,
                 format!(
                     "ended at revision {} before the other began, which took place at revision {}: {} // {}",
                     earlier.revision_after,
-                    place.revision_before,
+                    point.revision_before,
                     describe(&calls[earlier.call], earlier.call),
-                    describe(&calls[place.call], place.call),
+                    describe(&calls[point.call], point.call),
                 ),
             )
         };
-        if let Some(earlier) = newest.filter(|earlier| earlier.revision_after > place.revision_before) {
+        if let Some(earlier) = newest.filter(|earlier| earlier.revision_after > point.revision_before) {
             return Err(wrong(&earlier));
         }
-        if let Some(earlier) = last_command.filter(|last| place.position.is_some() && last.position > place.position) {
+        if let Some(earlier) = last_command.filter(|last| point.position.is_some() && last.position > point.position) {
             return Err(wrong(&earlier));
         }
     }
     Ok(())
 }
 
-/// Reads at a revision: "compacted" needs a compaction above it, "future" must not hide what had happened already, and
-/// behind an acknowledged compaction nobody is served from below it.
-fn compacted_reads(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
+/// Checks reads at a revision. "Compacted" requires a compaction above that revision, "future revision" is wrong for a revision
+/// that a client had already seen, and no linearizable read may succeed below an acknowledged compaction.
+fn check_reads_at_revisions(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     let mut acknowledged: Vec<(u64, i64)> = Vec::new();
     let mut known: Vec<(u64, i64)> = Vec::new();
     for call in calls {
@@ -202,7 +205,7 @@ fn compacted_reads(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> 
                 !request.serializable
                     && highest_before(&known, call.invoked_us).is_some_and(|revision| revision >= request.revision)
             }
-            // That is for `access` to judge.
+            // The `access` checker covers these.
             Outcome::Rejected(Error::Auth(_)) => false,
             Outcome::Rejected(_) => true,
             Outcome::Answered(_) => {

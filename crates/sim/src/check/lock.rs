@@ -46,16 +46,16 @@ pub fn check(
 ) -> Result<(), Violation> {
     for (number, later) in tenures.iter().enumerate() {
         let overlap = |earlier: &&Tenure| earlier.client != later.client && earlier.until_us > later.from_us;
-        // Who got it first may hear of it last.
+        // The client that got the lock first may receive its reply last.
         let is_lost = |earlier: &&Tenure| {
             let first: &Tenure = if earlier.token < later.token { earlier } else { later };
-            earlier.token != later.token && was_taken_away(log, calls, key, first)
+            earlier.token != later.token && was_deleted_by_another_client(log, calls, key, first)
         };
         if let Some(earlier) = tenures[..number].iter().filter(overlap).find(|earlier| !is_lost(earlier)) {
             return Err(Violation::new(NAME, format!("two clients hold it at once: {earlier:?} and {later:?}")));
         }
     }
-    tokens_rise(log, calls, writes)
+    check_token_order(log, calls, writes)
 }
 
 fn committed<'a>(log: &'a CommittedLog, call: &Call) -> Option<&'a Committed> {
@@ -63,7 +63,7 @@ fn committed<'a>(log: &'a CommittedLog, call: &Call) -> Option<&'a Committed> {
 }
 
 /// Whether the log shows that another client ended a holder's key, by name or by its lease.
-fn was_taken_away(log: &CommittedLog, calls: &[Call], key: &[u8], tenure: &Tenure) -> bool {
+fn was_deleted_by_another_client(log: &CommittedLog, calls: &[Call], key: &[u8], tenure: &Tenure) -> bool {
     let ends_it = |event: &quorate_proto::mvccpb::Event| {
         let is_of_token = |record: &quorate_proto::mvccpb::KeyValue| {
             record.key.starts_with(key) && record.create_revision == tenure.token
@@ -81,8 +81,8 @@ fn was_taken_away(log: &CommittedLog, calls: &[Call], key: &[u8], tenure: &Tenur
     })
 }
 
-/// Behind a write with a token none with an older one takes effect, whether its client heard of it or not.
-fn tokens_rise(log: &CommittedLog, calls: &[Call], writes: &[GuardedWrite]) -> Result<(), Violation> {
+/// Checks that no write with an older fencing token takes effect after one with a newer token, even if its client got no reply.
+fn check_token_order(log: &CommittedLog, calls: &[Call], writes: &[GuardedWrite]) -> Result<(), Violation> {
     let in_effect = |write: &GuardedWrite| {
         let found = committed(log, &calls[write.call])?;
         let Ok(Body::Txn(response)) = &found.result else { return None };
@@ -150,7 +150,7 @@ mod tests {
         assert!(check(&log(), &deleted_by(1), KEY, &tenures(51), &[]).is_err());
         assert!(check(&log(), &deleted_by(CLEANER), KEY, &tenures(51), &[]).is_err());
         check(&log(), &deleted_by(3), KEY, &tenures(51), &[]).unwrap();
-        // Who has the lock still, and whom nobody took it from.
+        // Nobody has deleted the key of this holder.
         let last = [Tenure { client: 1, token: 4, from_us: 10, until_us: 90 }, tenures(0)[1]];
         assert!(check(&log(), &deleted_by(3), KEY, &last, &[]).is_err());
     }

@@ -78,8 +78,8 @@ struct Entry {
 pub struct CommittedLog {
     /// By index, from 1 on.
     entries: Vec<Entry>,
-    /// By index and term: what was seen last in a write to any log, and when first, us. A sole voter that forgot in a crash what
-    /// nobody was promised may fill the same place again.
+    /// For each index and term, the data that a member last wrote there, and the time of its first write, us. A sole voter that
+    /// loses an unacknowledged entry in a crash may reuse the index and term.
     proposed: BTreeMap<(u64, u64), (Bytes, u64)>,
     model: Model,
     commands: BTreeMap<u64, Committed>,
@@ -164,14 +164,14 @@ impl CommittedLog {
         for command in &batch.commands {
             let revision_before = self.model.revision();
             let compact_before = self.model.compact_revision();
-            let accounts_before = self.model.accounts().mark();
+            let accounts_before = self.model.accounts().version();
             let result = self.model.apply(command, entry.term);
             if let Some(Operation::Alarm(_)) = command.operation {
                 self.keep_members();
             }
             self.positions += 1;
             let position = self.positions;
-            if self.model.accounts().mark() != accounts_before {
+            if self.model.accounts().version() != accounts_before {
                 if self.accounts.is_empty() {
                     self.accounts.push(AccountsAt { position: 0, applied_us: 0, accounts: Accounts::default() });
                 }

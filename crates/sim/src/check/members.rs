@@ -10,21 +10,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One member.
 #[derive(Clone, Debug)]
-struct Known {
+struct MemberState {
     urls: Vec<String>,
-    learns: bool,
+    is_learner: bool,
 }
 
 /// The membership at one log index.
 #[derive(Clone, Debug, Default)]
 pub struct MembersModel {
-    known: BTreeMap<u64, Known>,
-    out: BTreeSet<u64>,
-    /// Learners that are to take a voter's place by themselves.
-    places: BTreeMap<u64, u64>,
+    known: BTreeMap<u64, MemberState>,
+    removed: BTreeSet<u64>,
+    /// For each learner that is to replace a voter automatically, the voter's id.
+    replacements: BTreeMap<u64, u64>,
     /// Every replica that was ever added.
     replicas: BTreeSet<u64>,
-    /// Between the two entries of a replacement: who came, and who is about to go.
+    /// During a joint configuration, the incoming and the outgoing voter.
     joint: Option<(u64, u64)>,
 }
 
@@ -36,7 +36,8 @@ pub fn url_of(id: u64) -> String {
 impl MembersModel {
     /// Creates the initial membership, with voters numbered from 1.
     pub fn first(voters: usize) -> Self {
-        let known = (1..=voters as u64).map(|id| (id, Known { urls: vec![url_of(id)], learns: false })).collect();
+        let known =
+            (1..=voters as u64).map(|id| (id, MemberState { urls: vec![url_of(id)], is_learner: false })).collect();
         Self { known, ..Self::default() }
     }
 
@@ -57,13 +58,13 @@ impl MembersModel {
 
     /// Returns each member's id, and whether it is a learner.
     pub fn list(&self) -> Vec<(u64, bool)> {
-        self.known.iter().map(|(id, known)| (*id, known.learns)).collect()
+        self.known.iter().map(|(id, known)| (*id, known.is_learner)).collect()
     }
 
     /// Returns the membership as Raft's configuration.
     pub fn conf_state(&self) -> ConfState {
-        let of = |learns: bool| {
-            self.known.iter().filter(move |(_, known)| known.learns == learns).map(|(id, _)| *id).collect()
+        let of = |is_learner: bool| {
+            self.known.iter().filter(move |(_, known)| known.is_learner == is_learner).map(|(id, _)| *id).collect()
         };
         let all = ConfState { voters: of(false), learners: of(true), ..ConfState::default() };
         match self.joint {
@@ -84,19 +85,19 @@ impl MembersModel {
     pub fn leave(&mut self) -> bool {
         let Some((_, old)) = self.joint.take() else { return false };
         self.known.remove(&old);
-        self.out.insert(old);
+        self.removed.insert(old);
         true
     }
 
     fn votes(&self, id: u64) -> bool {
-        self.known.get(&id).is_some_and(|known| !known.learns)
+        self.known.get(&id).is_some_and(|known| !known.is_learner)
     }
 
     /// Applies a change, or returns the error that the store must give.
     pub fn apply(&mut self, change: &MemberChange) -> Result<(), Error> {
         let wanted = change.member.clone().unwrap_or_default();
         let (id, urls) = (wanted.id, wanted.peer_ur_ls);
-        if self.out.contains(&id) || (change.action() != Action::Add && !self.has(id)) {
+        if self.removed.contains(&id) || (change.action() != Action::Add && !self.has(id)) {
             return Err(Error::MemberNotFound);
         }
         let may_share = |other: u64| other == id || change.rejoins && other == change.replaces;
@@ -108,7 +109,7 @@ impl MembersModel {
             Action::Add if self.has(id) => return Err(Error::MemberExists),
             Action::Add | Action::Update if taken => return Err(Error::PeerUrlExists),
             Action::Add => {
-                let learners = self.known.iter().filter(|(id, known)| known.learns && !self.replicas.contains(id));
+                let learners = self.known.iter().filter(|(id, known)| known.is_learner && !self.replicas.contains(id));
                 let learners = learners.count() as u64;
                 if wanted.is_replica {
                     self.replicas.insert(id);
@@ -120,34 +121,34 @@ impl MembersModel {
                         return Err(Error::MemberNotFound);
                     }
                     let taken = |(learner, place): (&u64, &u64)| {
-                        *place == change.replaces && self.known.get(learner).is_some_and(|known| known.learns)
+                        *place == change.replaces && self.known.get(learner).is_some_and(|known| known.is_learner)
                     };
-                    if self.places.iter().any(taken) {
+                    if self.replacements.iter().any(taken) {
                         return Err(Error::TooManyLearners);
                     }
-                    self.places.insert(id, change.replaces);
+                    self.replacements.insert(id, change.replaces);
                 }
-                self.known.insert(id, Known { urls, learns: wanted.is_learner });
+                self.known.insert(id, MemberState { urls, is_learner: wanted.is_learner });
             }
             Action::Promote if self.replicas.contains(&id) => return Err(Error::MemberIsReplica),
-            Action::Promote if change.replaces != 0 && self.known[&id].learns => {
+            Action::Promote if change.replaces != 0 && self.known[&id].is_learner => {
                 if !self.votes(change.replaces) {
                     return Err(Error::MemberNotFound);
                 }
-                self.known.get_mut(&id).expect("looked at above").learns = false;
+                self.known.get_mut(&id).expect("looked at above").is_learner = false;
                 self.joint = Some((id, change.replaces));
             }
             Action::Update | Action::Promote | Action::Remove => {
-                let voters = self.known.values().filter(|known| !known.learns).count();
+                let voters = self.known.values().filter(|known| !known.is_learner).count();
                 let known = self.known.get_mut(&id).expect("looked at above");
                 match change.action() {
                     Action::Update => known.urls = urls,
-                    Action::Promote if known.learns => known.learns = false,
+                    Action::Promote if known.is_learner => known.is_learner = false,
                     Action::Promote => return Err(Error::MemberNotLearner),
-                    _ if !known.learns && voters == 1 => return Err(Error::NotEnoughStartedMembers),
+                    _ if !known.is_learner && voters == 1 => return Err(Error::NotEnoughStartedMembers),
                     _ => {
                         self.known.remove(&id);
-                        self.out.insert(id);
+                        self.removed.insert(id);
                     }
                 }
             }

@@ -9,7 +9,7 @@ const NAME: &str = "state";
 /// Digests seen so far.
 #[derive(Default)]
 pub struct StateCheck {
-    /// By applied index: who was seen first there, and with which digest.
+    /// For each applied index, the first member that was observed there, and its digest.
     digests: BTreeMap<u64, (u64, u64)>,
 }
 

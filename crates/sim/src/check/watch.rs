@@ -11,7 +11,7 @@ use quorate_store::watch::WatchSpec;
 
 const NAME: &str = "watch";
 
-/// Something a watcher was told.
+/// A message that a watcher received.
 #[derive(Clone, Debug)]
 pub enum Delivered {
     /// Events, and the revision up to which the watcher has everything.
@@ -33,7 +33,7 @@ pub struct WatchTrack {
     /// The watcher's request. `start_revision` is the first revision that it must get.
     pub spec: WatchSpec,
     /// The replies that the watcher got, in order.
-    pub told: Vec<Delivered>,
+    pub messages: Vec<Delivered>,
     /// Whether it must have everything by the end of the run.
     pub complete: bool,
 }
@@ -49,8 +49,8 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
     let compacted_at_last = log.compactions().last().map_or(0, |compaction| compaction.revision);
     // The first revision that is still owed.
     let mut next = track.spec.start_revision;
-    for told in &track.told {
-        match told {
+    for delivered in &track.messages {
+        match delivered {
             Delivered::Events { revision, events } => {
                 let mut rest = &events[..];
                 while let Some(first) = rest.first() {
@@ -58,7 +58,7 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
                     if main < next {
                         return Err(wrong(format!("an event of revision {main} comes again or late, {next} is next")));
                     }
-                    if let Some(missing) = owed_before(log, track, next, main) {
+                    if let Some(missing) = first_missing_revision(log, track, next, main) {
                         return Err(wrong(format!("revision {missing} was left out before {main}")));
                     }
                     let expected = expected_at(log, track, main);
@@ -74,14 +74,15 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
                     rest = &rest[expected.len()..];
                     next = main + 1;
                 }
-                next = claimed(log, track, next, *revision).map_err(wrong)?;
+                next = check_progress(log, track, next, *revision).map_err(wrong)?;
             }
             Delivered::Progress(revision) => {
-                // A client goes on from there after a break: it would get events again, or some it never asked for.
+                // A client resumes from this revision after a reconnect, so it would get repeated events, or events before its
+                // start revision.
                 if revision + 1 < next {
                     return Err(wrong(format!("progress to {revision} is told, {next} is next")));
                 }
-                next = claimed(log, track, next, *revision).map_err(wrong)?;
+                next = check_progress(log, track, next, *revision).map_err(wrong)?;
             }
             Delivered::Compacted(revision) => {
                 if compacted_at_last < next.max(*revision) {
@@ -92,26 +93,26 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
         }
     }
     if track.complete
-        && let Some(missing) = owed_before(log, track, next, log.model().revision() + 1)
+        && let Some(missing) = first_missing_revision(log, track, next, log.model().revision() + 1)
     {
         return Err(wrong(format!("revision {missing} never came")));
     }
     Ok(())
 }
 
-/// The watcher claims to have everything up to a revision: whether it does, and what is next then.
-fn claimed(log: &CommittedLog, track: &WatchTrack, next: i64, revision: i64) -> Result<i64, String> {
+/// Checks that the watcher has received all events up to `revision`, and returns the next revision that it must get.
+fn check_progress(log: &CommittedLog, track: &WatchTrack, next: i64, revision: i64) -> Result<i64, String> {
     if revision > log.model().revision() {
         return Err(format!("revision {revision} is claimed, which never was"));
     }
-    match owed_before(log, track, next, revision + 1) {
+    match first_missing_revision(log, track, next, revision + 1) {
         Some(missing) => Err(format!("revision {revision} is claimed, but {missing} did not come")),
         None => Ok(next.max(revision + 1)),
     }
 }
 
 /// The first revision of `[from, before)` with an event for the watcher.
-fn owed_before(log: &CommittedLog, track: &WatchTrack, from: i64, before: i64) -> Option<i64> {
+fn first_missing_revision(log: &CommittedLog, track: &WatchTrack, from: i64, before: i64) -> Option<i64> {
     log.model()
         .events_from(from)
         .take_while(|(revision, _)| *revision < before)
@@ -181,8 +182,8 @@ mod tests {
         Delivered::Events { revision: *revisions.last().unwrap(), events }
     }
 
-    fn check_deliveries(told: Vec<Delivered>) -> Result<(), Violation> {
-        check(&log(), &WatchTrack { spec: spec(), told, complete: true })
+    fn check_deliveries(messages: Vec<Delivered>) -> Result<(), Violation> {
+        check(&log(), &WatchTrack { spec: spec(), messages, complete: true })
     }
 
     #[test]
@@ -235,9 +236,11 @@ mod tests {
     fn filters_and_ranges_leave_out_what_they_say() {
         let log = log();
         let narrow = WatchSpec { range: KeyRange::new("c".into(), "".into()), ..spec() };
-        check(&log, &WatchTrack { spec: narrow.clone(), told: vec![events(&log, &[5])], complete: true }).unwrap();
-        assert!(check(&log, &WatchTrack { spec: narrow, told: vec![events(&log, &[2, 5])], complete: true }).is_err());
+        check(&log, &WatchTrack { spec: narrow.clone(), messages: vec![events(&log, &[5])], complete: true }).unwrap();
+        assert!(
+            check(&log, &WatchTrack { spec: narrow, messages: vec![events(&log, &[2, 5])], complete: true }).is_err()
+        );
         let filtered = WatchSpec { no_put: true, ..spec() };
-        check(&log, &WatchTrack { spec: filtered, told: vec![Delivered::Progress(5)], complete: true }).unwrap();
+        check(&log, &WatchTrack { spec: filtered, messages: vec![Delivered::Progress(5)], complete: true }).unwrap();
     }
 }

@@ -69,7 +69,7 @@ fn covered(grants: &[&Grant], key: &[u8], range_end: &[u8]) -> bool {
 
 impl Accounts {
     /// Returns a value that differs after every change.
-    pub fn mark(&self) -> (bool, u64) {
+    pub fn version(&self) -> (bool, u64) {
         (self.enabled, self.revision)
     }
 
@@ -191,26 +191,26 @@ impl Accounts {
         }
         let is_permitted = match operation {
             Operation::Put(request) => {
-                let user = self.holder(caller)?;
-                self.is_root(user) || self.puts(user, request, leases)
+                let user = self.user_with_current_grants(caller)?;
+                self.is_root(user) || self.may_put(user, request, leases)
             }
             Operation::DeleteRange(request) => {
-                let user = self.holder(caller)?;
+                let user = self.user_with_current_grants(caller)?;
                 self.is_root(user)
-                    || (self.may(user, Way::Write, &request.key, &request.range_end)
-                        && (!request.prev_kv || self.may(user, Way::Read, &request.key, &request.range_end)))
+                    || (self.may(user, Access::Write, &request.key, &request.range_end)
+                        && (!request.prev_kv || self.may(user, Access::Read, &request.key, &request.range_end)))
             }
             Operation::Txn(request) => {
-                let user = self.holder(caller)?;
-                self.is_root(user) || self.transacts(user, request, leases)
+                let user = self.user_with_current_grants(caller)?;
+                self.is_root(user) || self.may_run_txn(user, request, leases)
             }
             Operation::LeaseGrant(_) => self.user(caller).map(|_| true)?,
             Operation::LeaseRevoke(LeaseRevokeRequest { id }) | Operation::LeaseRenew(LeaseRenew { id }) => {
                 let is_root = self.is_root(self.user(caller)?);
                 match leases.get(id).map(|lease| &lease.keys).filter(|keys| !is_root && !keys.is_empty()) {
                     Some(keys) => {
-                        let user = self.holder(caller)?;
-                        keys.iter().all(|key| self.may(user, Way::Write, key, &[]))
+                        let user = self.user_with_current_grants(caller)?;
+                        keys.iter().all(|key| self.may(user, Access::Write, key, &[]))
                     }
                     None => true,
                 }
@@ -232,7 +232,7 @@ impl Accounts {
                 let user = self.users.get(&caller.user).ok_or(AuthError::UserNotFound)?;
                 self.is_root(same_identity(user, caller)?)
             }
-            // What members do among themselves.
+            // The members' internal commands need no permission.
             _ => true,
         };
         if is_permitted { Ok(()) } else { Err(AuthError::PermissionDenied) }
@@ -243,8 +243,8 @@ impl Accounts {
         if !self.enabled {
             return Ok(());
         }
-        let user = self.holder(caller)?;
-        let is_permitted = self.is_root(user) || self.may(user, Way::Read, &request.key, &request.range_end);
+        let user = self.user_with_current_grants(caller)?;
+        let is_permitted = self.is_root(user) || self.may(user, Access::Read, &request.key, &request.range_end);
         if is_permitted { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
@@ -257,7 +257,7 @@ impl Accounts {
         }
     }
 
-    fn holder(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
+    fn user_with_current_grants(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
         let user = self.user(caller)?;
         let is_old = caller.is_some_and(|caller| caller.auth_revision < user.grants_revision);
         if is_old { Err(AuthError::AuthOldRevision) } else { Ok(user) }
@@ -267,39 +267,39 @@ impl Accounts {
         user.roles.contains(ROOT)
     }
 
-    fn may(&self, user: &User, way: Way, key: &[u8], range_end: &[u8]) -> bool {
+    fn may(&self, user: &User, access: Access, key: &[u8], range_end: &[u8]) -> bool {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let grants: Vec<&Grant> =
-            roles.flatten().filter(|grant| if way == Way::Read { grant.2 } else { grant.3 }).collect();
+            roles.flatten().filter(|grant| if access == Access::Read { grant.2 } else { grant.3 }).collect();
         covered(&grants, key, range_end)
     }
 
-    /// Whoever hangs a key on a lease decides over its other keys, too.
-    fn puts(&self, user: &User, request: &PutRequest, leases: &BTreeMap<i64, Lease>) -> bool {
+    /// Attaching a key to a lease requires write permission for the lease's other keys, too.
+    fn may_put(&self, user: &User, request: &PutRequest, leases: &BTreeMap<i64, Lease>) -> bool {
         let attached = leases.get(&request.lease).map(|lease| &lease.keys).into_iter().flatten();
-        self.may(user, Way::Write, &request.key, &[])
-            && (!request.prev_kv || self.may(user, Way::Read, &request.key, &[]))
-            && attached.into_iter().all(|key| self.may(user, Way::Write, key, &[]))
+        self.may(user, Access::Write, &request.key, &[])
+            && (!request.prev_kv || self.may(user, Access::Read, &request.key, &[]))
+            && attached.into_iter().all(|key| self.may(user, Access::Write, key, &[]))
     }
 
-    fn transacts(&self, user: &User, request: &TxnRequest, leases: &BTreeMap<i64, Lease>) -> bool {
-        let reads = |key: &[u8], range_end: &[u8]| self.may(user, Way::Read, key, range_end);
+    fn may_run_txn(&self, user: &User, request: &TxnRequest, leases: &BTreeMap<i64, Lease>) -> bool {
+        let reads = |key: &[u8], range_end: &[u8]| self.may(user, Access::Read, key, range_end);
         let operations = request.success.iter().chain(&request.failure);
         request.compare.iter().all(|compare| reads(&compare.key, &compare.range_end))
             && operations.filter_map(|operation| operation.request.as_ref()).all(|operation| match operation {
                 Request::RequestRange(range) => reads(&range.key, &range.range_end),
-                Request::RequestPut(put) => self.puts(user, put, leases),
+                Request::RequestPut(put) => self.may_put(user, put, leases),
                 Request::RequestDeleteRange(delete) => {
-                    self.may(user, Way::Write, &delete.key, &delete.range_end)
+                    self.may(user, Access::Write, &delete.key, &delete.range_end)
                         && (!delete.prev_kv || reads(&delete.key, &delete.range_end))
                 }
-                Request::RequestTxn(nested) => self.transacts(user, nested, leases),
+                Request::RequestTxn(nested) => self.may_run_txn(user, nested, leases),
             })
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Access {
     Read,
     Write,
 }

@@ -24,8 +24,8 @@ const ROOT: &str = "root";
 /// Whom clients log in as, one after the other.
 const USERS: [&str; 4] = ["u0", "u1", "u2", ROOT];
 const ROLES: [&str; 3] = ["r0", "r1", "r2"];
-/// How often the administrator looks whether there is still something to do once the faults are over, us.
-const LOOK_US: u64 = 20_000;
+/// How often the administrator checks for a full store after the faults have ended, us.
+const POLL_US: u64 = 20_000;
 
 /// The administrator's state.
 pub(super) struct Administrator {
@@ -113,7 +113,7 @@ impl Administrator {
     }
 
     /// Deletes everything, then compacts it away.
-    fn make_room(&mut self, revision: i64) -> Operation {
+    fn free_space(&mut self, revision: i64) -> Operation {
         let everything = Bytes::from_static(&[0]);
         self.has_deleted = !self.has_deleted;
         match self.has_deleted {
@@ -131,16 +131,16 @@ impl World {
     /// Makes the administrator's next call.
     pub(super) fn administrator_turn(&mut self) {
         let revision = self.log.model().revision();
-        let is_tight = self.is_tight();
+        let is_near_quota = self.is_near_quota();
         let is_chaos = self.phase == Phase::Chaos;
         let keys = self.scenario.keys;
         let administrator = &mut self.administrator;
         let operation = match is_chaos {
-            true if is_tight && administrator.random.coin() => administrator.make_room(revision),
+            true if is_near_quota && administrator.random.coin() => administrator.free_space(revision),
             true => administrator.next(keys, revision),
-            false if is_tight => administrator.make_room(revision),
+            false if is_near_quota => administrator.free_space(revision),
             false => {
-                self.after(LOOK_US, Event::AdministratorTurn);
+                self.schedule_after(POLL_US, Event::AdministratorTurn);
                 return;
             }
         };
@@ -149,12 +149,12 @@ impl World {
     }
 
     /// Continues after the administrator's call has ended.
-    pub(super) fn administrator_goes_on(&mut self) {
+    pub(super) fn schedule_administrator(&mut self) {
         let after_us = match self.phase {
             Phase::Chaos => self.administrator.random.duration_us(self.scenario.think_us),
             _ => 1_000,
         };
-        self.after(after_us, Event::AdministratorTurn);
+        self.schedule_after(after_us, Event::AdministratorTurn);
     }
 
     /// Returns the user for a client's request, and logs the client in if necessary.
@@ -169,7 +169,7 @@ impl World {
         Some(self.administrator.logins.entry(client).or_insert_with(login).clone())
     }
 
-    /// A client was turned away: it logs in again before it asks the next time.
+    /// Drops a client's login after an auth error, so that it logs in again before its next request.
     pub(super) fn logout(&mut self, client: usize) {
         self.administrator.logins.remove(&client);
     }

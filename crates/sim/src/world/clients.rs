@@ -1,4 +1,4 @@
-//! Clients: each asks one thing at a time, of any member, and gives up after a while.
+//! Simulates clients. Each has one request in flight at a time, to any member, and gives up after a timeout.
 
 use super::administrator::ADMINISTRATOR;
 use super::locks::LOCK_CLIENTS;
@@ -60,8 +60,8 @@ impl World {
     /// Sends a client's request to a member, and returns the number of the call.
     pub(super) fn invoke(&mut self, client: usize, member: usize, request: Request) -> usize {
         let call = self.calls.len();
-        self.trace.note(self.now_us, "call", &[call as u64, client as u64, member as u64 + 1]);
-        self.trace.say(self.now_us, || format!("call {call}: {request:?}"));
+        self.trace.record(self.now_us, "call", &[call as u64, client as u64, member as u64 + 1]);
+        self.trace.print(self.now_us, || format!("call {call}: {request:?}"));
         self.calls.push(Call {
             client,
             member: member as u64 + 1,
@@ -74,21 +74,21 @@ impl World {
         });
         self.open_calls.insert(call);
         if let Some(delay_us) = self.net.client_delay_us() {
-            self.after(delay_us, Event::RequestArrives { call, member });
+            self.schedule_after(delay_us, Event::RequestArrives { call, member });
         }
-        self.after(self.scenario.timeout_us, Event::CallTimeout { call });
+        self.schedule_after(self.scenario.timeout_us, Event::CallTimeout { call });
         call
     }
 
     pub(super) fn request_arrives(&mut self, call: usize, member: usize) {
-        self.trace.note(self.now_us, "request", &[call as u64, member as u64 + 1]);
+        self.trace.record(self.now_us, "request", &[call as u64, member as u64 + 1]);
         if self.machines[member].process.is_none() {
             // Nobody listens: the connection is refused.
-            self.answer(call, Outcome::Refused);
+            self.reply(call, Outcome::Refused);
             return;
         }
         if self.machines[member].process.as_ref().is_some_and(|process| process.apply_loop.is_quarantined()) {
-            self.answer(call, Outcome::Refused);
+            self.reply(call, Outcome::Refused);
             return;
         }
         if self.options.admin {
@@ -97,13 +97,13 @@ impl World {
         let renews_in_memory = self.process(member).reader.cluster().feature_level() >= FeatureLevel::V0_3;
         match self.calls[call].request.clone() {
             Request::Command(Operation::LeaseRenew(renew)) if renews_in_memory => {
-                self.ask_lease(member, call, renew.id, true)
+                self.request_lease(member, call, renew.id, true)
             }
             Request::LeaseAtLeader { .. } => unreachable!("only members make these"),
             Request::Command(_) => self.admit(call, member),
             Request::Range(request) if request.serializable => self.serve_range(member, call, &request),
-            Request::Range(request) => self.ask_to_read(member, call, request),
-            Request::LeaseRemaining(id) => self.ask_lease(member, call, id, false),
+            Request::Range(request) => self.request_read_index(member, call, request),
+            Request::LeaseRemaining(id) => self.request_lease(member, call, id, false),
         }
     }
 
@@ -121,17 +121,17 @@ impl World {
     }
 
     /// Sends a member's reply to the client.
-    pub(super) fn answer(&mut self, call: usize, outcome: Outcome) {
+    pub(super) fn reply(&mut self, call: usize, outcome: Outcome) {
         if let Some(delay_us) = self.net.client_delay_us() {
-            self.after(delay_us, Event::AnswerArrives { call, outcome });
+            self.schedule_after(delay_us, Event::ReplyArrives { call, outcome });
         }
     }
 
-    pub(super) fn answer_arrives(&mut self, number: usize, outcome: Outcome) {
+    pub(super) fn reply_arrives(&mut self, number: usize, outcome: Outcome) {
         if !self.open_calls.remove(&number) {
             return;
         }
-        self.trace.say(self.now_us, || format!("call {number} ends: {outcome:?}"));
+        self.trace.print(self.now_us, || format!("call {number} ends: {outcome:?}"));
         let (kind, revision) = match &outcome {
             Outcome::Answered(Observed::Command { revision, .. } | Observed::Range { revision, .. }) => (1, *revision),
             Outcome::Answered(Observed::Remaining(_)) => (2, 0),
@@ -139,7 +139,7 @@ impl World {
             Outcome::Refused => (4, 0),
             Outcome::Unknown => (5, 0),
         };
-        self.trace.note(self.now_us, "answer", &[number as u64, kind, revision as u64]);
+        self.trace.record(self.now_us, "answer", &[number as u64, kind, revision as u64]);
         let call = &mut self.calls[number];
         call.completed_us = self.now_us;
         call.outcome = outcome;
@@ -158,10 +158,10 @@ impl World {
 
     pub(super) fn call_timeout(&mut self, number: usize) {
         if self.open_calls.remove(&number) {
-            self.trace.note(self.now_us, "timeout", &[number as u64]);
+            self.trace.record(self.now_us, "timeout", &[number as u64]);
             let (client, member) = (self.calls[number].client, self.calls[number].member);
             if number.is_multiple_of(2) {
-                self.give_up(member as usize - 1, number);
+                self.abandon_call(member as usize - 1, number);
             }
             self.next_turn(client, member);
         }
@@ -172,20 +172,20 @@ impl World {
             return;
         }
         if client == ADMINISTRATOR {
-            return self.administrator_goes_on();
+            return self.schedule_administrator();
         }
         if client >= LOCK_CLIENTS {
-            return self.lock_client_goes_on(client - LOCK_CLIENTS);
+            return self.handle_lock_reply(client - LOCK_CLIENTS);
         }
         if client >= self.clients.len() {
             // A probe goes on until its member serves.
             if !self.live_check.is_served(member) {
-                self.after(10_000, Event::Probe { member: member as usize - 1 });
+                self.schedule_after(10_000, Event::Probe { member: member as usize - 1 });
             }
             return;
         }
         let delay_us = self.clients[client].random.duration_us(self.scenario.think_us);
-        self.after(delay_us, Event::ClientTurn { client });
+        self.schedule_after(delay_us, Event::ClientTurn { client });
     }
 
     /// Sends a write through a member, to check that it serves after the faults.

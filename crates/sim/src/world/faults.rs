@@ -1,6 +1,6 @@
 //! Injects faults: chooses the kind, the victim and the duration of each.
 
-use super::member::End;
+use super::member::StopReason;
 use super::{Event, Pause, Phase, THREADS, World};
 use crate::net::NetFaults;
 use crate::scenario::{FAULTS, Fault};
@@ -16,20 +16,20 @@ impl World {
         self.counts.faults += 1;
         let fault = FAULTS[self.fault_random.weighted(&self.scenario.fault_weights)];
         let member = self.fault_random.below(self.machines.len() as u64) as usize;
-        self.trace.note(self.now_us, "fault", &[fault as u64, member as u64 + 1]);
-        self.trace.say(self.now_us, || format!("{fault:?} (member {})", member + 1));
-        self.strike(fault, member);
+        self.trace.record(self.now_us, "fault", &[fault as u64, member as u64 + 1]);
+        self.trace.print(self.now_us, || format!("{fault:?} (member {})", member + 1));
+        self.inject_fault(fault, member);
         let after_us = self.fault_random.duration_us(self.scenario.fault_every_us);
-        self.after(after_us, Event::Fault);
+        self.schedule_after(after_us, Event::Fault);
     }
 
-    fn strike(&mut self, fault: Fault, member: usize) {
+    fn inject_fault(&mut self, fault: Fault, member: usize) {
         match fault {
-            Fault::Kill => self.end(member, End::Killed(Loss::Nothing)),
-            Fault::PowerLoss => self.end(member, End::Killed(Loss::Unsynced)),
+            Fault::Kill => self.stop_process(member, StopReason::Killed(Loss::Nothing)),
+            Fault::PowerLoss => self.stop_process(member, StopReason::Killed(Loss::Unsynced)),
             Fault::PowerLossOfAll => self.power_loss_of_all(),
             Fault::Partition => {
-                self.net.join_all();
+                self.net.heal_partitions();
                 let members = self.machines.len();
                 let side = self.fault_random.bits();
                 for from in 0..members {
@@ -53,7 +53,7 @@ impl World {
                     }
                 }
             }
-            Fault::Join => self.net.join_all(),
+            Fault::Join => self.net.heal_partitions(),
             Fault::Pause => {
                 if self.machines[member].process.is_some() && self.machines[member].paused.is_none() {
                     let pause = match self.options.threads {
@@ -62,13 +62,13 @@ impl World {
                     };
                     self.machines[member].paused = Some(pause);
                     let after_us = self.fault_random.duration_us(self.scenario.down_us);
-                    self.after(after_us, Event::Resume { member });
+                    self.schedule_after(after_us, Event::Resume { member });
                 }
             }
             Fault::SlowDisk => {
                 self.machines[member].disk_slowness = *self.fault_random.pick(&[10, 100]);
                 let after_us = self.fault_random.duration_us(self.scenario.down_us);
-                self.after(after_us, Event::DiskRecovers { member });
+                self.schedule_after(after_us, Event::DiskRecovers { member });
             }
             Fault::FailingDisk => {
                 let operations = self.fault_random.below(60);
@@ -88,12 +88,12 @@ impl World {
                     self.tell(leader, Input::TransferLeader { to });
                 }
             }
-            Fault::Stop => self.end(member, End::Stopped),
+            Fault::Stop => self.stop_process(member, StopReason::Stopped),
             Fault::BreakConnection => {
                 let other = self.fault_random.below(self.machines.len() as u64) as usize;
                 if other != member {
-                    let life = self.machines[other].life;
-                    self.after(100, Event::PeerLost { member: other, life, peer: member });
+                    let generation = self.machines[other].generation;
+                    self.schedule_after(100, Event::PeerLost { member: other, generation, peer: member });
                 }
             }
         }
@@ -113,7 +113,7 @@ impl World {
 
     fn power_loss_of_all(&mut self) {
         for member in 0..self.machines.len() {
-            self.end(member, End::Killed(Loss::Unsynced));
+            self.stop_process(member, StopReason::Killed(Loss::Unsynced));
         }
     }
 
@@ -121,9 +121,9 @@ impl World {
         if self.machines[member].paused.take().is_none() {
             return;
         }
-        self.trace.note(self.now_us, "resume", &[member as u64 + 1]);
-        for event in std::mem::take(&mut self.machines[member].held) {
-            self.after(0, event);
+        self.trace.record(self.now_us, "resume", &[member as u64 + 1]);
+        for event in std::mem::take(&mut self.machines[member].deferred_events) {
+            self.schedule_after(0, event);
         }
     }
 
@@ -134,44 +134,44 @@ impl World {
         }
         self.phase = Phase::Settling;
         self.healed_us = self.now_us;
-        self.trace.note(self.now_us, "healed", &[]);
-        self.net.join_all();
+        self.trace.record(self.now_us, "healed", &[]);
+        self.net.heal_partitions();
         self.net.faults = NetFaults::healthy(self.scenario.net.delay_us);
         for member in 0..self.machines.len() {
             self.resume(member);
             self.machines[member].disk.cancel_failures();
             self.machines[member].disk_slowness = 1;
             if self.options.rot {
-                self.rot(member);
+                self.corrupt_store_file(member);
             }
             if self.machines[member].process.is_none() {
-                // Earlier than planned, if it was: the plan finds the process running.
+                // If a later restart is already scheduled, it finds the process running and does nothing.
                 let after_us = self.fault_random.range(500..5_000);
-                self.after(after_us, Event::Restart { member });
+                self.schedule_after(after_us, Event::Restart { member });
             }
         }
         if self.moves {
-            self.follow_addresses();
+            self.schedule_moves();
         }
         self.expect_service(self.log.members().list().into_iter().map(|(id, _)| id as usize - 1).collect());
-        self.after(super::SETTLE_POLL_US, Event::Settle);
+        self.schedule_after(super::SETTLE_POLL_US, Event::Settle);
     }
 
-    /// From now on each of these members that can run is asked for a write until it serves one.
+    /// Probes each of these members that can run with writes until it serves one.
     pub(super) fn expect_service(&mut self, mut members: Vec<usize>) {
-        members.retain(|member| !self.machines[*member].condemned);
+        members.retain(|member| !self.machines[*member].is_permanently_down);
         self.live_check.healed(self.now_us, members.iter().map(|member| *member as u64 + 1));
         for member in members {
-            self.after(10_000, Event::Probe { member });
+            self.schedule_after(10_000, Event::Probe { member });
         }
     }
 
-    /// Turns a bit over in a file of the first member, which has to be started anew to read it.
-    fn rot(&mut self, member: usize) {
+    /// Flips a bit in a store file of the first member, and kills the member so that it reads the file again.
+    fn corrupt_store_file(&mut self, member: usize) {
         if member != 0 {
             return;
         }
-        self.end(member, End::Killed(Loss::Nothing));
+        self.stop_process(member, StopReason::Killed(Loss::Nothing));
         let disk = &self.machines[member].disk;
         let paths: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with("store/")).collect();
         if paths.is_empty() {
@@ -183,8 +183,8 @@ impl World {
             let byte = self.fault_random.below(length) as usize;
             let bit = self.fault_random.below(8) as u8;
             disk.flip_bit(&path, byte, bit);
-            self.trace.note(self.now_us, "rot", &[member as u64 + 1, byte as u64, u64::from(bit)]);
-            self.trace.say(self.now_us, || format!("bit {bit} of byte {byte} of {path} turns over"));
+            self.trace.record(self.now_us, "rot", &[member as u64 + 1, byte as u64, u64::from(bit)]);
+            self.trace.print(self.now_us, || format!("bit {bit} of byte {byte} of {path} turns over"));
         }
     }
 }

@@ -15,7 +15,7 @@ use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use std::sync::Arc;
 
-/// Deliveries that a final look at the history may take at the most.
+/// The most polls of the watch stream that reads a member's history at the end.
 const AUDIT_TURNS_MAX: usize = 100_000;
 
 impl World {
@@ -25,22 +25,22 @@ impl World {
             && self.open_calls.is_empty()
             && self.converged()
             && self.watchers_idle()
-            && (!self.options.integrity || self.is_whole())
+            && (!self.options.integrity || self.are_stores_intact())
             && self.log.model().leases().is_empty()
             && !self.log.members().is_joint()
-            && self.are_all_back()
-            && self.limits_at_rest();
-        if !self.tend_shocks(quiet) && (quiet || self.now_us >= self.settle_deadline_us()) {
+            && self.have_all_rejoined()
+            && self.have_limits_settled();
+        if !self.advance_lasting_faults(quiet) && (quiet || self.now_us >= self.settle_deadline_us()) {
             self.phase = Phase::Over;
         } else {
-            self.after(super::SETTLE_POLL_US, Event::Settle);
+            self.schedule_after(super::SETTLE_POLL_US, Event::Settle);
         }
     }
 
-    /// Whether the quota and the version are where they come to rest, as far as anybody can say: a member that stays
-    /// down tells no version.
-    fn limits_at_rest(&self) -> bool {
-        !self.options.admin || !self.all_run() || self.limits_check.at_rest(&self.log, VERSION).is_ok()
+    /// Returns whether the NOSPACE alarm and the cluster version have settled. This is not required while a member is down,
+    /// because that member reports no version.
+    fn have_limits_settled(&self) -> bool {
+        !self.options.admin || !self.are_all_running() || self.limits_check.check_settled(&self.log, VERSION).is_ok()
     }
 
     /// How much later than its time a lease may end in a healthy cluster, us.
@@ -49,7 +49,7 @@ impl World {
     }
 
     fn settle_deadline_us(&self) -> u64 {
-        // By then everything has a right to have happened: service, and the end of the longest lease.
+        // By the deadline, every member must serve and the longest lease must have expired.
         let ttl_s_max = self.log.model().leases().values().map(|lease| lease.ttl_s).max();
         let leases_us = ttl_s_max.map_or(0, |ttl_s| {
             let ttl_us = ttl_s as u64 * 1_000_000;
@@ -60,11 +60,11 @@ impl World {
         self.healed_us + recovery_us.max(leases_us) + 100_000
     }
 
-    /// Whether all members that can run do, with all of the log applied.
+    /// Returns whether all members that can run are running, and have applied the whole log.
     fn converged(&self) -> bool {
         let last_index = self.log.last_index();
-        let members = self.machines.iter().enumerate().filter(|(member, _)| self.belongs(*member));
-        members.map(|(_, machine)| machine).filter(|machine| !machine.condemned).all(|machine| {
+        let members = self.machines.iter().enumerate().filter(|(member, _)| self.is_member(*member));
+        members.map(|(_, machine)| machine).filter(|machine| !machine.is_permanently_down).all(|machine| {
             machine.process.as_ref().is_some_and(|process| {
                 process.reader.applied_index() == last_index && process.node.status().last_index <= last_index
             })
@@ -72,43 +72,43 @@ impl World {
     }
 
     /// Runs the checkers.
-    pub(super) fn judge(&mut self) {
+    pub(super) fn run_checkers(&mut self) {
         if self.violation.is_some() {
             return;
         }
         let expired =
             |event: &&crate::check::log::LeaseEvent| matches!(event.step, crate::model::LeaseStep::Expired(_));
         self.counts.leases_expired = self.log.lease_events().iter().filter(expired).count() as u64;
-        if let Err(violation) = self.judged() {
-            self.found(violation);
+        if let Err(violation) = self.check_all() {
+            self.report_violation(violation);
         }
     }
 
-    fn judged(&mut self) -> Result<(), Violation> {
+    fn check_all(&mut self) -> Result<(), Violation> {
         linear::check(&self.log, &self.calls)?;
         lock::check(&self.log, &self.calls, LOCK, &self.locks.tenures, &self.locks.writes)?;
-        let owed = self.owes_service();
+        let must_be_live = self.must_be_live();
         let bounds = lease::LeaseBounds {
             drift_ppm: self.scenario.drift_ppm,
-            healthy_since_us: if owed { self.healed_us } else { self.now_us },
+            healthy_since_us: if must_be_live { self.healed_us } else { self.now_us },
             late_us_max: self.lease_late_us_max(),
             ended_us: self.now_us,
         };
         lease::check(self.log.lease_events(), &self.calls, bounds)?;
-        if owed {
+        if must_be_live {
             self.live_check.check(self.converged(), self.scenario.recovery_us_max())?;
             if self.log.members().is_joint() {
                 return Err(Violation::new("members", "a replacement has begun and never came to its end"));
             }
         }
-        if !self.are_all_back() {
+        if !self.have_all_rejoined() {
             return Err(Violation::new("members", "a member that lost its directory has not got its vote back"));
         }
-        // Of a record that nobody can read any more a watcher is told that it is corrupt.
+        // A watcher gets a corruption error for an unreadable record, so its events may be incomplete.
         let is_readable = |machine: &Machine| {
             machine.process.as_ref().is_none_or(|process| process.reader.health().corrupt_reason().is_none())
         };
-        let complete = owed && self.machines.iter().all(is_readable);
+        let complete = must_be_live && self.machines.iter().all(is_readable);
         for client in &self.watch_clients {
             for track in client.tracks() {
                 watch::check(&self.log, &WatchTrack { complete, ..track.clone() })?;
@@ -117,43 +117,42 @@ impl World {
         access::check(&self.log, &self.calls)?;
         if self.options.admin {
             self.limits_check.check(&self.log, &self.calls, self.now_us)?;
-            if owed && self.all_run() {
-                self.limits_check.at_rest(&self.log, VERSION)?;
+            if must_be_live && self.are_all_running() {
+                self.limits_check.check_settled(&self.log, VERSION)?;
             }
         }
         let audits: Vec<Audit> = (0..self.machines.len())
-            .filter(|member| self.belongs(*member))
+            .filter(|member| self.is_member(*member))
             .filter_map(|member| self.audit(member))
             .collect();
-        durable::check(&self.log, &self.calls, if owed { &audits } else { &[] })?;
+        durable::check(&self.log, &self.calls, if must_be_live { &audits } else { &[] })?;
         if self.options.backup { self.check_backup() } else { Ok(()) }
     }
 
-    /// Whether the cluster owes its clients anything in time. It does not once too many voters were broken for good and
-    /// others removed, nor when the operator left the member whose files rot alone with some that have nothing yet.
-    fn owes_service(&self) -> bool {
-        self.has_quorum() && (!self.options.rot || self.is_data_whole_somewhere())
+    /// Returns whether the cluster must be live. It need not be if it has lost its quorum for good, or if the operator has left
+    /// only the member with corrupt files and members without data.
+    fn must_be_live(&self) -> bool {
+        self.has_quorum() && (!self.options.rot || self.has_intact_member())
     }
 
     /// Whether those voters that can run are a quorum, in both halves of a replacement that has begun.
     fn has_quorum(&self) -> bool {
         let is_quorum = |voters: &[u64]| {
-            let running = voters.iter().filter(|id| !self.machines[**id as usize - 1].condemned).count();
+            let running = voters.iter().filter(|id| !self.machines[**id as usize - 1].is_permanently_down).count();
             voters.is_empty() || 2 * running > voters.len()
         };
         let conf_state = self.log.members().conf_state();
         is_quorum(&conf_state.voters) && is_quorum(&conf_state.voters_outgoing)
     }
 
-    /// Whether some member that can read all of its records has ever had any.
-    fn is_data_whole_somewhere(&self) -> bool {
-        let members = self.machines.iter().enumerate().filter(|(member, _)| self.belongs(*member));
+    /// Returns whether some member has data and can read all of its records.
+    fn has_intact_member(&self) -> bool {
+        let members = self.machines.iter().enumerate().filter(|(member, _)| self.is_member(*member));
         let mut processes = members.filter_map(|(_, machine)| machine.process.as_ref());
         processes.any(|process| !process.is_broken() && process.reader.applied_index() > 0)
     }
 
-    /// What a member holds, through the doors of its clients. `None`: it does not run, or says that it cannot read its
-    /// files.
+    /// Reads a member's state through the client interfaces. Returns `None` if the member is down or reports corrupt files.
     fn audit(&self, member: usize) -> Option<Audit> {
         let process = self.machines[member].process.as_ref()?;
         let reader = &process.reader;

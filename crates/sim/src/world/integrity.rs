@@ -15,9 +15,9 @@ use quorate_store::mvcc::scrub::Scrubbed;
 const ROUND_TICKS: u64 = 10;
 /// Ticks in which a member begins to read its records in the background, thousandths.
 const SCRUB_PERMILLE: u64 = 20;
-/// A node of the v2 tree that one member only has: its state differs, and no simulated client can see it. (A lease
-/// would not do: it is counted, and by that count other leases end or live on.)
-const STRAY: &[u8] = b"/1/stray";
+/// The v2 key that only the diverged member has. It changes the digest, and no simulated client can see it. A lease would not
+/// work, because leases are counted and the count decides whether other leases expire.
+const DIVERGENT_KEY: &[u8] = b"/1/stray";
 
 impl World {
     /// Returns the interval between comparisons of digests in ms, or 0 if they are off.
@@ -26,10 +26,10 @@ impl World {
     }
 
     /// Runs a member's background checks, and may make it diverge while faults strike. Runs on each tick.
-    pub(super) fn tend_integrity(&mut self, member: usize) {
+    pub(super) fn tick_integrity(&mut self, member: usize) {
         if !self.options.integrity {
             if self.options.rot {
-                self.look_for_damage(member);
+                self.poll_for_corruption(member);
             }
             return;
         }
@@ -37,32 +37,32 @@ impl World {
             let mut scrub = self.machines[member].process.as_ref().expect("it ticks").reader.health().scrub();
             while let Ok(Scrubbed::Bytes(_)) = scrub.step(1 << 20) {}
         }
-        self.look_for_damage(member);
-        self.rot_while_running(member);
+        self.poll_for_corruption(member);
+        self.corrupt_running_member(member);
         // With members coming and going, the one that differs may be half of the cluster.
         let one_at_a_time = self.machines.len() >= 3
             && !self.options.members
-            && self.machines.iter().all(|machine| machine.differs.is_none());
+            && self.machines.iter().all(|machine| machine.diverged_since.is_none());
         let status = self.machines[member].process.as_ref().expect("it ticks").status;
         let follows = status.leader != 0 && status.leader != member as u64 + 1;
         if self.phase == Phase::Chaos && one_at_a_time && follows && !self.options.rot && self.fault_random.permille(5)
         {
-            self.machines[member].differs = Some(u64::MAX);
-            self.trace.note(self.now_us, "begins to differ", &[member as u64 + 1]);
+            self.machines[member].diverged_since = Some(u64::MAX);
+            self.trace.record(self.now_us, "begins to differ", &[member as u64 + 1]);
         }
     }
 
     /// Returns the batch to apply. A member that is chosen to diverge gets a command that no client proposed.
-    pub(super) fn bent(&mut self, member: usize, index: u64, batch: Bytes) -> Bytes {
-        if self.machines[member].differs != Some(u64::MAX) {
+    pub(super) fn maybe_diverge(&mut self, member: usize, index: u64, batch: Bytes) -> Bytes {
+        if self.machines[member].diverged_since != Some(u64::MAX) {
             return batch;
         }
-        self.machines[member].differs = Some(index);
-        self.machines[member].ever_differed = true;
+        self.machines[member].diverged_since = Some(index);
+        self.machines[member].has_ever_diverged = true;
         self.counts.diverged += 1;
-        self.trace.say(self.now_us, || format!("member {} differs from {index} on", member + 1));
+        self.trace.print(self.now_us, || format!("member {} differs from {index} on", member + 1));
         let mut batch = CommandBatch::decode(batch).expect("the log holds batches");
-        let change = V2Change { path: Bytes::from_static(STRAY), ..V2Change::default() };
+        let change = V2Change { path: Bytes::from_static(DIVERGENT_KEY), ..V2Change::default() };
         batch.commands.push(Command {
             id: 0,
             operation: Some(Operation::V2Change(Box::new(change))),
@@ -71,46 +71,46 @@ impl World {
         batch.encode_to_vec().into()
     }
 
-    /// Whether a member's store is not what the log says, and nobody could have noticed yet.
-    pub(super) fn differs(&self, member: usize) -> bool {
-        self.machines[member].differs.is_some_and(|since| since != u64::MAX)
+    /// Returns whether a member's store has diverged from the log.
+    pub(super) fn has_diverged(&self, member: usize) -> bool {
+        self.machines[member].diverged_since.is_some_and(|since| since != u64::MAX)
     }
 
     /// Checks that a member that the cluster reports as diverged has really diverged.
-    pub(super) fn named(&mut self, member: u64) {
-        if member == 0 || !self.machines[member as usize - 1].ever_differed {
+    pub(super) fn check_reported_divergence(&mut self, member: u64) {
+        if member == 0 || !self.machines[member as usize - 1].has_ever_diverged {
             let what = format!("member {member} is named, whose data never differed from the others'");
-            self.found(crate::history::Violation::new("integrity", what));
+            self.report_violation(crate::history::Violation::new("integrity", what));
         }
     }
 
-    /// A member is told that its store is wrong.
-    pub(super) fn found_broken(&mut self, member: usize, reason: &str) {
+    /// Reports to a member's apply loop that its store is corrupt, if other members can repair it.
+    pub(super) fn report_corrupt_store(&mut self, member: usize, reason: &str) {
         let process = self.machines[member].process.as_mut().expect("it runs");
         if process.apply_loop.has_others() {
             process.apply_loop.admit(Task::FoundBroken(reason.to_owned()));
-            self.pass_on(member);
+            self.deliver_apply_events(member);
         }
     }
 
-    /// At start: a store that could not be opened whole is not to be trusted.
-    pub(super) fn look_at_store(&mut self, member: usize) {
+    /// Starts the apply loop, which quarantines a store that could not be opened completely.
+    pub(super) fn start_apply_loop(&mut self, member: usize) {
         let process = self.machines[member].process.as_mut().expect("it just started");
         process.apply_loop.begin();
         let applied = process.reader.applied_index();
-        // What was not durable of a store that differs is made again from the log.
-        self.machines[member].differs.take_if(|since| *since > applied);
-        self.pass_on(member);
+        // A divergence that was not yet durable disappears, because the entries are applied again from the log.
+        self.machines[member].diverged_since.take_if(|since| *since > applied);
+        self.deliver_apply_events(member);
     }
 
     /// Returns whether every store is intact, and the cluster has cleared its own alarms.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn are_stores_intact(&self) -> bool {
         self.machines.iter().enumerate().all(|(member, machine)| {
-            machine.condemned
-                || !self.belongs(member)
+            machine.is_permanently_down
+                || !self.is_member(member)
                 || machine.process.as_ref().is_some_and(|process| {
                     process.apply_loop.is_at_rest()
-                        && machine.differs.is_none()
+                        && machine.diverged_since.is_none()
                         && process.reader.health().own_alarms().is_empty()
                 })
         })

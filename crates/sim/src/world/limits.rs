@@ -18,8 +18,8 @@ use quorate_store::meta::quota::{Quota, stored_bytes};
 
 /// The version that every simulated member has.
 pub(super) const VERSION: &str = "3.7.0";
-/// Ticks between two looks at the size and at the version.
-const LOOK_TICKS: u64 = 3;
+/// The interval between checks of the size and the version, ticks.
+const CHECK_TICKS: u64 = 3;
 
 /// The quota of a seed with an administrator.
 pub(super) fn draw_quota(seed: u64) -> Quota {
@@ -40,33 +40,33 @@ impl World {
         let live_bytes = process.reader.space().live_bytes();
         match quota.fits(live_bytes, bytes).then_some(live_bytes + bytes) {
             Some(used_bytes) if quota.delay_ms(used_bytes) > 0 => {
-                let life = self.machines[member].life;
-                self.after(quota.delay_ms(used_bytes) * 1_000, Event::Admitted { member, life, call });
+                let generation = self.machines[member].generation;
+                self.schedule_after(quota.delay_ms(used_bytes) * 1_000, Event::Admitted { member, generation, call });
             }
             Some(_) => self.admitted(call, member),
             None => {
                 self.alarm(member, member as u64 + 1, AlarmAction::Activate);
-                self.answer(call, Outcome::Refused);
+                self.reply(call, Outcome::Refused);
             }
         }
     }
 
     fn alarm(&mut self, member: usize, member_id: u64, action: AlarmAction) {
         let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
-        self.say_for_cluster(member, Operation::Alarm(request));
+        self.propose_internal(member, Operation::Alarm(request));
     }
 
-    fn say_for_cluster(&mut self, member: usize, operation: Operation) {
+    fn propose_internal(&mut self, member: usize, operation: Operation) {
         let command =
             Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()), ..Command::default() };
         self.tell(member, Input::Propose(vec![command]));
     }
 
     /// Checks whether to clear the alarm, to compact, or to change the cluster version. Runs on each tick.
-    pub(super) fn tend_limits(&mut self, member: usize) {
+    pub(super) fn tick_limits(&mut self, member: usize) {
         let process = self.machines[member].process.as_mut().expect("it ticks");
         process.ticks += 1;
-        if !process.ticks.is_multiple_of(LOOK_TICKS) || process.apply_loop.is_quarantined() {
+        if !process.ticks.is_multiple_of(CHECK_TICKS) || process.apply_loop.is_quarantined() {
             return;
         }
         self.compacted(member);
@@ -93,21 +93,24 @@ impl World {
         let next = match MinorVersion::parse(&reader.cluster().version()) {
             None => Some(own),
             // A member that does not run does not tell its version.
-            Some(_) if !self.all_run() => None,
+            Some(_) if !self.are_all_running() => None,
             Some(cluster) => next_version(cluster, MinorVersion::parse(&reader.cluster().downgrade_target()), own),
         };
         if let Some(next) = next {
-            self.say_for_cluster(member, Operation::ClusterVersionSet(ClusterVersionSet { version: next.to_string() }));
+            self.propose_internal(
+                member,
+                Operation::ClusterVersionSet(ClusterVersionSet { version: next.to_string() }),
+            );
         }
     }
 
     /// Whether every member runs.
-    pub(super) fn all_run(&self) -> bool {
-        (0..self.machines.len()).all(|member| !self.belongs(member) || self.machines[member].process.is_some())
+    pub(super) fn are_all_running(&self) -> bool {
+        (0..self.machines.len()).all(|member| !self.is_member(member) || self.machines[member].process.is_some())
     }
 
-    /// Whether some member wants deletions and compactions.
-    pub(super) fn is_tight(&self) -> bool {
+    /// Returns whether the NOSPACE alarm is active, or some member is near its quota.
+    pub(super) fn is_near_quota(&self) -> bool {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         self.log.model().limits().is_full()
             || processes.into_iter().any(|process| !self.quota.has_room(process.reader.space().live_bytes()))

@@ -32,7 +32,7 @@ const GUARDED: &[u8] = b"a-guarded";
 const LEASES_FROM: i64 = 1_000;
 /// A usual pause between two calls, us.
 const PAUSE_US: u64 = 10_000;
-/// Who stands still does so for up to this much longer than its lease may last, us.
+/// A paused holder sleeps for up to this long after its lease may have expired, us.
 const SLEEP_MORE_US: u64 = 300_000;
 /// A call is cleaned up at most so long after its end, us.
 const CLEAN_UP_US: u64 = 100_000;
@@ -43,12 +43,12 @@ const WRITES_MAX: u64 = 4;
 
 /// How a holder leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leaving {
+enum ReleaseMode {
     /// It deletes the key.
     Delete,
     /// It revokes the lease.
     Revoke,
-    /// It stands still until the lease is over, and does not know.
+    /// The holder pauses until its lease has expired, without noticing.
     Sleep,
 }
 
@@ -57,12 +57,12 @@ enum Leaving {
 enum Step {
     Grant,
     Renew,
-    Take,
+    Lock,
     Write,
-    GiveBack,
+    Unlock,
 }
 
-/// The lock in a client's hands.
+/// The state of a client that holds the lock.
 #[derive(Clone, Copy, Debug)]
 struct Held {
     token: i64,
@@ -70,7 +70,7 @@ struct Held {
     tenure: usize,
     /// Writes still to be made.
     writes: u64,
-    leaving: Leaving,
+    release_mode: ReleaseMode,
 }
 
 struct LockClient {
@@ -79,7 +79,7 @@ struct LockClient {
     /// Its clock runs so much faster, millionths; may be negative.
     drift_ppm: i64,
     lease: i64,
-    /// When it asked for the newest time that it was given, us.
+    /// When the client sent its last successful grant or renewal, us.
     renewed_us: u64,
     /// Until when it relies on its lease, us; 0: it has none.
     until_us: u64,
@@ -108,7 +108,7 @@ impl LockClient {
         match step {
             Step::Grant => Operation::LeaseGrant(LeaseGrantRequest { ttl: ttl_s, id }),
             Step::Renew => Operation::LeaseRenew(LeaseRenew { id }),
-            Step::Take => {
+            Step::Lock => {
                 let mut taking = Place::take(&self.key(), Bytes::new(), id);
                 for operations in [&mut taking.success, &mut taking.failure] {
                     operations.push(range(Queue::new(LOCK).oldest()));
@@ -120,19 +120,22 @@ impl LockClient {
                 success: vec![put(&Bytes::from_static(GUARDED), held().token.to_string().into(), 0)],
                 failure: Vec::new(),
             }),
-            Step::GiveBack if held().leaving == Leaving::Revoke => Operation::LeaseRevoke(LeaseRevokeRequest { id }),
-            Step::GiveBack => Operation::Txn(Place { key: self.key(), revision: held().token }.leave()),
+            Step::Unlock if held().release_mode == ReleaseMode::Revoke => {
+                Operation::LeaseRevoke(LeaseRevokeRequest { id })
+            }
+            Step::Unlock => Operation::Txn(Place { key: self.key(), revision: held().token }.leave()),
         }
     }
 
     /// What it does next, with a lease that it relies on.
     fn next_step(&self, ttl_s: i64, now_us: u64) -> Step {
         match self.held {
-            // Until it is answered, it neither renews nor takes the lock again: its wish may still be on the way.
-            Some(Held { writes: 0, .. }) => Step::GiveBack,
+            // Until the unlock is answered, the client neither renews nor locks again, because the request may still be in
+            // flight.
+            Some(Held { writes: 0, .. }) => Step::Unlock,
             _ if now_us >= self.renewed_us + ttl_s as u64 * 1_000_000 / 3 => Step::Renew,
             Some(_) => Step::Write,
-            None => Step::Take,
+            None => Step::Lock,
         }
     }
 
@@ -175,7 +178,7 @@ impl World {
         let client = &mut clients[number];
         client.step = match client.held {
             _ if now_us < client.until_us => client.next_step(ttl_s, now_us),
-            // It looked at its clock before it stood still, or before the answers stayed away.
+            // The client checked its clock before it paused or lost its replies, so it still writes with its token.
             Some(_) => Step::Write,
             None => {
                 *leases += 1;
@@ -190,7 +193,7 @@ impl World {
                 writes.push(GuardedWrite { token: held.token, call: client.call });
                 held.writes = held.writes.saturating_sub(1);
             }
-            (Step::GiveBack, Some(held)) => {
+            (Step::Unlock, Some(held)) => {
                 let tenure = &mut tenures[held.tenure];
                 tenure.until_us = tenure.until_us.min(now_us);
             }
@@ -202,15 +205,15 @@ impl World {
     }
 
     /// Continues after a lock client's call has ended.
-    pub(super) fn lock_client_goes_on(&mut self, number: usize) {
+    pub(super) fn handle_lock_reply(&mut self, number: usize) {
         let (now_us, ttl_s) = (self.now_us, self.scenario.lease_ttl_s_min());
         let Locks { clients, tenures, .. } = &mut self.locks;
         let client = &mut clients[number];
         let call = &self.calls[client.call];
         let mut clean_up = None;
         match (client.step, &call.outcome) {
-            (Step::GiveBack, Outcome::Answered(_)) => {
-                if client.held.take().is_some_and(|held| held.leaving == Leaving::Revoke) {
+            (Step::Unlock, Outcome::Answered(_)) => {
+                if client.held.take().is_some_and(|held| held.release_mode == ReleaseMode::Revoke) {
                     client.until_us = 0;
                 }
             }
@@ -230,7 +233,7 @@ impl World {
                     tenures[held.tenure].until_us = client.until_us;
                 }
             }
-            (Step::Take, Outcome::Answered(Observed::Command { revision, body: Body::Txn(response) })) => {
+            (Step::Lock, Outcome::Answered(Observed::Command { revision, body: Body::Txn(response) })) => {
                 let token = found(response, 0).first().map_or(*revision, |own| own.create_revision);
                 if found(response, 1).first().is_some_and(|oldest| oldest.create_revision != token) {
                     if client.random.below(CLEAN_UP_ODDS) == 0 {
@@ -240,12 +243,18 @@ impl World {
                         client.member = client.random.below(self.machines.len() as u64) as usize;
                     }
                 } else if now_us < client.until_us {
-                    let leaving = [Leaving::Delete, Leaving::Delete, Leaving::Delete, Leaving::Revoke, Leaving::Sleep];
+                    let release_mode = [
+                        ReleaseMode::Delete,
+                        ReleaseMode::Delete,
+                        ReleaseMode::Delete,
+                        ReleaseMode::Revoke,
+                        ReleaseMode::Sleep,
+                    ];
                     client.held = Some(Held {
                         token,
                         tenure: tenures.len(),
                         writes: client.random.range(1..WRITES_MAX + 1),
-                        leaving: *client.random.pick(&leaving),
+                        release_mode: *client.random.pick(&release_mode),
                     });
                     let is_another = tenures.last().is_some_and(|last| last.client != call.client);
                     self.counts.handovers += u64::from(is_another);
@@ -266,12 +275,12 @@ impl World {
             _ => client.member = client.random.below(self.machines.len() as u64) as usize,
         }
         let mut delay_us = client.random.duration_us(PAUSE_US);
-        if client.held.is_some_and(|held| held.writes == 0 && held.leaving == Leaving::Sleep) {
+        if client.held.is_some_and(|held| held.writes == 0 && held.release_mode == ReleaseMode::Sleep) {
             delay_us = client.until_us.saturating_sub(now_us) + client.random.below(SLEEP_MORE_US);
         }
-        self.after(delay_us, Event::LockTurn { client: number });
+        self.schedule_after(delay_us, Event::LockTurn { client: number });
         if let Some((delay_us, event)) = clean_up {
-            self.after(delay_us, event);
+            self.schedule_after(delay_us, event);
         }
     }
 

@@ -1,9 +1,9 @@
 //! Members lose their directories while faults strike, and come back with `--initial-cluster-state=auto`.
 //!
-//! A machine without its directory is a new machine here, with the name and the URL of the old one. Its questions reach a
-//! member that takes itself for the leader, which plans by its own table, however old that is.
+//! A machine without its directory is a new machine here, with the name and the URL of the old one. Its join requests reach a
+//! member that considers itself the leader, which plans from its own member list, however stale that is.
 
-use super::member::End;
+use super::member::StopReason;
 use super::operator::OPERATOR;
 use super::{Event, Phase, World};
 use crate::history::Request;
@@ -11,8 +11,8 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_testing::Loss;
 
-/// The least pause between two questions of a member without data, us.
-const QUESTION_PAUSE_US: u64 = 30_000;
+/// The shortest interval between two join requests of a member without data, us.
+const JOIN_RETRY_MIN_US: u64 = 30_000;
 
 impl World {
     /// A member loses its directory, unless that would take the quorum for good.
@@ -21,20 +21,20 @@ impl World {
             return;
         }
         let after_us = self.operator_random.duration_us(2 * self.scenario.fault_every_us);
-        self.after(after_us, Event::LoseDirectory);
+        self.schedule_after(after_us, Event::LoseDirectory);
 
         let member = self.operator_random.below(self.machines.len() as u64) as usize;
         let id = member as u64 + 1;
         let without_vote = self.joiners.iter().filter(|joiner| joiner.id != id && !self.has_vote(joiner.id)).count();
-        if self.machines[member].condemned || 2 * (without_vote + 1) >= self.scenario.members {
+        if self.machines[member].is_permanently_down || 2 * (without_vote + 1) >= self.scenario.members {
             return;
         }
         let Some(successor) = self.add_machine() else { return };
 
-        self.trace.note(self.now_us, "lost directory", &[id, successor.id]);
+        self.trace.record(self.now_us, "lost directory", &[id, successor.id]);
         self.counts.lost_directories += 1;
-        self.end(member, End::Killed(Loss::Nothing));
-        self.machines[member].condemned = true;
+        self.stop_process(member, StopReason::Killed(Loss::Nothing));
+        self.machines[member].is_permanently_down = true;
 
         match self.joiners.iter_mut().find(|joiner| joiner.id == id) {
             Some(joiner) => joiner.id = successor.id,
@@ -43,20 +43,20 @@ impl World {
                 self.joiners.push(Member { name: format!("m{id}"), peer_ur_ls, ..successor });
             }
         }
-        self.after(0, Event::AskForPlace { member: successor.id as usize - 1 });
+        self.schedule_after(0, Event::RequestJoin { member: successor.id as usize - 1 });
     }
 
-    /// A machine without data asks until the log has added it.
-    pub(super) fn ask_for_place(&mut self, member: usize) {
+    /// Repeats the join request of a machine without data until the log has added it.
+    pub(super) fn request_join(&mut self, member: usize) {
         let Some(joiner) = self.joiners.iter().find(|joiner| joiner.id == member as u64 + 1).cloned() else {
             return;
         };
-        if self.belongs(member) {
+        if self.is_member(member) {
             return;
         }
-        // With equal pauses, one member could always ask while the other one's question is open.
-        let pause_us = QUESTION_PAUSE_US + self.operator_random.below(QUESTION_PAUSE_US);
-        self.after(pause_us, Event::AskForPlace { member });
+        // With equal intervals, one member could always retry while the other one's request is open.
+        let pause_us = JOIN_RETRY_MIN_US + self.operator_random.below(JOIN_RETRY_MIN_US);
+        self.schedule_after(pause_us, Event::RequestJoin { member });
 
         let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
         let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
@@ -64,7 +64,7 @@ impl World {
         let Ok(step) = reader.cluster().membership().plan_join(&joiner, 1, reader.cluster().feature_level()) else {
             return;
         };
-        if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].condemned) {
+        if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].is_permanently_down) {
             let change = step.changes.into_iter().next().expect("a step ends with an addition");
             self.invoke(OPERATOR, leader, Request::Command(Operation::MemberChange(change)));
         }
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Whether every member that lost its directory has its vote back, and the cluster has its first size.
-    pub(super) fn are_all_back(&self) -> bool {
+    pub(super) fn have_all_rejoined(&self) -> bool {
         let has_its_size = self.log.members().list().len() == self.scenario.members;
         self.joiners.is_empty() || has_its_size && self.joiners.iter().all(|joiner| self.has_vote(joiner.id))
     }

@@ -5,8 +5,8 @@
 
 mod apply_turn;
 mod disk_turn;
-mod doors;
 mod node_turn;
+mod requests;
 
 use super::{Event, World, watchers};
 use crate::check::members::url_of;
@@ -57,12 +57,12 @@ pub(super) struct Process {
     /// The compression that has begun, and the one whose copy is written.
     compression: Option<Compression>,
     compressed: Option<Compressed>,
-    /// Who waits for which command: command id to call.
+    /// The call that waits for each command id.
     waiters: BTreeMap<u64, usize>,
     /// The reads that wait for a read index: the call and request for each ticket.
     pub(super) reads: BTreeMap<u64, (usize, RangeRequest)>,
-    /// Who renews a lease or asks for its time: ticket to call.
-    lease_questions: BTreeMap<u64, usize>,
+    /// The call that waits for each ticket of a lease renewal or TTL query.
+    lease_requests: BTreeMap<u64, usize>,
     next_ticket: u64,
     next_command: u64,
     pub(super) streams: BTreeMap<u64, watchers::ServerStream>,
@@ -76,13 +76,13 @@ pub(super) struct Process {
     pub(super) incoming: Option<(u64, quorate_store::storage::persist::SnapshotSink)>,
     pub(super) status: NodeStatus,
     pub(super) ticks: u64,
-    /// Where the other members are reached, as far as this one knows.
-    pub(super) ways: BTreeMap<u64, Addresses<String>>,
+    /// The addresses of the other members, as far as this member knows them.
+    pub(super) peer_addresses: BTreeMap<u64, Addresses<String>>,
     /// Its part in the backup.
     pub(super) worker: Option<SeriesWorker>,
     /// Where its log lies.
     pub(super) log_disk: Arc<dyn Disk>,
-    /// Users and roles when the process started, if it is to look at no others.
+    /// The users and roles at the start of the process, for [`Plant::StaleAccess`].
     accounts_at_start: Option<Arc<AuthView>>,
 }
 
@@ -106,7 +106,7 @@ impl Process {
 
 /// Why a process ends.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum StopReason {
     /// The process was killed.
     Killed(Loss),
     /// An operation on its files failed.
@@ -138,25 +138,28 @@ impl World {
         self.machines[member].process.as_mut().expect("events of a life find its process")
     }
 
-    /// Starts a member's process, unless it runs or its disk is condemned.
+    /// Starts a member's process, unless it is running or permanently down.
     pub(super) fn restart(&mut self, member: usize) {
         self.machines[member].restarting = false;
-        if self.machines[member].process.is_some() || self.machines[member].condemned || !self.may_start(member) {
+        if self.machines[member].process.is_some()
+            || self.machines[member].is_permanently_down
+            || !self.may_start(member)
+        {
             return;
         }
-        self.machines[member].life += 1;
-        let life = self.machines[member].life;
-        self.trace.note(self.now_us, "start", &[member as u64 + 1, life]);
-        self.listen(member);
+        self.machines[member].generation += 1;
+        let generation = self.machines[member].generation;
+        self.trace.record(self.now_us, "start", &[member as u64 + 1, generation]);
+        self.use_listed_address(member);
         match self.open(member) {
             Ok(process) => {
                 self.machines[member].process = Some(process);
-                self.trace.say(self.now_us, || format!("member {} runs", member + 1));
+                self.trace.print(self.now_us, || format!("member {} runs", member + 1));
                 self.observe_size(member);
-                self.refresh_ways(member);
+                self.refresh_addresses(member);
                 let after_us = self.random.below(self.scenario.tick_ms * 1000);
-                self.after(after_us, Event::Tick { member, life });
-                self.look_at_store(member);
+                self.schedule_after(after_us, Event::Tick { member, generation });
+                self.start_apply_loop(member);
                 self.wake_node(member);
                 self.queue_maintain(member);
             }
@@ -170,7 +173,7 @@ impl World {
         let id = member as u64 + 1;
         let disk = machine.disk.handle();
         let sync = self.options.plant != Some(Plant::LogWithoutSync);
-        let mark_seed = scenario.seed ^ (id << 48) ^ machine.life;
+        let mark_seed = scenario.seed ^ (id << 48) ^ machine.generation;
         let wal_config = WalConfig { segment_bytes: scenario.wal_segment_bytes, sync, keeps_spares: true, mark_seed };
         let identity = Identity { cluster_id: CLUSTER_ID, member_id: id };
         let store_config = StoreConfig {
@@ -181,7 +184,8 @@ impl World {
         };
         let open = if self.options.integrity { Store::open_to_repair } else { Store::open };
         let log_disk = disk.clone();
-        let mut store = open(disk.clone(), "store", store_config, bootstrap(scenario.members, machine.table.as_ref()))?;
+        let mut store =
+            open(disk.clone(), "store", store_config, bootstrap(scenario.members, machine.join_members.as_ref()))?;
         let damaged_files = store.repair_files()?.len();
         let position = store.position();
         let (mut wal, recovered, damage) =
@@ -189,25 +193,26 @@ impl World {
         self.counts.files_done_without += damaged_files as u64 + u64::from(damage.is_some());
         recovered.check_whole("wal", (position.applied_index, position.applied_term), position.received_index)?;
         let incarnation = wal.next_incarnation()?;
-        // The node mixes its id in the same way. Two voters must not draw the same patience for ever; three part anyway.
+        // The node mixes its id into the seed in the same way, which would cancel out. Two voters must not draw the same
+        // election timeouts forever; with three voters, the timeouts drift apart anyway.
         let parts = self.options.members || self.options.integrity || (self.options.admin && self.options.rot);
         let jitter = if parts { id << 16 } else { 0 };
-        let quirks = scenario.quirks_of(member);
+        let profile = scenario.profile_of(member);
         let config = NodeConfig {
             id,
-            election_ticks: quirks.election_ticks,
+            election_ticks: profile.election_ticks,
             tick_ms: scenario.tick_ms,
-            entry_bytes_max: quirks.entry_bytes_max,
-            log_bytes_max: quirks.log_bytes_max,
+            entry_bytes_max: profile.entry_bytes_max,
+            log_bytes_max: profile.log_bytes_max,
             waiting_max: WAITING_MAX,
             reads_max: WAITING_MAX,
             waiting_ms_max: scenario.election_us() * if self.options.slow { 7 } else { 3 } / 1000,
             digest_interval_ms: self.digest_interval_ms(),
             early_election: true,
             leader_priority: scenario.priority_of(member),
-            seed: scenario.seed ^ (id << 32) ^ machine.life ^ jitter,
+            seed: scenario.seed ^ (id << 32) ^ machine.generation ^ jitter,
             incarnation,
-            process: id << 48 | machine.life << 24,
+            process: id << 48 | machine.generation << 24,
         };
         let node = Node::new(config, recovered, position, machine.clock_ms(self.now_us));
         let reader = store.reader();
@@ -231,7 +236,7 @@ impl World {
             checkpoint: None,
             waiters: BTreeMap::new(),
             reads: BTreeMap::new(),
-            lease_questions: BTreeMap::new(),
+            lease_requests: BTreeMap::new(),
             next_ticket: 1,
             next_command: 1,
             streams: BTreeMap::new(),
@@ -240,7 +245,7 @@ impl World {
             installing: None,
             incoming: None,
             ticks: 0,
-            ways: BTreeMap::new(),
+            peer_addresses: BTreeMap::new(),
             worker: None,
             log_disk,
             accounts_at_start,
@@ -248,18 +253,18 @@ impl World {
     }
 
     fn failed_to_start(&mut self, member: usize, error: DiskError) {
-        self.trace.say(self.now_us, || format!("member {} does not start: {error}", member + 1));
+        self.trace.print(self.now_us, || format!("member {} does not start: {error}", member + 1));
         match error {
             // The planned failure struck while it started.
             DiskError::Io { .. } => {
-                self.after_end(member, Loss::Unsynced);
+                self.clean_up_process(member, Loss::Unsynced);
                 self.plan_restart(member);
             }
             _ if self.options.rot => {
-                self.condemn(member);
-                self.after_end(member, Loss::Nothing);
+                self.mark_permanently_down(member);
+                self.clean_up_process(member, Loss::Nothing);
             }
-            broken => self.found(crate::history::Violation::new(
+            broken => self.report_violation(crate::history::Violation::new(
                 "durability",
                 format!("member {} finds its own files broken after a crash: {broken}", member + 1),
             )),
@@ -267,39 +272,39 @@ impl World {
     }
 
     /// The process ends at once.
-    pub(super) fn end(&mut self, member: usize, why: End) {
+    pub(super) fn stop_process(&mut self, member: usize, why: StopReason) {
         if self.machines[member].process.is_none() {
             return;
         }
-        self.trace.note(self.now_us, "end of process", &[member as u64 + 1, self.machines[member].life]);
-        self.trace.say(self.now_us, || format!("member {} ends: {why:?}", member + 1));
+        self.trace.record(self.now_us, "end of process", &[member as u64 + 1, self.machines[member].generation]);
+        self.trace.print(self.now_us, || format!("member {} ends: {why:?}", member + 1));
         self.counts.crashes += 1;
-        self.machines[member].removed |= matches!(why, End::Removed);
+        self.machines[member].removed |= matches!(why, StopReason::Removed);
         let loss = match why {
-            End::Killed(loss) => {
-                self.cut_short(member);
+            StopReason::Killed(loss) => {
+                self.interrupt_io(member);
                 loss
             }
-            End::Disk(DiskError::Io { .. }) | End::FailedDisk => {
+            StopReason::Disk(DiskError::Io { .. }) | StopReason::FailedDisk => {
                 *self.fault_random.pick(&[Loss::Nothing, Loss::Unsynced])
             }
-            End::Disk(_) if self.machines[member].disk.has_failed() => {
+            StopReason::Disk(_) if self.machines[member].disk.has_failed() => {
                 *self.fault_random.pick(&[Loss::Nothing, Loss::Unsynced])
             }
-            End::Stopped | End::Removed => {
-                self.stop_in_order(member);
+            StopReason::Stopped | StopReason::Removed => {
+                self.shut_down(member);
                 *self.fault_random.pick(&[Loss::Nothing, Loss::Unsynced])
             }
-            End::Irreparable => {
-                self.condemn(member);
+            StopReason::Irreparable => {
+                self.mark_permanently_down(member);
                 Loss::Nothing
             }
-            End::Disk(_) if self.options.rot => {
-                self.condemn(member);
+            StopReason::Disk(_) if self.options.rot => {
+                self.mark_permanently_down(member);
                 Loss::Nothing
             }
-            End::Disk(broken) => {
-                self.found(crate::history::Violation::new(
+            StopReason::Disk(broken) => {
+                self.report_violation(crate::history::Violation::new(
                     "durability",
                     format!("member {} finds its own files broken: {broken}", member + 1),
                 ));
@@ -308,18 +313,18 @@ impl World {
         };
         self.machines[member].process = None;
         self.limits_check.ended(member as u64 + 1, self.now_us);
-        self.after_end(member, loss);
-        // With its power a machine goes silently; a process alone leaves its connections to be reset.
+        self.clean_up_process(member, loss);
+        // After a power loss the peers notice nothing. If only the process exits, its connections are reset.
         if loss == Loss::Nothing {
             for other in (0..self.machines.len()).filter(|other| *other != member) {
                 if self.net.reaches(member, other) {
                     let delay_us = self.net.stream_delay_us();
-                    let life = self.machines[other].life;
-                    // On a slow line the end of a connection comes after what was sent on it.
+                    let generation = self.machines[other].generation;
+                    // On a slow network link, the reset arrives after the messages that were already sent.
                     let drained_us = if self.options.slow { self.net.drained_us(member, other) } else { 0 };
-                    self.at(
+                    self.schedule_at(
                         drained_us.max(self.now_us) + delay_us,
-                        Event::PeerLost { member: other, life, peer: member },
+                        Event::PeerLost { member: other, generation, peer: member },
                     );
                 }
             }
@@ -327,8 +332,8 @@ impl World {
         self.plan_restart(member);
     }
 
-    /// A kill in the middle of what the disk or the store does: half of it is done.
-    fn cut_short(&mut self, member: usize) {
+    /// Simulates a kill in the middle of the disk's or the store's work, of which only a part is done.
+    fn interrupt_io(&mut self, member: usize) {
         if !self.fault_random.coin() {
             return;
         }
@@ -336,8 +341,8 @@ impl World {
         let machine = &mut self.machines[member];
         let process = machine.process.as_mut().expect("the process ends after this");
         machine.disk.halt_after(changes);
-        // Whatever they come to: nobody is left to hear of it. A checkpoint is written beside the rest, so it may be ahead; the
-        // store is neither replaced nor written down once more before it ended.
+        // The results are ignored, because the process dies. A checkpoint is written concurrently, so it may finish first.
+        // While it is in progress, neither a snapshot installation nor another checkpoint begins.
         let may_begin = process.checkpoint.is_none();
         if let Some(writing) = process.checkpoint.take_if(|_| changes.is_multiple_of(2)) {
             drop(writing.write());
@@ -369,8 +374,8 @@ impl World {
         }
     }
 
-    /// The end that a signal brings: everything queued is written, then the log is marked and the store closed.
-    fn stop_in_order(&mut self, member: usize) {
+    /// Shuts down gracefully: writes the queued entries, marks the log as clean, and closes the store.
+    fn shut_down(&mut self, member: usize) {
         let Some(mut process) = self.machines[member].process.take() else { return };
         let queued = process.disk_jobs.drain(..).chain(process.disk_queue.drain(..));
         let persists: Vec<Persist> = queued
@@ -389,20 +394,20 @@ impl World {
         }
     }
 
-    /// The member's files are corrupt and it said so: it stays down.
-    fn condemn(&mut self, member: usize) {
+    /// Keeps a member down for good after it has reported corrupt files.
+    fn mark_permanently_down(&mut self, member: usize) {
         self.counts.refused_starts += 1;
-        self.machines[member].condemned = true;
+        self.machines[member].is_permanently_down = true;
         self.live_check.excuse(member as u64 + 1);
     }
 
-    fn after_end(&mut self, member: usize, loss: Loss) {
+    fn clean_up_process(&mut self, member: usize, loss: Loss) {
         let empty = self.options.plant == Some(Plant::EmptyDisk) && loss == Loss::Unsynced;
         let machine = &mut self.machines[member];
         machine.process = None;
-        machine.life += 1;
+        machine.generation += 1;
         machine.paused = None;
-        machine.held.clear();
+        machine.deferred_events.clear();
         machine.disk.end_life(loss);
         self.break_streams_of(member);
         let machine = &mut self.machines[member];
@@ -425,6 +430,6 @@ impl World {
         } else {
             self.fault_random.range(500..5_000)
         };
-        self.after(after_us, Event::Restart { member });
+        self.schedule_after(after_us, Event::Restart { member });
     }
 }

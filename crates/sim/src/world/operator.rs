@@ -41,33 +41,33 @@ impl World {
         if self.replaces && self.operator_random.permille(REPLACE_PERMILLE) {
             self.replace_member(id);
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::OperatorTurn);
+            self.schedule_after(after_us, Event::OperatorTurn);
             return;
         }
         if self.moves && self.operator_random.permille(MOVE_PERMILLE) {
             // An address that nobody ever had.
             let peer_ur_ls = vec![url_of(1_000 + self.calls.len() as u64)];
-            self.ask_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
+            self.request_member_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::OperatorTurn);
+            self.schedule_after(after_us, Event::OperatorTurn);
             return;
         }
         match self.operator_random.below(12) {
             0..4 => self.add_member(),
-            4..7 => self.ask_change(change_of(Action::Promote, Member { id, ..Member::default() })),
-            7..9 => self.ask_change(change_of(Action::Remove, Member { id, ..Member::default() })),
+            4..7 => self.request_member_change(change_of(Action::Promote, Member { id, ..Member::default() })),
+            7..9 => self.request_member_change(change_of(Action::Remove, Member { id, ..Member::default() })),
             9 => {
                 let at = if self.operator_random.coin() { id } else { self.operator_random.range(1..machines + 1) };
                 let peer_ur_ls = vec![url_of(at)];
-                self.ask_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
+                self.request_member_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
             }
             _ => {
-                self.ask_change(change_of(Action::Remove, Member { id, ..Member::default() }));
+                self.request_member_change(change_of(Action::Remove, Member { id, ..Member::default() }));
                 self.add_member();
             }
         }
         let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-        self.after(after_us, Event::OperatorTurn);
+        self.schedule_after(after_us, Event::OperatorTurn);
     }
 
     /// Gives a voter's place to a new member, or to a learner that there is.
@@ -75,11 +75,11 @@ impl World {
         if self.operator_random.permille(300) {
             let learner = self.operator_random.range(1..self.machines.len() as u64 + 1);
             let member = Member { id: learner, ..Member::default() };
-            self.ask_change(MemberChange { replaces: voter, ..change_of(Action::Promote, member) });
+            self.request_member_change(MemberChange { replaces: voter, ..change_of(Action::Promote, member) });
         } else if let Some(member) = self.add_machine() {
             let added = Member { is_learner: true, ..member };
             let change = change_of(Action::Add, added);
-            self.ask_change(MemberChange { auto_promote: true, replaces: voter, ..change });
+            self.request_member_change(MemberChange { auto_promote: true, replaces: voter, ..change });
         }
     }
 
@@ -91,7 +91,7 @@ impl World {
         let auto_promote = is_learner && self.operator_random.coin();
         let Some(member) = self.add_machine() else { return };
         let is_replica = self.has_replicas && is_learner && !auto_promote;
-        self.ask_change(MemberChange {
+        self.request_member_change(MemberChange {
             auto_promote,
             ..change_of(Action::Add, Member { is_learner, is_replica, ..member })
         });
@@ -116,23 +116,23 @@ impl World {
         };
         self.machines.push(machine);
         let member = self.machines.len() - 1;
-        // One in four is mistyped, in a way: nobody starts it until all is well.
+        // One added machine in four stays down until the faults end, as if its URL had been mistyped.
         if !self.operator_random.permille(250) {
             self.machines[member].restarting = true;
             let after_us = self.operator_random.duration_us(self.scenario.down_us);
-            self.after(after_us, Event::Restart { member });
+            self.schedule_after(after_us, Event::Restart { member });
         }
         Some(Member { id, peer_ur_ls: vec![url_of(id)], ..Member::default() })
     }
 
-    fn ask_change(&mut self, change: MemberChange) {
+    fn request_member_change(&mut self, change: MemberChange) {
         let change = MemberChange { learners_max: self.operator_random.range(1..3) as u32, ..change };
         let asked = self.operator_random.below(self.machines.len() as u64) as usize;
         self.invoke(OPERATOR, asked, Request::Command(Operation::MemberChange(change)));
     }
 
     /// Returns whether a machine is a member according to the committed log.
-    pub(super) fn belongs(&self, member: usize) -> bool {
+    pub(super) fn is_member(&self, member: usize) -> bool {
         self.log.members().has(member as u64 + 1)
     }
 
@@ -140,14 +140,14 @@ impl World {
     pub(super) fn may_start(&mut self, member: usize) -> bool {
         let chaos = self.phase == Phase::Chaos;
         let machine = &self.machines[member];
-        if !machine.joins || machine.table.is_some() {
-            let starts = chaos || !machine.removed || self.is_still_asked(member);
+        if !machine.joins || machine.join_members.is_some() {
+            let starts = chaos || !machine.removed || self.is_still_listed(member);
             if !starts {
-                self.ask_again_to_start(member);
+                self.retry_start(member);
             }
             return starts;
         }
-        if !chaos && !self.belongs(member) {
+        if !chaos && !self.is_member(member) {
             return false;
         }
         let id = member as u64 + 1;
@@ -155,21 +155,21 @@ impl World {
             self.machines.iter().filter_map(|machine| Some(machine.process.as_ref()?.reader.cluster().members()));
         let table = tables.into_iter().find(|table| table.iter().any(|member| member.id == id));
         if table.is_some() {
-            self.machines[member].table = table;
+            self.machines[member].join_members = table;
             return true;
         }
-        self.ask_again_to_start(member);
+        self.retry_start(member);
         false
     }
 
-    fn ask_again_to_start(&mut self, member: usize) {
+    fn retry_start(&mut self, member: usize) {
         self.machines[member].restarting = true;
-        self.after(JOIN_RETRY_US, Event::Restart { member });
+        self.schedule_after(JOIN_RETRY_US, Event::Restart { member });
     }
 
-    /// Whether somebody who runs has not applied a member's removal: it may need its vote to learn of it, and the
-    /// operator sees it ask.
-    fn is_still_asked(&self, member: usize) -> bool {
+    /// Returns whether a running member has not yet applied this member's removal. That member may need the removed one's vote
+    /// to learn of the removal, so the operator starts it.
+    fn is_still_listed(&self, member: usize) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.reader.cluster().members().iter().any(|known| known.id == member as u64 + 1))
     }
@@ -180,7 +180,7 @@ impl World {
         self.counts.replacements += u64::from(self.log.members().is_joint());
         self.counts.replicas = self.log.members().replicas();
         if self.moves {
-            self.follow_addresses();
+            self.schedule_moves();
         }
         if self.phase == Phase::Chaos {
             return;
@@ -192,8 +192,8 @@ impl World {
         for (id, _) in after.iter().filter(|(id, _)| !before.iter().any(|(other, _)| other == id)) {
             let member = *id as usize - 1;
             self.live_check.expect(*id);
-            self.after(1_000, Event::Restart { member });
-            self.after(10_000, Event::Probe { member });
+            self.schedule_after(1_000, Event::Restart { member });
+            self.schedule_after(10_000, Event::Probe { member });
         }
     }
 
@@ -205,15 +205,15 @@ impl World {
             process.reader.cluster().is_removed(member as u64 + 1) && self.machines[other].paused.is_none()
         });
         if knows && self.net.reaches(member, other) && self.net.reaches(other, member) {
-            let life = self.machines[member].life;
+            let generation = self.machines[member].generation;
             // As the server does: those that have not applied its removal may still need this member's vote.
             let after_us = 3 * self.scenario.election_us() + self.operator_random.duration_us(REMOVED_US);
-            self.after(after_us, Event::Removed { member, life });
+            self.schedule_after(after_us, Event::Removed { member, generation });
         }
     }
 
     /// Returns whether a message is accepted. A member mostly ignores a sender that it knows to be removed.
-    pub(super) fn hears(&mut self, from: usize, to: usize) -> bool {
+    pub(super) fn accepts_message(&mut self, from: usize, to: usize) -> bool {
         let receiver = self.machines[to].process.as_ref().expect("the caller looked");
         !receiver.reader.cluster().is_removed(from as u64 + 1) || self.operator_random.permille(300)
     }

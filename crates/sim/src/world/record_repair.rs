@@ -13,12 +13,12 @@ use quorate_store::store::record_repair::Examined;
 
 /// The member whose files rot.
 const ROTTING: usize = 0;
-/// Ticks in which a bit turns over, thousandths.
+/// The probability of a bit flip in each tick, thousandths.
 const ROT_PERMILLE: u64 = 30;
 
 impl World {
     /// May flip a bit in a segment of a running member, while faults strike.
-    pub(super) fn rot_while_running(&mut self, member: usize) {
+    pub(super) fn corrupt_running_member(&mut self, member: usize) {
         let rots = self.options.rot && member == ROTTING && self.machines.len() >= 3 && self.phase == Phase::Chaos;
         if !rots || !self.fault_random.permille(ROT_PERMILLE) {
             return;
@@ -33,34 +33,34 @@ impl World {
         if length > 0 {
             let (byte, bit) = (self.fault_random.below(length) as usize, self.fault_random.below(8) as u8);
             disk.flip_bit(&path, byte, bit);
-            self.trace.note(self.now_us, "rots", &[member as u64 + 1, byte as u64, u64::from(bit)]);
-            self.trace.say(self.now_us, || format!("bit {bit} of byte {byte} of {path} turns over under its member"));
+            self.trace.record(self.now_us, "rots", &[member as u64 + 1, byte as u64, u64::from(bit)]);
+            self.trace.print(self.now_us, || format!("bit {bit} of byte {byte} of {path} turns over under its member"));
         }
     }
 
     /// Checks whether a read has met damage. Runs on each tick.
-    pub(super) fn look_for_damage(&mut self, member: usize) {
+    pub(super) fn poll_for_corruption(&mut self, member: usize) {
         let process = self.machines[member].process.as_ref().expect("it ticks");
         if !process.apply_loop.is_quarantined() && process.reader.repair().doubt().is_some() {
-            self.look_at_damage(member);
+            self.examine_corruption(member);
         }
     }
 
     /// Finds the corrupt records, and requests them from other members.
-    pub(super) fn look_at_damage(&mut self, member: usize) {
+    pub(super) fn examine_corruption(&mut self, member: usize) {
         let reader = self.machines[member].process.as_ref().expect("it runs").reader.clone();
         if reader.cluster().members().len() < 2 || self.machines[member].disk.has_failed() {
             return;
         }
         match reader.repair().examine() {
-            Examined::Whole => self.hand_over(member, Task::RecordsRepaired),
+            Examined::Whole => self.queue_apply_task(member, Task::RecordsRepaired),
             Examined::Wanted(_) => self.tell(member, Input::RecordsWanted(reader.repair().wanted())),
-            Examined::TooMany => self.hand_over(member, Task::FoundBroken("too many records".to_owned())),
+            Examined::TooMany => self.queue_apply_task(member, Task::FoundBroken("too many records".to_owned())),
         }
     }
 
     /// Answers another member's request for records.
-    pub(super) fn lend_records(&mut self, member: usize, to: u64, request: &RecordsRequest) {
+    pub(super) fn send_records(&mut self, member: usize, to: u64, request: &RecordsRequest) {
         let process = self.machines[member].process.as_ref().expect("it runs");
         if process.apply_loop.is_quarantined() {
             return;

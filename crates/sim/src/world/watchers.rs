@@ -1,7 +1,7 @@
 //! Simulates watch clients, each with a few watchers on one connection. When the connection breaks, the client resumes
 //! at another member after the last revision that it received.
 
-use super::member::End;
+use super::member::StopReason;
 use super::{Event, Phase, World};
 use crate::check::watch::{Delivered, WatchTrack};
 use crate::history::Violation;
@@ -19,7 +19,7 @@ const WATCHERS_PER_CLIENT: u64 = 3;
 /// Bytes that a stream hands out at once.
 const DELIVERY_BYTES_MAX: usize = 512;
 
-/// What a client says on its stream.
+/// A client's message on its stream.
 #[derive(Debug)]
 pub(super) enum ToServer {
     /// Opens the connection.
@@ -32,7 +32,7 @@ pub(super) enum ToServer {
     Progress,
 }
 
-/// What a member says.
+/// A member's message on a stream.
 #[derive(Debug)]
 pub(super) enum ToClient {
     /// A watcher has this id, and its stream is at this revision.
@@ -53,7 +53,7 @@ pub(super) struct ServerStream {
     client: usize,
     awake: Arc<AtomicBool>,
     turn_planned: bool,
-    /// Pieces of one stream keep their order.
+    /// The arrival time of the last message, which keeps the stream in order.
     last_arrival_us: u64,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct WatchClient {
     watchers: Vec<ClientWatcher>,
     /// Ids on the connection in use: whose they are.
     ids: BTreeMap<i64, usize>,
-    /// How long it takes to look at what came, us.
+    /// How long the client takes to process a delivery, us.
     slowness_us: u64,
     received: u64,
 }
@@ -95,15 +95,15 @@ impl WatchClient {
         self.watchers.iter().filter(|watcher| watcher.begun).map(|watcher| &watcher.track)
     }
 
-    fn take(&mut self, number: usize, told: Delivered) {
+    fn take(&mut self, number: usize, delivered: Delivered) {
         let watcher = &mut self.watchers[number];
-        match &told {
+        match &delivered {
             Delivered::Events { revision, .. } | Delivered::Progress(revision) => {
                 watcher.next_revision = watcher.next_revision.max(revision + 1);
             }
             Delivered::Compacted(revision) => watcher.next_revision = watcher.next_revision.max(*revision),
         }
-        watcher.track.told.push(told);
+        watcher.track.messages.push(delivered);
     }
 }
 
@@ -113,8 +113,8 @@ impl World {
         let chaos = self.phase == Phase::Chaos;
         let revision = self.known_revision();
         let at = &self.watch_clients[number];
-        if !chaos && at.connection != 0 && !self.belongs(at.member) {
-            // Who was removed and has not heard of it owes nobody events.
+        if !chaos && at.connection != 0 && !self.is_member(at.member) {
+            // A removed member that has not learned of its removal need not deliver events.
             self.break_watch(number);
         }
         let client = &mut self.watch_clients[number];
@@ -125,7 +125,7 @@ impl World {
                 client.watchers.push(ClientWatcher {
                     begun: spec.start_revision > 0,
                     next_revision: spec.start_revision,
-                    track: WatchTrack { spec, told: Vec::new(), complete: true },
+                    track: WatchTrack { spec, messages: Vec::new(), complete: true },
                     watch_id: None,
                     waiting: false,
                 });
@@ -139,7 +139,7 @@ impl World {
             client.member = (0..machines).map(|step| (first + step) % machines).find(owes).unwrap_or(first);
             client.connection = self.next_connection;
             self.next_connection += 1;
-            self.say_to_server(number, ToServer::Open);
+            self.send_to_server(number, ToServer::Open);
             for watcher in 0..self.watch_clients[number].watchers.len() {
                 self.create_watcher(number, watcher);
             }
@@ -151,27 +151,27 @@ impl World {
                     if let Some(watch_id) = client.watchers[watcher].watch_id
                         && !std::mem::replace(&mut client.watchers[watcher].waiting, true)
                     {
-                        self.say_to_server(number, ToServer::Cancel(watcher, watch_id));
+                        self.send_to_server(number, ToServer::Cancel(watcher, watch_id));
                     }
                 }
-                2..8 => self.say_to_server(number, ToServer::Progress),
+                2..8 => self.send_to_server(number, ToServer::Progress),
                 _ => {}
             }
         }
-        self.after(delay_us, Event::WatchTurn { client: number });
+        self.schedule_after(delay_us, Event::WatchTurn { client: number });
     }
 
     fn create_watcher(&mut self, number: usize, watcher: usize) {
         let state = &mut self.watch_clients[number].watchers[watcher];
         state.waiting = true;
         let spec = WatchSpec { start_revision: state.next_revision, ..state.track.spec.clone() };
-        self.say_to_server(number, ToServer::Create(watcher, spec));
+        self.send_to_server(number, ToServer::Create(watcher, spec));
     }
 
-    fn say_to_server(&mut self, client: usize, request: ToServer) {
+    fn send_to_server(&mut self, client: usize, request: ToServer) {
         let WatchClient { connection, member, .. } = self.watch_clients[client];
         // One stream, in order: all that is said in one turn leaves at once, and the queue keeps insertion order.
-        self.after(self.scenario.net.delay_us, Event::WatchRequest { client, connection, member, request });
+        self.schedule_after(self.scenario.net.delay_us, Event::WatchRequest { client, connection, member, request });
     }
 
     /// A watch client's connection breaks, at both ends.
@@ -189,8 +189,8 @@ impl World {
     }
 
     pub(super) fn watch_request(&mut self, client: usize, connection: u64, member: usize, request: ToServer) {
-        self.trace.note(self.now_us, "watch request", &[client as u64, connection, member as u64 + 1]);
-        self.trace.say(self.now_us, || format!("watch client {client}: {request:?}"));
+        self.trace.record(self.now_us, "watch request", &[client as u64, connection, member as u64 + 1]);
+        self.trace.print(self.now_us, || format!("watch client {client}: {request:?}"));
         if self.watch_clients[client].connection != connection {
             return;
         }
@@ -221,12 +221,12 @@ impl World {
                     Ok((watch_id, revision)) => ToClient::Created(watcher, watch_id, revision),
                     Err(refused) => ToClient::Refused(watcher, refused, compact_revision),
                 };
-                self.say_to_client(member, connection, message);
+                self.send_to_client(member, connection, message);
                 self.plan_stream_turn(member, connection);
             }
             ToServer::Cancel(watcher, watch_id) => {
                 server.stream.cancel(watch_id);
-                self.say_to_client(member, connection, ToClient::Cancelled(watcher, watch_id));
+                self.send_to_client(member, connection, ToClient::Cancelled(watcher, watch_id));
             }
             ToServer::Progress => {
                 let progress = match self.random.coin() {
@@ -237,7 +237,7 @@ impl World {
                     }
                 };
                 if let Some(progress) = progress {
-                    self.say_to_client(member, connection, ToClient::Delivery(progress));
+                    self.send_to_client(member, connection, ToClient::Delivery(progress));
                 }
                 self.poll_streams(member);
             }
@@ -245,16 +245,16 @@ impl World {
     }
 
     fn plan_stream_turn(&mut self, member: usize, connection: u64) {
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let Some(process) = &mut self.machines[member].process else { return };
         let Some(server) = process.streams.get_mut(&connection) else { return };
         if std::mem::replace(&mut server.turn_planned, true) {
             return;
         }
-        // At the end everybody hurries: who has everything by then was told all of it.
+        // After the faults, no client is slow, so that all events are delivered before the run ends.
         let slowness_us = if self.phase == Phase::Chaos { self.watch_clients[server.client].slowness_us } else { 0 };
         let delay_us = self.random.duration_us(50 + slowness_us);
-        self.after(delay_us, Event::StreamTurn { member, life, connection });
+        self.schedule_after(delay_us, Event::StreamTurn { member, generation, connection });
     }
 
     /// Gives a turn to every stream that the hub woke.
@@ -276,16 +276,16 @@ impl World {
         let Some(server) = process.streams.get_mut(&connection) else { return };
         server.turn_planned = false;
         let deliveries = server.stream.next(DELIVERY_BYTES_MAX);
-        self.trace.note(self.now_us, "stream", &[member as u64 + 1, connection, deliveries.len() as u64]);
+        self.trace.record(self.now_us, "stream", &[member as u64 + 1, connection, deliveries.len() as u64]);
         let broken = deliveries.iter().any(|delivery| matches!(delivery, Delivery::Broken { .. }));
         if broken && self.machines[member].disk.has_failed() {
-            return self.end(member, End::FailedDisk);
+            return self.stop_process(member, StopReason::FailedDisk);
         }
         let again = !deliveries.is_empty();
         for delivery in deliveries {
             let (delivery, copies) = self.plant_delivery(delivery);
             for _ in 0..copies {
-                self.say_to_client(member, connection, ToClient::Delivery(delivery.clone()));
+                self.send_to_client(member, connection, ToClient::Delivery(delivery.clone()));
             }
         }
         if again {
@@ -310,13 +310,13 @@ impl World {
         }
     }
 
-    fn say_to_client(&mut self, member: usize, connection: u64, message: ToClient) {
+    fn send_to_client(&mut self, member: usize, connection: u64, message: ToClient) {
         let delay_us = self.net.stream_delay_us();
         let Some(process) = &mut self.machines[member].process else { return };
         let Some(server) = process.streams.get_mut(&connection) else { return };
         server.last_arrival_us = (self.now_us + delay_us).max(server.last_arrival_us + 1);
         let (client, arrival_us) = (server.client, server.last_arrival_us);
-        self.at(arrival_us, Event::WatchArrives { client, connection, message });
+        self.schedule_at(arrival_us, Event::WatchArrives { client, connection, message });
     }
 
     /// Tells the watch clients of a process that ended.
@@ -325,7 +325,7 @@ impl World {
             let WatchClient { connection, member: at, .. } = self.watch_clients[client];
             if at == member && connection != 0 {
                 let delay_us = self.net.stream_delay_us();
-                self.after(delay_us, Event::WatchArrives { client, connection, message: ToClient::Broken });
+                self.schedule_after(delay_us, Event::WatchArrives { client, connection, message: ToClient::Broken });
             }
         }
     }
@@ -334,8 +334,8 @@ impl World {
         if self.watch_clients[number].connection != connection {
             return;
         }
-        self.trace.note(self.now_us, "watch", &[number as u64, connection]);
-        self.trace.say(self.now_us, || format!("watch client {number} is told: {message:?}"));
+        self.trace.record(self.now_us, "watch", &[number as u64, connection]);
+        self.trace.print(self.now_us, || format!("watch client {number} is told: {message:?}"));
         let client = &mut self.watch_clients[number];
         match message {
             ToClient::Broken => self.break_watch(number),
@@ -349,7 +349,7 @@ impl World {
                     state.track.spec.start_revision = revision + 1;
                 }
                 if let Some(other) = client.ids.insert(watch_id, watcher) {
-                    self.found(Violation::new(
+                    self.report_violation(Violation::new(
                         "watch",
                         format!("id {watch_id} is given to watchers {other} and {watcher}"),
                     ));
@@ -366,7 +366,7 @@ impl World {
             }
             ToClient::Refused(watcher, refused, _) => {
                 let what = format!("watcher {watcher} of client {number} is refused: {refused:?}");
-                self.found(Violation::new("watch", what));
+                self.report_violation(Violation::new("watch", what));
             }
             ToClient::Cancelled(watcher, watch_id) => {
                 client.ids.remove(&watch_id);
@@ -382,7 +382,7 @@ impl World {
 
     fn delivered(&mut self, number: usize, delivery: Delivery) {
         let client = &mut self.watch_clients[number];
-        let (watch_id, told) = match delivery {
+        let (watch_id, delivered) = match delivery {
             Delivery::Progress { revision } => {
                 let watchers: Vec<usize> = client.ids.values().copied().collect();
                 for watcher in watchers {
@@ -398,7 +398,10 @@ impl World {
                     match mvccpb::Event::decode(event) {
                         Ok(event) => decoded.push(event),
                         Err(error) => {
-                            return self.found(Violation::new("watch", format!("an event cannot be decoded: {error}")));
+                            return self.report_violation(Violation::new(
+                                "watch",
+                                format!("an event cannot be decoded: {error}"),
+                            ));
                         }
                     }
                 }
@@ -410,17 +413,17 @@ impl World {
             Delivery::Broken { .. } if self.options.rot || self.options.integrity => return self.break_watch(number),
             Delivery::Broken { .. } => {
                 let what = format!("member {} cannot read its history", client.member + 1);
-                return self.found(Violation::new("watch", what));
+                return self.report_violation(Violation::new("watch", what));
             }
         };
         let Some(watcher) = client.ids.get(&watch_id).copied() else {
-            return self.found(Violation::new(
+            return self.report_violation(Violation::new(
                 "watch",
-                format!("client {number} is told of watcher id {watch_id}, which it has not: {told:?}"),
+                format!("client {number} is told of watcher id {watch_id}, which it has not: {delivered:?}"),
             ));
         };
-        let ended = matches!(told, Delivered::Compacted(_));
-        client.take(watcher, told);
+        let ended = matches!(delivered, Delivered::Compacted(_));
+        client.take(watcher, delivered);
         if ended {
             client.ids.remove(&watch_id);
             client.watchers[watcher].watch_id = None;
@@ -439,7 +442,7 @@ impl World {
             let process = self.machines[client.member].process.as_ref();
             let stream = process.and_then(|process| process.streams.get(&client.connection));
             // Without a stream its watchers all ended, or it is about to connect.
-            self.belongs(client.member)
+            self.is_member(client.member)
                 && stream.is_some_and(|server| {
                     !server.turn_planned
                         && !server.awake.load(Ordering::Relaxed)

@@ -3,7 +3,7 @@
 //! The checkers get the store's state after each entry from here.
 
 use super::super::{Event, World, integrity};
-use super::{End, MAINTAIN_BYTES, Process, StoreWork, doors};
+use super::{MAINTAIN_BYTES, Process, StopReason, StoreWork, requests};
 use crate::history::{Observed, Outcome};
 use crate::plant::Plant;
 use quorate_consensus::api::{CommittedEntry, Input, Payload, SnapshotPoint};
@@ -14,13 +14,13 @@ use quorate_store::error::{DiskError, Error};
 
 impl World {
     /// Queues a task for the apply loop.
-    pub(in crate::world) fn hand_over(&mut self, member: usize, task: Task<StoreWork>) {
+    pub(in crate::world) fn queue_apply_task(&mut self, member: usize, task: Task<StoreWork>) {
         self.process(member).apply_queue.push_back(task);
         self.kick_apply(member);
     }
 
     pub(in crate::world) fn kick_apply(&mut self, member: usize) {
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let process = self.process(member);
         if process.apply_task.is_some() {
             return;
@@ -38,18 +38,18 @@ impl World {
             _ => self.random.duration_us(disk_us),
         };
         self.process(member).apply_task = Some(task);
-        self.after(delay_us, Event::ApplyDone { member, life });
+        self.schedule_after(delay_us, Event::ApplyDone { member, generation });
     }
 
     pub(super) fn queue_maintain(&mut self, member: usize) {
-        self.hand_over(member, Task::InTurn(StoreWork::Maintain));
+        self.queue_apply_task(member, Task::InTurn(StoreWork::Maintain));
     }
 
     pub(in crate::world) fn apply_done(&mut self, member: usize) {
         let overtakes = self.options.plant == Some(Plant::Overtake);
         let process = self.process(member);
         let task = process.apply_task.take().expect("a turn ends what it began");
-        // The server looks for upkeep after every task. This one makes damaged segments ready to be rewritten.
+        // The server checks for maintenance after every task. This task makes damaged segments ready to be rewritten.
         if matches!(task, Task::RecordsRepaired) {
             process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
         }
@@ -60,7 +60,7 @@ impl World {
             }
             task => process.apply_loop.admit(task),
         };
-        self.pass_on(member);
+        self.deliver_apply_events(member);
         let result = match step {
             _ if self.machines[member].process.is_none() => return,
             None => Ok(()),
@@ -77,10 +77,10 @@ impl World {
             Err(error @ DiskError::Corrupt { .. })
                 if self.can_repair(member) && self.process(member).apply_loop.has_others() =>
             {
-                self.found_broken(member, &error.to_string());
+                self.report_corrupt_store(member, &error.to_string());
                 self.kick_apply(member);
             }
-            Err(error) => self.end(member, End::Disk(error)),
+            Err(error) => self.stop_process(member, StopReason::Disk(error)),
             Ok(()) if self.machines[member].process.is_some() => {
                 self.observe_state(member);
                 self.observe_size(member);
@@ -101,34 +101,35 @@ impl World {
     }
 
     /// Delivers the results of the apply loop's last task.
-    pub(in crate::world) fn pass_on(&mut self, member: usize) {
+    pub(in crate::world) fn deliver_apply_events(&mut self, member: usize) {
         for news in self.process(member).apply_loop.take_news() {
             match news {
                 News::Node(input) => {
                     self.counts.rounds += u64::from(matches!(*input, Input::DigestAsked { .. }));
                     self.tell(member, *input);
                 }
-                News::Stalled(_) => self.look_at_damage(member),
+                News::Stalled(_) => self.examine_corruption(member),
                 News::RecordsRepaired { records, left, .. } => {
                     self.counts.records_repaired += records;
-                    self.trace.note(self.now_us, "repaired", &[member as u64 + 1, records, left as u64]);
+                    self.trace.record(self.now_us, "repaired", &[member as u64 + 1, records, left as u64]);
                     if records > 0 || left == 0 {
                         self.compacted(member);
                     }
                 }
                 News::Quarantined(reason) => {
                     self.process(member).checkpoint_queued = false;
-                    self.trace.note(self.now_us, "quarantined", &[member as u64 + 1]);
-                    self.trace
-                        .say(self.now_us, || format!("member {} puts its store into quarantine: {reason}", member + 1));
+                    self.trace.record(self.now_us, "quarantined", &[member as u64 + 1]);
+                    self.trace.print(self.now_us, || {
+                        format!("member {} puts its store into quarantine: {reason}", member + 1)
+                    });
                 }
                 News::Replaced(index) => {
                     self.counts.repairs += 1;
-                    self.trace.note(self.now_us, "repaired", &[member as u64 + 1, index]);
+                    self.trace.record(self.now_us, "repaired", &[member as u64 + 1, index]);
                 }
-                News::Differs(named) => self.named(named),
+                News::Differs(named) => self.check_reported_divergence(named),
                 News::Unrepaired(_) => {}
-                News::NoRepairSource => return self.end(member, End::Irreparable),
+                News::NoRepairSource => return self.stop_process(member, StopReason::Irreparable),
                 News::TooMuchHeld => unreachable!("a run is small"),
             }
         }
@@ -147,14 +148,14 @@ impl World {
     fn apply_entries(&mut self, member: usize) -> Result<(), DiskError> {
         let mut leases: Vec<LeaseChange> = Vec::new();
         while let Some(entry) = self.process(member).apply_loop.next_entry() {
-            let entry = self.looked_at(member, entry);
+            let entry = self.observe_entry(member, entry);
             let Process { apply_loop, waiters, .. } = self.process(member);
             let Some(outcome) = apply_loop.apply(entry, &|id| waiters.contains_key(&id))? else { break };
             if outcome.members_changed {
-                self.refresh_ways(member);
+                self.refresh_addresses(member);
             }
             leases.extend(outcome.leases);
-            self.answer_calls(member, outcome.replies);
+            self.reply_to_calls(member, outcome.replies);
             self.observe_state(member);
         }
         if self.options.plant == Some(Plant::ForgetLeases) {
@@ -171,23 +172,23 @@ impl World {
             Some(error) if !self.can_repair(member) => return Err(error),
             _ => self.process(member).apply_loop.conclude(),
         }
-        self.pass_on(member);
+        self.deliver_apply_events(member);
         Ok(())
     }
 
-    /// An entry on its way into the store: the judges see it, and planted bugs change it.
-    fn looked_at(&mut self, member: usize, mut entry: CommittedEntry) -> CommittedEntry {
+    /// Passes an entry to the checkers, and then lets planted bugs and divergence change it before it is applied.
+    fn observe_entry(&mut self, member: usize, mut entry: CommittedEntry) -> CommittedEntry {
         if self.options.plant == Some(Plant::SkipJoint)
             && let Payload::Members { verdict: Ok(conf_state), .. } = &mut entry.payload
         {
             self.planted += conf_state.voters_outgoing.len() as u64;
             conf_state.voters_outgoing.clear();
         }
-        self.trace.note(self.now_us, "apply", &[member as u64 + 1, entry.index, entry.term]);
+        self.trace.record(self.now_us, "apply", &[member as u64 + 1, entry.index, entry.term]);
         let before = matches!(entry.payload, Payload::Members { .. }).then(|| self.log.members().list());
         let last_known = self.log.last_index();
-        let judged = self.log.observe_apply(member as u64 + 1, &entry, self.now_us);
-        self.held_against(judged);
+        let checked = self.log.observe_apply(member as u64 + 1, &entry, self.now_us);
+        self.record_check(checked);
         if let Some(before) = before.filter(|_| entry.index > last_known)
             && let Payload::Members { verdict: Ok(_), .. } = &entry.payload
         {
@@ -198,7 +199,7 @@ impl World {
         if integrity::has_commands(&entry)
             && let Payload::Commands(batch) = entry.payload
         {
-            entry.payload = Payload::Commands(self.bent(member, entry.index, batch));
+            entry.payload = Payload::Commands(self.maybe_diverge(member, entry.index, batch));
         }
         if skips && is_batch {
             self.planted += 1;
@@ -207,23 +208,23 @@ impl World {
         entry
     }
 
-    fn answer_calls(&mut self, member: usize, replies: Vec<(u64, Result<Reply, Error>)>) {
+    fn reply_to_calls(&mut self, member: usize, replies: Vec<(u64, Result<Reply, Error>)>) {
         for (id, reply) in replies {
             let Some(call) = self.process(member).waiters.remove(&id) else { continue };
             let outcome = match reply {
-                Ok(Reply { revision, body }) => match doors::body_of(body) {
+                Ok(Reply { revision, body }) => match requests::body_of(body) {
                     Ok(body) => Outcome::Answered(Observed::Command { revision, body }),
-                    // The write stands; what it was to show cannot be read here.
+                    // The write took effect, but this member cannot read the values for its reply.
                     Err(_) if self.may_lack_records(member) => Outcome::Unknown,
                     Err(error) => Outcome::Rejected(error),
                 },
                 Err(error) => Outcome::Rejected(error),
             };
-            self.answer(call, outcome);
+            self.reply(call, outcome);
         }
     }
 
-    /// The planted bugs: the leader's word that a lease is over comes with its beginning, or with its renewal.
+    /// Implements the planted bugs in which the leader expires a lease right after its grant or renewal.
     fn expire_early(&mut self, member: usize, leases: &[LeaseChange]) {
         for change in leases {
             if let (Some(Plant::ExpireEarly), LeaseChange::Granted { id, renewals, .. })
@@ -246,14 +247,14 @@ impl World {
     }
 
     fn observe_state(&mut self, member: usize) {
-        if self.differs(member) || !self.process(member).apply_loop.is_at_rest() {
+        if self.has_diverged(member) || !self.process(member).apply_loop.is_at_rest() {
             return;
         }
         let stats = self.process(member).reader.stats();
-        let judged =
+        let checked =
             self.state_check.observe(&self.log, member as u64 + 1, stats.applied_index, stats.digest, stats.revision);
-        self.held_against(judged);
-        self.trace.note(self.now_us, "state", &[member as u64 + 1, stats.applied_index, stats.digest]);
+        self.record_check(checked);
+        self.trace.record(self.now_us, "state", &[member as u64 + 1, stats.applied_index, stats.digest]);
     }
 
     fn build_snapshot(&mut self, member: usize) {
@@ -266,7 +267,7 @@ impl World {
         };
         process.built = Some(built);
         let index = point.index;
-        self.trace.note(self.now_us, "snapshot built", &[member as u64 + 1, index]);
+        self.trace.record(self.now_us, "snapshot built", &[member as u64 + 1, index]);
         self.tell(member, Input::SnapshotBuilt(Some(point)));
     }
 
@@ -275,30 +276,30 @@ impl World {
         let received = process.installing.take().expect("a snapshot is installed after it arrived");
         process.apply_loop.store.install(received)?;
         process.built = None;
-        self.machines[member].differs = None;
+        self.machines[member].diverged_since = None;
         self.counts.snapshots += 1;
-        self.refresh_ways(member);
-        self.trace.note(self.now_us, "snapshot installed", &[member as u64 + 1, point.index]);
+        self.refresh_addresses(member);
+        self.trace.record(self.now_us, "snapshot installed", &[member as u64 + 1, point.index]);
         // Callers whose commands lie within the snapshot never hear of them: their clients give up by themselves.
         self.process(member).apply_loop.installed(point);
-        self.pass_on(member);
+        self.deliver_apply_events(member);
         self.apply_entries(member)
     }
 
-    /// What it holds is fixed; it is written while entries are applied.
+    /// Begins a checkpoint. Its contents are fixed now, and it is written while further entries are applied.
     fn begin_checkpoint(&mut self, member: usize) -> Result<(), DiskError> {
         let process = self.process(member);
         process.checkpoint = Some(process.apply_loop.store.begin_checkpoint()?);
         let delay_us = self.disk_delay_us(member, self.scenario.disk_us * 4);
-        let life = self.machines[member].life;
-        self.after(delay_us, Event::CheckpointDone { member, life });
+        let generation = self.machines[member].generation;
+        self.schedule_after(delay_us, Event::CheckpointDone { member, generation });
         Ok(())
     }
 
     pub(in crate::world) fn checkpoint_done(&mut self, member: usize) {
         match self.write_checkpoint(member) {
             Ok(()) => self.kick_apply(member),
-            Err(error) => self.end(member, End::Disk(error)),
+            Err(error) => self.stop_process(member, StopReason::Disk(error)),
         }
     }
 
@@ -311,7 +312,7 @@ impl World {
         // Files may have become superfluous.
         process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
         self.counts.checkpoints += 1;
-        self.trace.note(self.now_us, "checkpoint", &[member as u64 + 1, index]);
+        self.trace.record(self.now_us, "checkpoint", &[member as u64 + 1, index]);
         self.tell(member, Input::Checkpointed { index });
         Ok(())
     }
@@ -321,7 +322,7 @@ impl World {
         let more = store.maintain(MAINTAIN_BYTES)?;
         store.give_back(MAINTAIN_BYTES);
         let more = self.compress(member) || more;
-        self.trace.note(self.now_us, "maintain", &[member as u64 + 1, u64::from(more)]);
+        self.trace.record(self.now_us, "maintain", &[member as u64 + 1, u64::from(more)]);
         if more {
             self.process(member).apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
         }

@@ -1,7 +1,7 @@
 //! The disk's turn: the queued writes to the log are made durable together.
 
 use super::super::{Event, World};
-use super::{DiskJob, End};
+use super::{DiskJob, StopReason};
 use crate::plant::Plant;
 use crate::scenario::DISK_DELAY_US_MAX;
 use quorate_consensus::api::Input;
@@ -11,7 +11,7 @@ const GROUP_MAX: usize = 32;
 
 impl World {
     pub(super) fn kick_disk(&mut self, member: usize) {
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let process = self.process(member);
         if !process.disk_jobs.is_empty() || process.disk_queue.is_empty() {
             return;
@@ -20,8 +20,8 @@ impl World {
         let same = process.disk_queue.iter().take_while(|job| matches!(job, DiskJob::Truncate(_)) == truncation);
         let count = if truncation { 1 } else { same.count().min(GROUP_MAX) };
         process.disk_jobs = process.disk_queue.drain(..count).collect();
-        let delay_us = self.disk_delay_us(member, self.scenario.disk_us) + self.scenario.quirks_of(member).sync_us;
-        self.after(delay_us, Event::DiskDone { member, life });
+        let delay_us = self.disk_delay_us(member, self.scenario.disk_us) + self.scenario.profile_of(member).sync_us;
+        self.schedule_after(delay_us, Event::DiskDone { member, generation });
     }
 
     pub(super) fn disk_delay_us(&mut self, member: usize, typical_us: u64) -> u64 {
@@ -47,9 +47,9 @@ impl World {
         if !persists.is_empty() {
             result = process.wal.append(&persists);
         }
-        self.trace.note(self.now_us, "disk", &[member as u64 + 1, persists.len() as u64, last.unwrap_or(0)]);
+        self.trace.record(self.now_us, "disk", &[member as u64 + 1, persists.len() as u64, last.unwrap_or(0)]);
         if let Err(error) = result {
-            self.end(member, End::Disk(error));
+            self.stop_process(member, StopReason::Disk(error));
             return;
         }
         let deaf = self.options.plant == Some(Plant::DeafMember) && member == 0 && self.now_us > 300_000;

@@ -1,7 +1,7 @@
 //! The node's turn: it takes the queued inputs, and its effects are carried out.
 
 use super::super::{Event, Machine, World};
-use super::{DiskJob, End};
+use super::{DiskJob, StopReason};
 use crate::history::{Outcome, Violation};
 use crate::plant::Plant;
 use quorate_consensus::api::{Effect, Input, Refusal};
@@ -14,21 +14,21 @@ use quorate_store::meta::feature_level::FeatureLevel;
 
 impl World {
     pub(in crate::world) fn tick(&mut self, member: usize) {
-        let Machine { life, drift_ppm, .. } = self.machines[member];
+        let Machine { generation, drift_ppm, .. } = self.machines[member];
         // A tick of the member's own clock.
         let tick_us = self.scenario.tick_ms as i64 * 1000;
         let tick_us = (tick_us - tick_us * drift_ppm / 1_000_000) as u64;
-        self.after(tick_us, Event::Tick { member, life });
+        self.schedule_after(tick_us, Event::Tick { member, generation });
         self.tell(member, Input::Tick);
         self.raise_level(member);
         if self.options.members {
-            self.greet_others(member);
+            self.announce_address(member);
             self.reconnect(member);
         }
         if self.options.admin {
-            self.tend_limits(member);
+            self.tick_limits(member);
         }
-        self.tend_integrity(member);
+        self.tick_integrity(member);
         if self.machines[member].process.is_some() {
             self.tick_backup(member);
         }
@@ -56,9 +56,9 @@ impl World {
         if std::mem::replace(&mut self.process(member).node_busy, true) {
             return;
         }
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let delay_us = self.random.duration_us(30);
-        self.after(delay_us, Event::NodeTurn { member, life });
+        self.schedule_after(delay_us, Event::NodeTurn { member, generation });
     }
 
     pub(in crate::world) fn node_turn(&mut self, member: usize) {
@@ -67,10 +67,10 @@ impl World {
         process.node_busy = false;
         let inputs = std::mem::take(&mut process.inbox);
         let count = inputs.len();
-        let snapshot_told = inputs.iter().any(|input| matches!(input, Input::SnapshotArrived { .. }));
+        let has_snapshot_input = inputs.iter().any(|input| matches!(input, Input::SnapshotArrived { .. }));
         if self.options.printing {
             for input in inputs.iter().filter(|input| !matches!(input, Input::Tick)) {
-                self.trace.say(self.now_us, || format!("member {} hears {input:?}", member + 1));
+                self.trace.print(self.now_us, || format!("member {} hears {input:?}", member + 1));
             }
         }
         let process = self.process(member);
@@ -78,18 +78,18 @@ impl World {
             process.node.handle(now_ms, input);
         }
         let effects = process.node.effects(now_ms);
-        self.trace.note(self.now_us, "node", &[member as u64 + 1, count as u64, effects.len() as u64]);
+        self.trace.record(self.now_us, "node", &[member as u64 + 1, count as u64, effects.len() as u64]);
         for effect in effects {
             if self.machines[member].process.is_none() {
                 return;
             }
-            self.trace.say(self.now_us, || format!("member {} wants {effect:?}", member + 1));
-            self.carry_out(member, effect);
+            self.trace.print(self.now_us, || format!("member {} wants {effect:?}", member + 1));
+            self.execute_effect(member, effect);
         }
         if self.machines[member].process.is_none() {
             return;
         }
-        if snapshot_told {
+        if has_snapshot_input {
             // A snapshot that the node did not want makes room for the next one.
             self.process(member).arrived = None;
         }
@@ -100,12 +100,12 @@ impl World {
 
     /// Schedules the turn that the node asks for. A timer that is already set ends no later, and its turn asks again.
     fn set_node_timer(&mut self, member: usize, now_ms: u64) {
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let process = self.process(member);
         if let Some(due_ms) = process.node.due_ms(now_ms)
             && !std::mem::replace(&mut process.has_node_timer, true)
         {
-            self.after((due_ms - now_ms) * 1000, Event::NodeDue { member, life });
+            self.schedule_after((due_ms - now_ms) * 1000, Event::NodeDue { member, generation });
         }
     }
 
@@ -114,7 +114,7 @@ impl World {
         self.wake_node(member);
     }
 
-    fn carry_out(&mut self, member: usize, effect: Effect) {
+    fn execute_effect(&mut self, member: usize, effect: Effect) {
         let now_us = self.now_us;
         match effect {
             Effect::Persist(persist) => {
@@ -130,11 +130,11 @@ impl World {
             Effect::TruncateLog { up_to } => self.process(member).disk_queue.push_back(DiskJob::Truncate(up_to)),
             Effect::Send { to, message } => self.send(member, to as usize - 1, &message),
             Effect::SendSnapshot { to, message } => self.send_snapshot(member, to, message),
-            Effect::Apply(entries) => self.hand_over(member, Task::Entries(entries)),
-            Effect::SendRecords { to, request } => self.lend_records(member, to, &request),
-            Effect::RepairRecords { from, reply } => self.hand_over(member, Task::RepairRecords { from, reply }),
-            Effect::RecordsLost => self.hand_over(member, Task::RecordsLost),
-            Effect::BuildSnapshot => self.hand_over(member, Task::BuildSnapshot),
+            Effect::Apply(entries) => self.queue_apply_task(member, Task::Entries(entries)),
+            Effect::SendRecords { to, request } => self.send_records(member, to, &request),
+            Effect::RepairRecords { from, reply } => self.queue_apply_task(member, Task::RepairRecords { from, reply }),
+            Effect::RecordsLost => self.queue_apply_task(member, Task::RecordsLost),
+            Effect::BuildSnapshot => self.queue_apply_task(member, Task::BuildSnapshot),
             Effect::ReleaseSnapshot { index } => {
                 self.process(member).built.take_if(|built| built.checkpoint.applied_index == index);
             }
@@ -142,24 +142,26 @@ impl World {
                 let process = self.process(member);
                 process.installing = process.arrived.take();
                 assert!(process.installing.is_some(), "a snapshot is installed after it arrived");
-                self.hand_over(member, Task::Install(point));
+                self.queue_apply_task(member, Task::Install(point));
             }
-            Effect::LogTooShort { .. } if self.shocks.restored == Some(member) => self.end(member, End::Irreparable),
+            Effect::LogTooShort { .. } if self.lasting_faults.restored == Some(member) => {
+                self.stop_process(member, StopReason::Irreparable)
+            }
             Effect::LogTooShort { acknowledged, last_index } => {
                 let what = format!("member {} acknowledged {acknowledged}, and has {last_index}", member + 1);
-                self.found(Violation::new("log", what));
+                self.report_violation(Violation::new("log", what));
             }
             Effect::LogDiffers { index } => {
                 let what =
                     format!("member {} has committed an entry {index} that its leader does not have", member + 1);
-                self.found(Violation::new("log", what));
+                self.report_violation(Violation::new("log", what));
             }
-            Effect::NoRepairSource => self.hand_over(member, Task::GiveUpRepair),
+            Effect::NoRepairSource => self.queue_apply_task(member, Task::GiveUpRepair),
             Effect::ReadReady { tickets } => {
                 for ticket in tickets {
-                    let life = self.machines[member].life;
+                    let generation = self.machines[member].generation;
                     let delay_us = self.random.duration_us(30);
-                    self.after(delay_us, Event::ServeRead { member, life, ticket });
+                    self.schedule_after(delay_us, Event::ServeRead { member, generation, ticket });
                 }
             }
             Effect::ReadFailed { tickets, reason } => {
@@ -169,11 +171,13 @@ impl World {
                     }
                 }
             }
-            Effect::LeaseReplies(replies) => replies.into_iter().for_each(|reply| self.answer_lease(member, reply)),
+            Effect::LeaseReplies(replies) => {
+                replies.into_iter().for_each(|reply| self.reply_to_lease_request(member, reply))
+            }
             Effect::LeasesRefused { tickets, .. } => {
                 for ticket in tickets {
-                    if let Some(call) = self.process(member).lease_questions.remove(&ticket) {
-                        self.answer(call, Outcome::Unknown);
+                    if let Some(call) = self.process(member).lease_requests.remove(&ticket) {
+                        self.reply(call, Outcome::Unknown);
                     }
                 }
             }
@@ -191,30 +195,30 @@ impl World {
                     self.counts.leader_changes += 1;
                 }
                 self.process(member).status = status;
-                self.trace.note(now_us, "status", &[member as u64 + 1, status.term, status.leader]);
+                self.trace.record(now_us, "status", &[member as u64 + 1, status.term, status.leader]);
             }
         }
     }
 
     fn refuse(&mut self, call: usize, reason: Refusal) {
-        self.trace.say(self.now_us, || format!("call {call} refused: {reason:?}"));
-        self.answer(call, Outcome::Refused);
+        self.trace.print(self.now_us, || format!("call {call} refused: {reason:?}"));
+        self.reply(call, Outcome::Refused);
     }
 
     pub(in crate::world) fn send(&mut self, from: usize, to: usize, message: &PeerMessage) {
         let bytes = bytes::Bytes::from(message.encode_to_vec());
-        self.trace.note_bytes(&bytes);
-        if !self.knows_way(from, to) {
+        self.trace.record_bytes(&bytes);
+        if !self.knows_address(from, to) {
             return;
         }
         let (arrivals, count) = self.net.arrivals(from, to, self.now_us);
         for arrival_us in &arrivals[..count] {
-            self.at(*arrival_us, Event::Peer { from, to, message: bytes.clone() });
+            self.schedule_at(*arrival_us, Event::Peer { from, to, message: bytes.clone() });
         }
     }
 
     pub(in crate::world) fn peer(&mut self, from: usize, to: usize, message: bytes::Bytes) {
-        if self.machines[to].process.is_none() || !self.net.reaches(from, to) || !self.hears(from, to) {
+        if self.machines[to].process.is_none() || !self.net.reaches(from, to) || !self.accepts_message(from, to) {
             return;
         }
         let message = wire::peer_message(message).expect("what was encoded can be decoded");
@@ -226,7 +230,7 @@ impl World {
             return;
         }
         let refused = self.machines[peer].process.is_none();
-        self.trace.note(self.now_us, "peer lost", &[member as u64 + 1, peer as u64 + 1, u64::from(refused)]);
+        self.trace.record(self.now_us, "peer lost", &[member as u64 + 1, peer as u64 + 1, u64::from(refused)]);
         self.tell(member, Input::PeerLost { peer: peer as u64 + 1, refused });
     }
 }

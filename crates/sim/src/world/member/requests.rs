@@ -1,7 +1,7 @@
 //! Passes clients' requests to a member, and turns its results into replies.
 
 use super::super::World;
-use super::End;
+use super::StopReason;
 use crate::history::{Observed, Outcome, Request};
 use crate::model::Body;
 use crate::plant::Plant;
@@ -26,9 +26,9 @@ impl World {
             request.compare.retain(asks);
             self.planted += 1;
         }
-        let life = self.machines[member].life;
+        let generation = self.machines[member].generation;
         let process = self.process(member);
-        let id = (member as u64 + 1) << 48 | life << 24 | process.next_command;
+        let id = (member as u64 + 1) << 48 | generation << 24 | process.next_command;
         process.next_command += 1;
         process.waiters.insert(id, call);
         let caller = self.calls[call].caller.clone();
@@ -42,14 +42,14 @@ impl World {
         if self.options.plant == Some(Plant::FalseRefusal) && self.random.below(50) == 0 {
             self.planted += 1;
             self.process(member).waiters.remove(&id);
-            self.answer(call, Outcome::Refused);
+            self.reply(call, Outcome::Refused);
         }
         self.tell(member, Input::Propose(vec![command]));
         id
     }
 
     /// Abandons the waiting command of a client that has disconnected.
-    pub(in crate::world) fn give_up(&mut self, member: usize, call: usize) {
+    pub(in crate::world) fn abandon_call(&mut self, member: usize, call: usize) {
         let Some(process) = &mut self.machines[member].process else { return };
         let waiting = process.waiters.iter().find(|(_, awaited)| **awaited == call);
         if let Some(id) = waiting.map(|(id, _)| *id) {
@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Requests a read index for a linearizable range.
-    pub(in crate::world) fn ask_to_read(&mut self, member: usize, call: usize, request: RangeRequest) {
+    pub(in crate::world) fn request_read_index(&mut self, member: usize, call: usize, request: RangeRequest) {
         let process = self.process(member);
         let ticket = process.next_ticket;
         process.next_ticket += 1;
@@ -76,11 +76,11 @@ impl World {
     }
 
     /// Renews a lease without the log, or asks for its time.
-    pub(in crate::world) fn ask_lease(&mut self, member: usize, call: usize, id: i64, renews: bool) {
+    pub(in crate::world) fn request_lease(&mut self, member: usize, call: usize, id: i64, renews: bool) {
         let process = self.process(member);
         let ticket = process.next_ticket;
         process.next_ticket += 1;
-        process.lease_questions.insert(ticket, call);
+        process.lease_requests.insert(ticket, call);
         if process.reader.cluster().feature_level() >= FeatureLevel::V0_3 {
             self.calls[call].request = Request::LeaseAtLeader { id, renews };
         }
@@ -88,16 +88,16 @@ impl World {
         if renews && self.options.plant == Some(Plant::RenewLocally) {
             self.planted += 1;
             let remaining_ms = self.process(member).reader.leases().ttl(id).map(|ttl_s| ttl_s as u64 * 1000);
-            return self.answer_lease(member, LeaseReply { ticket, remaining_ms });
+            return self.reply_to_lease_request(member, LeaseReply { ticket, remaining_ms });
         }
         self.tell(member, Input::AskLeases(vec![LeaseRequest { ticket, id, renews }]));
     }
 
-    pub(super) fn answer_lease(&mut self, member: usize, LeaseReply { ticket, remaining_ms }: LeaseReply) {
-        let Some(call) = self.process(member).lease_questions.remove(&ticket) else { return };
+    pub(super) fn reply_to_lease_request(&mut self, member: usize, LeaseReply { ticket, remaining_ms }: LeaseReply) {
+        let Some(call) = self.process(member).lease_requests.remove(&ticket) else { return };
         let renews = matches!(self.calls[call].request, Request::LeaseAtLeader { renews: true, .. });
         self.counts.renewals += u64::from(renews && remaining_ms.is_some());
-        self.answer(call, Outcome::Answered(Observed::Remaining(remaining_ms)));
+        self.reply(call, Outcome::Answered(Observed::Remaining(remaining_ms)));
     }
 
     pub(in crate::world) fn serve_read(&mut self, member: usize, ticket: u64) {
@@ -109,13 +109,13 @@ impl World {
     /// Reads the store as it is.
     pub(in crate::world) fn serve_range(&mut self, member: usize, call: usize, request: &RangeRequest) {
         if self.process(member).apply_loop.is_quarantined() {
-            self.answer(call, Outcome::Refused);
+            self.reply(call, Outcome::Refused);
             return;
         }
         let caller = self.calls[call].caller.clone();
         let process = self.process(member);
         let reply = match process.accounts_at_start.as_ref() {
-            // The planted bug: users and roles are looked at once.
+            // The planted bug uses the users and roles from the start of the process.
             Some(accounts) => accounts
                 .authorize(caller.as_ref(), Act::Range(request), &Leases::default())
                 .map(|()| process.reader.range(request)),
@@ -128,14 +128,14 @@ impl World {
             Ok(Observed::Range { revision, response })
         });
         match outcome {
-            Ok(answer) => self.answer(call, Outcome::Answered(answer)),
-            // A member that cannot read its own records has told so: that is all that can be asked of it.
-            Err(Error::Corrupt) if self.options.rot || self.options.integrity => self.answer(call, Outcome::Unknown),
+            Ok(answer) => self.reply(call, Outcome::Answered(answer)),
+            // A member that cannot read its own records only has to report that.
+            Err(Error::Corrupt) if self.options.rot || self.options.integrity => self.reply(call, Outcome::Unknown),
             Err(Error::Corrupt) if self.machines[member].disk.has_failed() => {
-                self.answer(call, Outcome::Unknown);
-                self.end(member, End::FailedDisk);
+                self.reply(call, Outcome::Unknown);
+                self.stop_process(member, StopReason::FailedDisk);
             }
-            Err(error) => self.answer(call, Outcome::Rejected(error)),
+            Err(error) => self.reply(call, Outcome::Rejected(error)),
         }
     }
 

@@ -1,11 +1,11 @@
 //! Progress on slow disks and network links: single faults, one after the other, that last until the rest of the cluster has
 //! shown progress.
 //!
-//! The other faults all end before liveness is judged, so they cannot show a cluster that recovers only because the
-//! fault went away. Here a lease is granted before each shock. While the shock lasts, every healthy member must serve a
-//! write and the lease must end, within a bound that grows with the seed's sync times and round trips.
+//! The other faults all end before liveness is checked, so they cannot show a cluster that recovers only because the fault went
+//! away. Here a lease is granted before each fault. While the fault lasts, every healthy member must serve a write and the
+//! lease must expire, within a bound that grows with the seed's sync times and round trips.
 
-use super::member::End;
+use super::member::StopReason;
 use super::operator::OPERATOR;
 use super::{Event, Pause, Thread, World};
 use crate::history::{Observed, Outcome, Request, Violation};
@@ -17,11 +17,11 @@ use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_testing::{Loss, MemoryDisk};
 
-/// The lease of the shocks. No client knows it.
+/// The lease that must expire during each fault. No client knows it.
 const LEASE: i64 = 900;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shock {
+enum LastingFault {
     KillLeader,
     PowerLossOfLeader,
     /// The leader, or every member, does nothing for one and a half election timeouts.
@@ -45,28 +45,28 @@ enum Shock {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
-    Calm,
+    Idle,
     /// The call with this number grants the lease.
     Granting(usize),
-    /// Since when the shock lasts, and the number of the first call after it.
-    Struck { since_us: u64, first_call: usize },
+    /// When the fault began, and the number of the first call after that.
+    Active { since_us: u64, first_call: usize },
 }
 
-/// The shocks of a run.
+/// The lasting faults of a run.
 #[derive(Default)]
-pub(super) struct Shocks {
-    /// The next one is the last.
-    planned: Vec<Shock>,
+pub(super) struct LastingFaults {
+    /// The remaining faults, in reverse order.
+    planned: Vec<LastingFault>,
     stage: Stage,
     copy: Option<MemoryDisk>,
-    /// The member that runs from an older copy of its directory: it may end with a complaint instead of serving.
+    /// The member that runs from an older copy of its directory. It may exit with an error instead of serving.
     pub(super) restored: Option<usize>,
 }
 
-impl Shocks {
-    /// Draws the shocks of a seed.
+impl LastingFaults {
+    /// Draws the lasting faults of a seed.
     pub(super) fn new(scenario: &Scenario) -> Self {
-        use Shock::*;
+        use LastingFault::*;
         let mut random = Random::new(scenario.seed ^ 0x7368_6f63_0000_0000);
         let kinds = [
             KillLeader,
@@ -78,7 +78,7 @@ impl Shocks {
             HangStores,
             HangAllDisks,
         ];
-        let mut planned: Vec<Shock> = (0..3).map(|_| *random.pick(&kinds)).collect();
+        let mut planned: Vec<LastingFault> = (0..3).map(|_| *random.pick(&kinds)).collect();
         if planned.contains(&HangStores) && random.coin() {
             planned.insert(0, Lead(0));
             planned.insert(1, HangStores);
@@ -94,24 +94,24 @@ impl Shocks {
 }
 
 impl World {
-    /// Goes on with the shocks, if there are any; returns whether the run must go on for them. `is_quiet`: the cluster
-    /// is at rest.
-    pub(super) fn tend_shocks(&mut self, is_quiet: bool) -> bool {
-        let Some(&shock) = self.shocks.planned.last() else { return false };
-        match self.shocks.stage {
-            Stage::Calm if !is_quiet => return false,
-            Stage::Calm => self.grant_lease(),
+    /// Advances the lasting faults, and returns whether the run must continue for them. `is_quiet` says whether the cluster has
+    /// settled.
+    pub(super) fn advance_lasting_faults(&mut self, is_quiet: bool) -> bool {
+        let Some(&fault) = self.lasting_faults.planned.last() else { return false };
+        match self.lasting_faults.stage {
+            Stage::Idle if !is_quiet => return false,
+            Stage::Idle => self.grant_lease(),
             Stage::Granting(call) if self.open_calls.contains(&call) => {}
             Stage::Granting(call) => match (&self.calls[call].outcome, self.leader()) {
-                (Outcome::Answered(_), Some(leader)) => self.begin_shock(shock, leader),
-                // A leader whose disk took several syncs in a row has just transferred leadership. The lease ends, and the shock
-                // comes then.
-                _ => (self.shocks.stage, self.healed_us) = (Stage::Calm, self.now_us),
+                (Outcome::Answered(_), Some(leader)) => self.begin_lasting_fault(fault, leader),
+                // A leader whose disk took several syncs in a row has just transferred leadership. The fault is tried again
+                // after the lease has expired.
+                _ => (self.lasting_faults.stage, self.healed_us) = (Stage::Idle, self.now_us),
             },
-            Stage::Struck { since_us, first_call } if shock == Shock::HangAllDisks => {
+            Stage::Active { since_us, first_call } if fault == LastingFault::HangAllDisks => {
                 self.renew_without_disks(since_us, first_call);
             }
-            Stage::Struck { since_us, .. } => self.await_progress(shock, since_us),
+            Stage::Active { since_us, .. } => self.await_progress(fault, since_us),
         }
         true
     }
@@ -119,73 +119,76 @@ impl World {
     fn grant_lease(&mut self) {
         let grant = LeaseGrantRequest { id: LEASE, ttl: self.scenario.lease_ttl_s_min() };
         let member = self.leader().unwrap_or(0);
-        self.shocks.stage =
+        self.lasting_faults.stage =
             Stage::Granting(self.invoke(OPERATOR, member, Request::Command(Operation::LeaseGrant(grant))));
     }
 
-    fn begin_shock(&mut self, shock: Shock, leader: usize) {
-        self.trace.say(self.now_us, || format!("shock: {shock:?}, member {} leads", leader + 1));
+    fn begin_lasting_fault(&mut self, fault: LastingFault, leader: usize) {
+        self.trace.print(self.now_us, || format!("shock: {fault:?}, member {} leads", leader + 1));
         self.counts.faults += 1;
         let all = 0..self.machines.len();
-        let struck = self.strike_shock(shock, leader);
+        let affected = self.inject_lasting_fault(fault, leader);
 
-        let healthy = all.filter(|member| !struck.contains(member));
+        let healthy = all.filter(|member| !affected.contains(member));
         self.expect_service(healthy.collect());
-        self.shocks.stage = Stage::Struck { since_us: self.now_us, first_call: self.calls.len() };
+        self.lasting_faults.stage = Stage::Active { since_us: self.now_us, first_call: self.calls.len() };
     }
 
-    /// Returns the members of which nothing is expected while the shock lasts.
-    fn strike_shock(&mut self, shock: Shock, leader: usize) -> Vec<usize> {
+    /// Injects the fault, and returns the members that need not serve while it lasts.
+    fn inject_lasting_fault(&mut self, fault: LastingFault, leader: usize) -> Vec<usize> {
         let (count, last) = (self.machines.len(), self.machines.len() - 1);
-        match shock {
-            Shock::KillLeader | Shock::PowerLossOfLeader => {
-                let loss = if shock == Shock::KillLeader { Loss::Nothing } else { Loss::Unsynced };
-                self.end_for_now(leader, End::Killed(loss));
+        match fault {
+            LastingFault::KillLeader | LastingFault::PowerLossOfLeader => {
+                let loss = if fault == LastingFault::KillLeader { Loss::Nothing } else { Loss::Unsynced };
+                self.stop_without_restart(leader, StopReason::Killed(loss));
                 return vec![leader];
             }
-            Shock::PauseLeader | Shock::PauseAll => {
-                for member in (0..count).filter(|member| shock == Shock::PauseAll || *member == leader) {
+            LastingFault::PauseLeader | LastingFault::PauseAll => {
+                for member in (0..count).filter(|member| fault == LastingFault::PauseAll || *member == leader) {
                     self.machines[member].paused = Some(Pause::All);
-                    self.after(self.scenario.election_us() * 3 / 2, Event::Resume { member });
+                    self.schedule_after(self.scenario.election_us() * 3 / 2, Event::Resume { member });
                 }
             }
-            Shock::Transfer => self.tell(leader, Input::TransferLeader { to: 0 }),
-            Shock::Lead(member) => self.tell(leader, Input::TransferLeader { to: member as u64 + 1 }),
-            Shock::HangDiskOfLeader => return self.hang(Thread::Disk, vec![leader]),
-            Shock::HangStores => {
+            LastingFault::Transfer => self.tell(leader, Input::TransferLeader { to: 0 }),
+            LastingFault::Lead(member) => self.tell(leader, Input::TransferLeader { to: member as u64 + 1 }),
+            LastingFault::HangDiskOfLeader => return self.hang(Thread::Disk, vec![leader]),
+            LastingFault::HangStores => {
                 let others = (0..count).filter(|member| *member != leader);
                 return self.hang(Thread::Apply, [leader].into_iter().chain(others).take(count / 2).collect());
             }
-            Shock::HangAllDisks => drop(self.hang(Thread::Disk, (0..count).collect())),
-            Shock::CopyDirectory | Shock::RestartLast | Shock::RestoreDirectory => {
-                self.restart_last(shock, leader, last)
+            LastingFault::HangAllDisks => drop(self.hang(Thread::Disk, (0..count).collect())),
+            LastingFault::CopyDirectory | LastingFault::RestartLast | LastingFault::RestoreDirectory => {
+                self.restart_last(fault, leader, last)
             }
         }
         Vec::new()
     }
 
-    fn restart_last(&mut self, shock: Shock, leader: usize, last: usize) {
-        self.end_for_now(last, End::Stopped);
-        if shock == Shock::CopyDirectory {
-            self.shocks.copy = Some(self.machines[last].disk.fork());
+    fn restart_last(&mut self, fault: LastingFault, leader: usize, last: usize) {
+        self.stop_without_restart(last, StopReason::Stopped);
+        if fault == LastingFault::CopyDirectory {
+            self.lasting_faults.copy = Some(self.machines[last].disk.fork());
         }
-        if shock == Shock::RestoreDirectory {
-            self.machines[last].disk = self.shocks.copy.take().expect("a directory is copied before it is restored");
-            self.shocks.restored = Some(last);
+        if fault == LastingFault::RestoreDirectory {
+            self.machines[last].disk =
+                self.lasting_faults.copy.take().expect("a directory is copied before it is restored");
+            self.lasting_faults.restored = Some(last);
             if leader != last {
                 self.tell(leader, Input::TransferLeader { to: 1 });
             }
             // A member that votes with an old log could elect a leader that lacks entries. No protocol can help that.
-            return self
-                .after(4 * (self.scenario.election_us() + self.scenario.step_us()), Event::Restart { member: last });
+            return self.schedule_after(
+                4 * (self.scenario.election_us() + self.scenario.step_us()),
+                Event::Restart { member: last },
+            );
         }
         self.restart(last);
     }
 
     /// Ends a process without planning its restart.
-    fn end_for_now(&mut self, member: usize, why: End) {
+    fn stop_without_restart(&mut self, member: usize, why: StopReason) {
         self.machines[member].restarting = true;
-        self.end(member, why);
+        self.stop_process(member, why);
     }
 
     fn hang(&mut self, thread: Thread, members: Vec<usize>) -> Vec<usize> {
@@ -195,23 +198,26 @@ impl World {
         members
     }
 
-    fn await_progress(&mut self, shock: Shock, since_us: u64) {
+    fn await_progress(&mut self, fault: LastingFault, since_us: u64) {
         let has_lease = self.log.model().leases().contains_key(&LEASE);
         if self.live_check.all_served() && !has_lease {
             self.counts.shock_us = self.counts.shock_us.max(self.live_check.slowest_us());
-            return self.end_shock();
+            return self.end_lasting_fault();
         }
 
-        let restart_us = if shock == Shock::RestoreDirectory { self.scenario.progress_us_max() } else { 0 };
+        let restart_us = if fault == LastingFault::RestoreDirectory { self.scenario.progress_us_max() } else { 0 };
         let service_us = since_us + restart_us + self.scenario.progress_us_max();
         let lease_us = service_us + self.scenario.lease_ttl_s_min() as u64 * 1_100_000;
         if !self.live_check.all_served() && self.now_us > service_us {
-            self.found(Violation::new(
+            self.report_violation(Violation::new(
                 "progress",
-                format!("after {shock:?} at {since_us} us a member serves no write"),
+                format!("after {fault:?} at {since_us} us a member serves no write"),
             ));
         } else if self.now_us > lease_us {
-            self.found(Violation::new("progress", format!("after {shock:?} at {since_us} us a lease does not end")));
+            self.report_violation(Violation::new(
+                "progress",
+                format!("after {fault:?} at {since_us} us a lease does not end"),
+            ));
         }
     }
 
@@ -219,7 +225,7 @@ impl World {
     fn renew_without_disks(&mut self, since_us: u64, first_call: usize) {
         // A leader transfer that was ordered before the disks hung leaves a candidate that cannot sync its term, and so cannot serve.
         if self.now_us <= since_us + self.scenario.step_us() && self.terms_differ() {
-            return self.end_shock();
+            return self.end_lasting_fault();
         }
 
         let is_renewal = |call: &usize| self.calls[*call].client == OPERATOR;
@@ -229,14 +235,14 @@ impl World {
         }
         if last.is_some_and(|call| !matches!(self.calls[call].outcome, Outcome::Answered(Observed::Remaining(Some(_)))))
         {
-            return self.found(Violation::new(
+            return self.report_violation(Violation::new(
                 "progress",
                 format!("a renewal fails while all disks hang from {since_us} us on"),
             ));
         }
 
         if self.now_us > since_us + self.scenario.lease_ttl_s_min() as u64 * 1_500_000 {
-            return self.end_shock();
+            return self.end_lasting_fault();
         }
         let member = self.fault_random.below(self.machines.len() as u64) as usize;
         self.invoke(OPERATOR, member, Request::Command(Operation::LeaseRenew(LeaseRenew { id: LEASE })));
@@ -247,9 +253,9 @@ impl World {
         terms.clone().min() != terms.max()
     }
 
-    fn end_shock(&mut self) {
-        self.shocks.planned.pop();
-        self.shocks.stage = Stage::Calm;
+    fn end_lasting_fault(&mut self) {
+        self.lasting_faults.planned.pop();
+        self.lasting_faults.stage = Stage::Idle;
         for member in 0..self.machines.len() {
             self.resume(member);
             self.restart(member);
