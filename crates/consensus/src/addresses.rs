@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_member_says_counts_until_the_table_says_something_else() {
+    fn advertised_addresses_count_until_the_table_changes() {
         let mut addresses = Addresses::new(vec!["a"]);
         addresses.hear(["a", "b"]);
         assert_eq!(addresses.in_order(0), ["a", "b"]);

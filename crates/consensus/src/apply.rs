@@ -159,7 +159,7 @@ pub struct ApplyLoop<W> {
     /// Committed entries that are not applied yet.
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
-    reached: Option<u64>,
+    unreported_index: Option<u64>,
     /// The description of a problem that [`Self::apply`] has just found: the store is damaged, or its data differs from
     /// that of most members.
     ///
@@ -169,13 +169,13 @@ pub struct ApplyLoop<W> {
     /// Whether the first of `entries` is blocked until a corrupt record is repaired.
     is_stalled: bool,
     /// Whether the node was told that the store is damaged and stays in use.
-    is_broken_in_use: bool,
+    is_serving_damaged: bool,
     /// Tasks that arrived while an entry waited for the repair of a corrupt record, and that have not run yet.
     postponed: VecDeque<Task<W>>,
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
     /// quarantine.
     held: Option<WaitingEntries>,
-    news: Vec<News>,
+    events: Vec<News>,
 }
 
 impl<W> ApplyLoop<W> {
@@ -185,13 +185,13 @@ impl<W> ApplyLoop<W> {
             store,
             own_id,
             entries: VecDeque::new(),
-            reached: None,
+            unreported_index: None,
             doubt: None,
             is_stalled: false,
-            is_broken_in_use: false,
+            is_serving_damaged: false,
             postponed: VecDeque::new(),
             held: None,
-            news: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -220,7 +220,7 @@ impl<W> ApplyLoop<W> {
 
     /// Takes the events that the driver has yet to log or to pass to the node, oldest first.
     pub fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.events)
     }
 
     /// Checks the store at start-up. Tells the node whether the store holds a CORRUPT alarm for this member, and reports a
@@ -241,7 +241,7 @@ impl<W> ApplyLoop<W> {
             // move the needed records to new files.
             match reader.repair().examine() {
                 Examined::Whole => self.store.renew(),
-                Examined::Wanted(_) | Examined::TooMany => self.found_broken(reason),
+                Examined::Wanted(_) | Examined::TooMany => self.handle_corruption(reason),
             }
         }
     }
@@ -257,7 +257,7 @@ impl<W> ApplyLoop<W> {
         if self.is_stalled && !task.can_overtake() {
             self.postponed.push_back(task);
             if self.postponed.len() > POSTPONED_MAX {
-                self.lose_records();
+                self.give_up_on_records();
             }
             return None;
         }
@@ -269,12 +269,12 @@ impl<W> ApplyLoop<W> {
             // A quarantined store must not be sent. The node requests a snapshot again after the store is replaced.
             Task::BuildSnapshot => self.notify_node(Input::SnapshotBuilt(None)),
             Task::Install(point) => return Some(Step::Install(point)),
-            Task::FoundBroken(reason) => self.found_broken(reason),
+            Task::FoundBroken(reason) => self.handle_corruption(reason),
             Task::GiveUpRepair if is_trusted => {}
-            Task::GiveUpRepair => self.news.push(News::NoRepairSource),
+            Task::GiveUpRepair => self.events.push(News::NoRepairSource),
             Task::RepairRecords { from, reply } if is_trusted => return self.repair_records(from, reply),
             Task::RecordsRepaired if is_trusted => return self.records_repaired(),
-            Task::RecordsLost => self.lose_records(),
+            Task::RecordsLost => self.give_up_on_records(),
             Task::InTurn(work) if is_trusted => return Some(Step::Own(work)),
             Task::AtOnce(work) => return Some(Step::Own(work)),
             Task::RepairRecords { .. } | Task::RecordsRepaired | Task::InTurn(_) => {}
@@ -293,7 +293,7 @@ impl<W> ApplyLoop<W> {
         let applied = self.store.reader().applied_index();
         self.entries.extend(entries.into_iter().filter(|entry| entry.index > applied));
         if self.entries.is_empty() {
-            self.reached = Some(last);
+            self.unreported_index = Some(last);
         }
         Some(Step::Apply)
     }
@@ -316,12 +316,12 @@ impl<W> ApplyLoop<W> {
         match apply_to(&mut self.store, entry, is_awaited) {
             Ok(outcome) => {
                 self.entries.pop_front();
-                self.reached = Some(index);
+                self.unreported_index = Some(index);
                 self.report_outcome(&outcome);
                 Ok(Some(outcome))
             }
             Err(error @ DiskError::Corrupt { .. }) if self.has_others() => {
-                self.reached = Some(index - 1);
+                self.unreported_index = Some(index - 1);
                 self.doubt = Some(error.to_string());
                 Ok(None)
             }
@@ -347,7 +347,7 @@ impl<W> ApplyLoop<W> {
             self.report_own_alarm();
         }
 
-        self.news.extend(outcome.differing.iter().map(|member| News::Differs(*member)));
+        self.events.extend(outcome.differing.iter().map(|member| News::Differs(*member)));
         if outcome.differing.contains(&self.own_id) && self.has_others() {
             self.doubt = Some("its digest is not that of the majority of the members".to_owned());
         }
@@ -356,7 +356,7 @@ impl<W> ApplyLoop<W> {
     /// Returns the index of the last fully applied entry, for the driver to report to the node. Further calls return
     /// `None` until the loop has processed more entries.
     pub fn take_reached(&mut self) -> Option<u64> {
-        self.reached.take()
+        self.unreported_index.take()
     }
 
     /// Returns the problem that keeps the remaining entries from being applied, if there is one.
@@ -373,7 +373,7 @@ impl<W> ApplyLoop<W> {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
             self.is_stalled = true;
-            self.news.push(News::Stalled(reason));
+            self.events.push(News::Stalled(reason));
         } else {
             self.quarantine(reason);
         }
@@ -381,30 +381,30 @@ impl<W> ApplyLoop<W> {
 
     /// Quarantines the store after a reader found damage. If this is the cluster's only member, no replacement store
     /// exists, so the member only reports the damage and keeps serving the intact records.
-    fn found_broken(&mut self, reason: String) {
+    fn handle_corruption(&mut self, reason: String) {
         if self.is_quarantined() {
             return;
         }
         if self.has_others() {
             return self.quarantine(reason);
         }
-        self.go_on_damaged(reason);
+        self.keep_serving_damaged(reason);
     }
 
     /// Raises the alarm for corrupt records, and keeps serving the others.
-    fn go_on_damaged(&mut self, reason: String) {
+    fn keep_serving_damaged(&mut self, reason: String) {
         // The reported damage cannot be repaired. But other files may be damaged only in records that the store no
         // longer needs. `renew` makes compaction move the needed records out of those files.
         self.store.renew();
-        if !std::mem::replace(&mut self.is_broken_in_use, true) {
-            self.news.push(News::Unrepaired(reason));
+        if !std::mem::replace(&mut self.is_serving_damaged, true) {
+            self.events.push(News::Unrepaired(reason));
             self.notify_node(Input::StoreDamaged);
         }
     }
 
     fn quarantine(&mut self, reason: String) {
         self.store.quarantine(&reason);
-        self.news.push(News::Quarantined(reason));
+        self.events.push(News::Quarantined(reason));
         self.held = Some(WaitingEntries::default());
         self.is_stalled = false;
         self.doubt = None;
@@ -417,7 +417,7 @@ impl<W> ApplyLoop<W> {
     fn hold(&mut self, entries: impl IntoIterator<Item = CommittedEntry>) {
         let held = self.held.as_mut().expect("only a store in quarantine holds entries back");
         if held.hold(entries).is_err() {
-            self.news.push(News::TooMuchHeld);
+            self.events.push(News::TooMuchHeld);
         }
     }
 
@@ -425,7 +425,7 @@ impl<W> ApplyLoop<W> {
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
         let repaired = reader.repair().repair_records(reply);
-        self.news.push(News::RecordsRepaired {
+        self.events.push(News::RecordsRepaired {
             from,
             records: repaired.records,
             bytes: repaired.bytes,
@@ -446,22 +446,22 @@ impl<W> ApplyLoop<W> {
     /// entry.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
-        if std::mem::take(&mut self.is_broken_in_use) {
+        if std::mem::take(&mut self.is_serving_damaged) {
             self.notify_node(Input::StoreWhole);
         }
         self.store.renew();
         std::mem::take(&mut self.is_stalled).then_some(Step::Apply)
     }
 
-    /// Gives up on single records. That costs the whole store only if the log cannot go on without them.
-    fn lose_records(&mut self) {
+    /// Gives up on the repair of single records. The store is quarantined only if an entry waits for one of them.
+    fn give_up_on_records(&mut self) {
         let Some(reason) = self.store.reader().health().corrupt_reason().filter(|_| !self.is_quarantined()) else {
             return;
         };
         if self.is_stalled {
             self.quarantine(format!("{reason}; the corrupt records could not be fetched one by one"));
         } else {
-            self.go_on_damaged(reason);
+            self.keep_serving_damaged(reason);
         }
     }
 
@@ -473,7 +473,7 @@ impl<W> ApplyLoop<W> {
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;
-        self.is_broken_in_use = false;
+        self.is_serving_damaged = false;
         if position.feature_level > FeatureLevel::BASE {
             self.notify_node(Input::FeatureLevel(position.feature_level));
         }
@@ -483,7 +483,7 @@ impl<W> ApplyLoop<W> {
         self.notify_node(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
 
         if let Some(held) = self.held.take() {
-            self.news.push(News::Replaced(index));
+            self.events.push(News::Replaced(index));
             self.report_own_alarm();
             self.entries.extend(held.release(index));
         }
@@ -495,6 +495,6 @@ impl<W> ApplyLoop<W> {
     }
 
     fn notify_node(&mut self, input: Input) {
-        self.news.push(News::Node(Box::new(input)));
+        self.events.push(News::Node(Box::new(input)));
     }
 }

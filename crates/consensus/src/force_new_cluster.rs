@@ -5,7 +5,7 @@
 //! this member did not know to be committed, because a quorum may have acknowledged them.
 
 use crate::api::{HardState, Persist, SnapshotPoint};
-use crate::consensus::{MembersStep, change_context, change_entry};
+use crate::raft_adapter::{ConfChangeStep, change_context, change_entry};
 use crate::wal::Recovered;
 use bytes::Bytes;
 use prost::Message as _;
@@ -37,7 +37,7 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. This function later
     // marks the whole log as committed. If the entry stayed, it would then remove the only surviving member.
     let commit = recovered.hard_state.commit.max(store.applied_index);
-    let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
+    let end = recovered.entries.iter().position(|entry| entry.index > commit && removes_member(entry, id));
     recovered.entries.truncate(end.unwrap_or(usize::MAX));
     let last = recovered.start.index + recovered.entries.len() as u64;
 
@@ -92,7 +92,7 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
 }
 
 /// Returns whether the entry removes or replaces the member `id`.
-fn takes_out(entry: &LogEntry, id: u64) -> bool {
+fn removes_member(entry: &LogEntry, id: u64) -> bool {
     change_of(entry).is_some_and(|change| match change.action() {
         Action::Remove => change.member.as_ref().is_some_and(|member| member.id == id),
         Action::Promote => change.replaces == id,
@@ -114,7 +114,7 @@ fn change_to(change: Option<(u64, Action)>, index: u64, term: u64) -> LogEntry {
         ..MemberChange::default()
     };
     let command = Command { id: 0, operation: Some(Operation::MemberChange(change)), ..Command::default() };
-    let step = MembersStep { change_type: u32::from(action == Action::Remove), node_id: member };
+    let step = ConfChangeStep { change_type: u32::from(action == Action::Remove), node_id: member };
     change_entry(index, term, Some(step), Bytes::from(command.encode_to_vec()))
 }
 
@@ -177,7 +177,7 @@ mod tests {
     /// A follower learns that an entry is committed only from a later message of the leader. So entries after its
     /// commit index may already have been acknowledged to clients, and the surviving member must keep its whole log.
     #[test]
-    fn what_others_may_have_acknowledged_stays() {
+    fn uncommitted_entries_are_kept() {
         let entries = force(&[]).unwrap();
         assert_eq!(entries.len(), 8);
         assert_eq!(entries[6..], removals(7));

@@ -8,16 +8,16 @@
 //! but never earlier.
 
 mod clocks;
-mod copy;
+mod follower;
 mod leader;
 mod recovery;
 mod requests;
 mod stream;
 
 pub(crate) use clocks::LeaseClocks;
-pub(crate) use copy::LeaseCopy;
-pub(crate) use leader::{Asker, LeaseLeader};
-pub(crate) use requests::LeaseCallers;
+pub(crate) use follower::LeaseFollower;
+pub(crate) use leader::{LeaseLeader, Requester};
+pub(crate) use requests::PendingLeaseRequests;
 
 /// Maximum number of deadlines, requests or replies in one message. That is about 250 KB, so the message does not delay
 /// heartbeats for long.

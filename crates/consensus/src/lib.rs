@@ -1,13 +1,13 @@
 //! One member's part in consensus, as a state machine that takes inputs and returns effects.
 //!
-//! This crate uses no sockets, tokio, threads or clocks. Only the `consensus` module uses the `raft` crate, so that the
+//! This crate uses no sockets, tokio, threads or clocks. Only the `raft_adapter` module uses the `raft` crate, so that the
 //! library can be replaced.
 
 pub mod addresses;
 pub mod api;
 pub mod apply;
-mod consensus;
 mod force_new_cluster;
+mod raft_adapter;
 
 mod leases;
 pub mod node;

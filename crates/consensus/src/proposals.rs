@@ -9,7 +9,7 @@
 //! applied twice.
 
 use crate::api::{NodeConfig, Refusal};
-use crate::consensus::ENTRY_OVERHEAD_BYTES;
+use crate::raft_adapter::ENTRY_OVERHEAD_BYTES;
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quorate_proto::quoratepb::command::Operation;
@@ -160,7 +160,7 @@ fn may_exceed_backlog(command: &Command) -> bool {
 /// Returns whether the command is one that only a leader issues: a digest check, or the automatic promotion of a
 /// learner. Such commands have no client, so their id is 0. They are dropped from the queues when this member stops
 /// leading.
-fn is_own(command: &Command) -> bool {
+fn is_leader_issued(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
 
@@ -249,7 +249,7 @@ impl Proposals {
 
     /// Forgets the local commands with these ids, because their callers have given up. Commands that are still queued
     /// are dropped, and their ids are returned. The others may still be committed, but are not retried.
-    pub(crate) fn give_up(&mut self, ids: &BTreeSet<u64>) -> Vec<u64> {
+    pub(crate) fn abandon(&mut self, ids: &BTreeSet<u64>) -> Vec<u64> {
         let is_wanted = |waiting: &Waiting| waiting.origin != Origin::Here || !ids.contains(&waiting.command.id);
         let queued = self.waiting.iter().chain(&self.changes);
         let dropped = queued.filter(|waiting| !is_wanted(waiting)).map(|waiting| waiting.command.id).collect();
@@ -419,7 +419,7 @@ impl Proposals {
             for waiting in std::mem::take(queue) {
                 if waiting.origin != Origin::Here {
                     foreign.push(waiting);
-                } else if !is_own(&waiting.command) {
+                } else if !is_leader_issued(&waiting.command) {
                     queue.push_back(waiting);
                 }
             }
@@ -524,7 +524,7 @@ impl Proposals {
         let mut changes = false;
         for (id, command) in Commands(batch) {
             commands += 1;
-            changes = changes || id != 0 || !is_comparing(command);
+            changes = changes || id != 0 || !is_digest_command(command);
             if !self.forwarded.is_empty() {
                 self.take_forwarded(id);
             }
@@ -592,7 +592,7 @@ fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)>
 }
 
 /// Returns whether an encoded command only requests or reports a hash by which the members compare their data.
-fn is_comparing(command: &[u8]) -> bool {
+fn is_digest_command(command: &[u8]) -> bool {
     let operation = Command::decode(command).ok().and_then(|command| command.operation);
     matches!(operation, Some(Operation::DigestCheck(_) | Operation::DigestReport(_)))
 }

@@ -26,13 +26,13 @@ struct Round {
     /// any of them ends the round. This is safe because all reads in `tickets` arrived before the first attempt.
     counters: RangeInclusive<u64>,
     tickets: Vec<Ticket>,
-    asked: Asked,
+    attempt: Attempt,
 }
 
 /// Records when the latest read-index request was sent, and to which leader in which term. The request is repeated
 /// after a timeout, or when the leader or the term changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct Attempt {
     pub(crate) leader: u64,
     pub(crate) term: u64,
     pub(crate) tick: u64,
@@ -83,13 +83,13 @@ impl Reads {
     ///
     /// If the result is `true`, `counter` is recorded as the request's sequence number. `counter` must be higher than
     /// in all earlier requests.
-    pub(crate) fn ask(&mut self, counter: u64, asked: Asked) -> bool {
+    pub(crate) fn begin_attempt(&mut self, counter: u64, attempt: Attempt) -> bool {
         if let Some(round) = &mut self.round {
-            let same = round.asked.leader == asked.leader && round.asked.term == asked.term;
-            if same && asked.tick < round.asked.tick + RETRY_TICKS {
+            let same = round.attempt.leader == attempt.leader && round.attempt.term == attempt.term;
+            if same && attempt.tick < round.attempt.tick + RETRY_TICKS {
                 return false;
             }
-            round.asked = asked;
+            round.attempt = attempt;
             round.counters = *round.counters.start()..=counter;
             return true;
         }
@@ -97,7 +97,7 @@ impl Reads {
         if self.waiting.is_empty() {
             return false;
         }
-        self.round = Some(Round { counters: counter..=counter, tickets: self.waiting.drain(..).collect(), asked });
+        self.round = Some(Round { counters: counter..=counter, tickets: self.waiting.drain(..).collect(), attempt });
         true
     }
 

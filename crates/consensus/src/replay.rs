@@ -3,7 +3,7 @@
 //! Each entry has the same effect on this store as it had on the stores of the members.
 
 use crate::api::{CommittedEntry, HardState, Payload};
-use crate::consensus::{Consensus, ConsensusStart};
+use crate::raft_adapter::{RaftAdapter, RaftStartState};
 use crate::wal::NORMAL_ENTRY;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
@@ -41,7 +41,7 @@ fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     }
 
     let position = store.position();
-    let mut consensus = Consensus::new(ConsensusStart {
+    let mut raft = RaftAdapter::new(RaftStartState {
         id: READER,
         election_ticks: ELECTION_TICKS,
         seed: 0,
@@ -52,5 +52,5 @@ fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
         applied: position.applied_index,
         members: position.members,
     });
-    consensus.next_round()?.committed.pop()
+    raft.next_ready()?.committed.pop()
 }

@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::wal::{Identity, Recovered, Wal, batch_of, stretches};
+use crate::wal::{Identity, Recovered, Wal, batch_of, read_fragments};
 use bytes::Bytes;
 use quorate_proto::quoratepb::{Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
@@ -42,7 +42,7 @@ pub struct SalvagedLog {
 }
 
 impl SalvagedLog {
-    /// Reads the log of a member that does not run. Fails only for a reason that is no damage.
+    /// Reads the log of a member that is not running. Damage is reported in `end`, and only other errors fail the call.
     pub fn read(disk: &dyn Disk, directory: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
         let applied = checkpoint.applied_index;
         let damage = match Wal::read(disk, directory) {
@@ -63,29 +63,29 @@ impl SalvagedLog {
             Err(error) => return Err(error),
         };
 
-        // Damage costs nothing if the store has applied all that it hides.
+        // The damage loses nothing if the store has applied all entries in the damaged part.
         let identity = Wal::identity_of(disk, directory).ok().flatten().unwrap_or_default();
-        let stretches = stretches(disk, directory, identity)?;
+        let fragments = read_fragments(disk, directory, identity)?;
         let continues = |log: &Recovered| match log.entries.first() {
             Some(first) if first.index == applied + 1 => first.term >= checkpoint.applied_term,
             _ => applied > 0 && log.term_at(applied) == Some(checkpoint.applied_term),
         };
-        let usable = stretches.iter().rposition(continues);
+        let usable = fragments.iter().rposition(continues);
         let mut salvaged =
-            Self::whole(identity, usable.map_or(&Recovered::default(), |found| &stretches[found]), applied);
-        if usable != Some(stretches.len() - 1) {
+            Self::whole(identity, usable.map_or(&Recovered::default(), |found| &fragments[found]), applied);
+        if usable != Some(fragments.len() - 1) {
             salvaged.end = LogEnd::Lost(damage);
         }
 
-        salvaged.batches = stretches.iter().flat_map(Recovered::batches).collect();
-        for Recovered { hard_state, entries, .. } in &stretches {
+        salvaged.batches = fragments.iter().flat_map(Recovered::batches).collect();
+        for Recovered { hard_state, entries, .. } in &fragments {
             salvaged.term = entries.iter().map(|entry| entry.term).fold(salvaged.term.max(hard_state.term), u64::max);
             salvaged.commit = salvaged.commit.max(hard_state.commit);
         }
         Ok(salvaged)
     }
 
-    /// Takes a log that lacks no entry after the index `applied`.
+    /// Builds the result from a log that lacks no entry after the index `applied`.
     pub fn whole(identity: Identity, log: &Recovered, applied: u64) -> Self {
         Self {
             identity,

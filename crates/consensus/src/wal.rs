@@ -19,7 +19,7 @@ mod tests;
 
 use crate::api::{HardState, Persist, SnapshotPoint};
 use bytes::Bytes;
-use format::{FIRST_FRAME_OFFSET, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, Record, SUCCEEDED, SegmentHeader};
+use format::{END_MARK_NUMBER, FIRST_FRAME_OFFSET, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, Record, SegmentHeader};
 use held::Held;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 pub use format::FORMAT_VERSION;
 pub use reader::LogReader;
-pub(crate) use recovery::stretches;
+pub(crate) use recovery::read_fragments;
 
 /// Raft's type number for a normal entry (`EntryNormal`).
 pub(crate) const NORMAL_ENTRY: u32 = 0;
@@ -278,7 +278,7 @@ impl Wal {
         let mut damage = None;
         let mut opened = Self::open(disk.clone(), directory, config, identity);
         if let Err(DiskError::Corrupt { .. }) = opened {
-            damage = Self::give_up_damaged(&*disk, directory, identity, applied_index)?;
+            damage = Self::delete_damaged_segments(&*disk, directory, identity, applied_index)?;
             opened = Self::open(disk, directory, config, identity);
         }
         opened.map(|(wal, recovered)| (wal, recovered, damage))
@@ -291,7 +291,7 @@ impl Wal {
     /// - `Ok(None)` if the log has no damage.
     /// - `Ok(Some(damage))` if the segments were deleted.
     /// - `Err(damage)` if the store still needs one of the segments. Nothing is deleted then.
-    fn give_up_damaged(
+    fn delete_damaged_segments(
         disk: &dyn Disk,
         directory: &str,
         identity: Identity,
@@ -335,7 +335,7 @@ impl Wal {
                 let mark = Some(marks.next_u64());
                 let file_bytes = config.segment_bytes;
                 let header = SegmentHeader { identity, sequence: 1, first_frame: 1, file_bytes, mark };
-                make_segment(&*disk, directory, &mut spares, &header, Filling::Zeros)
+                make_segment(&*disk, directory, &mut spares, &header, Preallocation::Zeros)
             }
         };
         let active = made.map_err(|error| DiskError::io(directory, error))?;
@@ -419,7 +419,7 @@ impl Wal {
     /// exceed `bytes_max` in total, the oldest are deleted. With a `from` of `u64::MAX`, no segment is kept.
     pub fn hold(&mut self, from: u64, bytes_max: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        let result = self.held.want(&*self.disk, &self.directory, from, bytes_max);
+        let result = self.held.set_limits(&*self.disk, &self.directory, from, bytes_max);
         result.map_err(|error| DiskError::io(&self.directory, error))
     }
 
@@ -469,12 +469,12 @@ impl Wal {
         let opening_bytes: usize = opening.iter().map(Record::encoded_bytes).sum();
 
         let offered = if self.active.is_empty() { opening_bytes } else { 0 };
-        let has_room = self.active.offset + room_for(offered + body_bytes) <= self.active.file_bytes;
-        let mark = match self.active.mark.filter(|_| has_room) {
+        let fits = self.active.offset + space_needed(offered + body_bytes) <= self.active.file_bytes;
+        let mark = match self.active.mark.filter(|_| fits) {
             Some(mark) => mark,
             None => {
                 let next = self.active.sequence + 1;
-                let result = self.rotate(FIRST_FRAME_OFFSET + room_for(opening_bytes + body_bytes));
+                let result = self.rotate(FIRST_FRAME_OFFSET + space_needed(opening_bytes + body_bytes));
                 self.poison_on_error(next, result)?
             }
         };
@@ -492,7 +492,7 @@ impl Wal {
         self.active.offset += self.buffer.len() as u64;
         self.written_bytes += self.buffer.len() as u64;
         self.next_frame += 1;
-        self.note(records);
+        self.track_written(records);
         if self.buffer.capacity() > BUFFER_BYTES_MAX {
             self.buffer = Vec::new();
         }
@@ -521,7 +521,7 @@ impl Wal {
     }
 
     /// Updates the state in memory after `records` were written.
-    fn note(&mut self, records: &[Record<&LogEntry>]) {
+    fn track_written(&mut self, records: &[Record<&LogEntry>]) {
         for record in records {
             match record {
                 Record::Entry(entry) => {
@@ -553,14 +553,18 @@ impl Wal {
             file_bytes,
             mark: Some(mark),
         };
-        let active = make_segment(&*self.disk, &self.directory, &mut self.spares, &header, Filling::Length)?;
+        let active = make_segment(&*self.disk, &self.directory, &mut self.spares, &header, Preallocation::Length)?;
 
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
             // End the old segment with an empty frame that means "another segment follows". If the new segment's file
             // is ever lost, this frame lets recovery notice the loss. The frame needs no sync, because no data is lost
             // if a crash removes it.
-            format::encode_frame(&mut self.buffer, Frame { mark, offset: full.offset, number: SUCCEEDED }, [].iter());
+            format::encode_frame(
+                &mut self.buffer,
+                Frame { mark, offset: full.offset, number: END_MARK_NUMBER },
+                [].iter(),
+            );
             if full.offset + self.buffer.len() as u64 <= full.file_bytes {
                 full.file.write_at(&self.buffer, full.offset)?;
             }
@@ -574,7 +578,7 @@ impl Wal {
     fn retire(&mut self, oldest: Sealed) -> io::Result<()> {
         let path = segment_path(&self.directory, oldest.sequence);
         if self.held.wants(&oldest) {
-            self.held.take(&*self.disk, &self.directory, &path, oldest)?;
+            self.held.keep(&*self.disk, &self.directory, &path, oldest)?;
         } else if self.spares.len() < self.spares_max() && oldest.file_bytes == self.config.segment_bytes {
             let name = spare_name(oldest.sequence);
             self.disk.rename(&path, &format!("{}/{name}", self.directory))?;
@@ -606,7 +610,7 @@ impl Wal {
 
         if kept.is_empty() && self.config.keeps_spares {
             let name = spare_name(0);
-            fill(&*self.disk.create(&format!("{}/{name}", self.directory))?, segment_bytes, Filling::Zeros)?;
+            fill(&*self.disk.create(&format!("{}/{name}", self.directory))?, segment_bytes, Preallocation::Zeros)?;
             kept.push(Spare { name, file_bytes: segment_bytes });
         }
         self.spares = kept;
@@ -616,7 +620,7 @@ impl Wal {
 
 /// How a new segment file is extended to its full length.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Filling {
+enum Preallocation {
     /// The file is filled with zeros. Later writes then change no file metadata, which makes syncs twice as fast.
     Zeros,
     /// Only the file's length is set. This is used when an append needs a new segment and no spare file is ready, since
@@ -624,10 +628,10 @@ enum Filling {
     Length,
 }
 
-fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
-    match filling {
-        Filling::Length => file.set_len(length)?,
-        Filling::Zeros => {
+fn fill(file: &dyn DiskFile, length: u64, preallocation: Preallocation) -> io::Result<()> {
+    match preallocation {
+        Preallocation::Length => file.set_len(length)?,
+        Preallocation::Zeros => {
             let zeros = vec![0; ZERO_CHUNK_BYTES.min(length as usize)];
             for offset in (0..length).step_by(ZERO_CHUNK_BYTES) {
                 file.write_at(&zeros[..zeros.len().min((length - offset) as usize)], offset)?;
@@ -648,7 +652,7 @@ fn make_segment(
     directory: &str,
     spares: &mut Vec<Spare>,
     header: &SegmentHeader,
-    filling: Filling,
+    preallocation: Preallocation,
 ) -> io::Result<Active> {
     let &SegmentHeader { sequence, file_bytes, mark, .. } = header;
     let usable = spares.iter().position(|spare| spare.file_bytes == file_bytes);
@@ -661,7 +665,7 @@ fn make_segment(
             let name = spare_name(sequence);
             spares.retain(|spare| spare.name != name);
             let file = disk.create(&format!("{directory}/{name}"))?;
-            fill(&*file, file_bytes, filling)?;
+            fill(&*file, file_bytes, preallocation)?;
             (name, file)
         }
     };
@@ -675,7 +679,7 @@ fn make_segment(
 
 /// Returns the space that a frame with this body needs in a segment, including room for the empty frame that `rotate`
 /// writes at the end of a segment.
-fn room_for(body_bytes: usize) -> u64 {
+fn space_needed(body_bytes: usize) -> u64 {
     format::frame_bytes(body_bytes) + format::frame_bytes(0)
 }
 

@@ -4,7 +4,7 @@
 //! nesting depth first. They also check the commands inside log entries, which every member decodes later, when it
 //! applies them.
 
-use crate::consensus::{MessageClass, check_entries, classify};
+use crate::raft_adapter::{MessageClass, check_entries, classify};
 use bytes::Bytes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage};

@@ -1,4 +1,4 @@
-//! Tests the apply loop with a store in memory: which tasks wait, and which news the loop reports.
+//! Tests the apply loop with a store in memory: which tasks wait, and which events the loop reports.
 
 use super::*;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ fn apply_all(apply_loop: &mut ApplyLoop<&'static str>) -> Option<u64> {
 }
 
 fn reported(apply_loop: &mut ApplyLoop<&'static str>) -> Vec<String> {
-    apply_loop.take_news().iter().map(|news| format!("{news:?}")).collect()
+    apply_loop.take_news().iter().map(|event| format!("{event:?}")).collect()
 }
 
 fn keys(apply_loop: &ApplyLoop<&'static str>) -> i64 {
@@ -79,7 +79,7 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
 }
 
 #[test]
-fn a_member_alone_goes_on_with_what_can_be_read() {
+fn a_single_node_keeps_serving_a_damaged_store() {
     let mut apply_loop = apply_loop(1);
     assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
     assert_eq!(reported(&mut apply_loop), ["Unrepaired(\"a bit turned over\")", "Node(StoreDamaged)"]);

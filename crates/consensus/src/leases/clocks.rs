@@ -26,7 +26,7 @@ struct Clock {
     /// name, it does not count this lease's renewals: the store numbers the grants and renewals of all leases with one
     /// counter. See [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
-    /// The sequence number of the newest change of this deadline. `Order::by_sequence` lists the lease under this
+    /// The sequence number of the newest change of this deadline. `LeaderIndexes::by_sequence` lists the lease under this
     /// number. Only a leader uses the number, to find the deadlines that a follower lacks.
     sequence: u64,
 }
@@ -34,7 +34,7 @@ struct Clock {
 /// A lease deadline that the leader sent before the local store applied the corresponding grant or renewal. It is kept
 /// for when the store catches up.
 #[derive(Clone, Copy, Debug)]
-struct Ahead {
+struct UnappliedDeadline {
     renewals: u64,
     deadline_ms: u64,
 }
@@ -42,7 +42,7 @@ struct Ahead {
 /// Two sorted tables of the leases, which only a leader needs. The leader uses `by_sequence` to find the changed
 /// deadlines that it must send to followers, and `by_deadline` to find the next lease to expire.
 #[derive(Debug, Default)]
-struct Order {
+struct LeaderIndexes {
     /// The newest sequence number that the leader has allocated in this term. Each deadline change and each reply to a
     /// lease request takes the next number.
     sequence: u64,
@@ -56,11 +56,11 @@ struct Order {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
-    ahead: BTreeMap<i64, Ahead>,
+    unapplied: BTreeMap<i64, UnappliedDeadline>,
     /// The number of the newest grant or renewal that the local store has applied. The store numbers them with one
     /// counter for all leases, so this is the highest `Clock::renewals` seen so far.
     renewals_applied: u64,
-    order: Option<Order>,
+    indexes: Option<LeaderIndexes>,
 }
 
 impl LeaseClocks {
@@ -80,7 +80,7 @@ impl LeaseClocks {
             }
             self.by_id.insert(id, clock);
         }
-        self.reorder();
+        self.rebuild_indexes();
     }
 
     /// Updates a lease's deadline after the store has applied the lease's grant or renewal. Removes the deadline if the
@@ -108,32 +108,32 @@ impl LeaseClocks {
     /// instead.
     fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
         self.renewals_applied = self.renewals_applied.max(renewals);
-        let deadline_ms = match self.ahead.get(&id) {
-            Some(ahead) if ahead.renewals == renewals => ahead.deadline_ms,
+        let deadline_ms = match self.unapplied.get(&id) {
+            Some(unapplied) if unapplied.renewals == renewals => unapplied.deadline_ms,
             _ => now_ms.saturating_add(ttl_ms),
         };
-        if self.ahead.get(&id).is_some_and(|ahead| ahead.renewals <= renewals) {
-            self.ahead.remove(&id);
+        if self.unapplied.get(&id).is_some_and(|unapplied| unapplied.renewals <= renewals) {
+            self.unapplied.remove(&id);
         }
         Clock { ttl_ms, deadline_ms, renewals, sequence: 0 }
     }
 
     fn remove(&mut self, id: i64) {
-        if let (Some(clock), Some(order)) = (self.by_id.remove(&id), &mut self.order) {
-            order.by_sequence.remove(&clock.sequence);
-            order.by_deadline.remove(&(clock.deadline_ms, id));
+        if let (Some(clock), Some(indexes)) = (self.by_id.remove(&id), &mut self.indexes) {
+            indexes.by_sequence.remove(&clock.sequence);
+            indexes.by_deadline.remove(&(clock.deadline_ms, id));
         }
     }
 
     fn set_deadline(&mut self, id: i64, deadline_ms: u64) {
         let Some(clock) = self.by_id.get_mut(&id) else { return };
-        if let Some(order) = &mut self.order {
-            order.by_sequence.remove(&clock.sequence);
-            order.by_deadline.remove(&(clock.deadline_ms, id));
-            order.sequence += 1;
-            clock.sequence = order.sequence;
-            order.by_sequence.insert(order.sequence, id);
-            order.by_deadline.insert((deadline_ms, id));
+        if let Some(indexes) = &mut self.indexes {
+            indexes.by_sequence.remove(&clock.sequence);
+            indexes.by_deadline.remove(&(clock.deadline_ms, id));
+            indexes.sequence += 1;
+            clock.sequence = indexes.sequence;
+            indexes.by_sequence.insert(indexes.sequence, id);
+            indexes.by_deadline.insert((deadline_ms, id));
         }
         clock.deadline_ms = deadline_ms;
     }
@@ -166,7 +166,7 @@ impl LeaseClocks {
         for clock in self.by_id.values_mut() {
             clock.deadline_ms = clock.deadline_ms.max(now_ms.saturating_add(clock.ttl_ms).saturating_sub(ago_ms));
         }
-        self.reorder();
+        self.rebuild_indexes();
     }
 
     /// Extends every lease by `missed_ms`, the length of a period in which clients could not renew, such as an
@@ -176,7 +176,7 @@ impl LeaseClocks {
             let renewed_ms = now_ms.saturating_add(clock.ttl_ms).max(clock.deadline_ms);
             clock.deadline_ms = clock.deadline_ms.saturating_add(missed_ms).min(renewed_ms);
         }
-        self.reorder();
+        self.rebuild_indexes();
     }
 
     /// Stores a lease deadline that the leader sent.
@@ -184,11 +184,11 @@ impl LeaseClocks {
     /// The leader's deadline replaces the local one if both are based on the same grant or renewal in the Raft log
     /// (`renewals` is equal). This may shorten the lease. That is safe, because the leader knows of every renewal that
     /// was acknowledged to a client.
-    pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
+    pub(super) fn set_from_leader(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
         if renewals > self.renewals_applied {
-            self.ahead.insert(id, Ahead { renewals, deadline_ms });
+            self.unapplied.insert(id, UnappliedDeadline { renewals, deadline_ms });
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
@@ -198,88 +198,90 @@ impl LeaseClocks {
         }
     }
 
-    /// Prunes `ahead`, which would otherwise grow without bound while the store hangs.
+    /// Prunes `unapplied`, which would otherwise grow without bound while the store hangs.
     ///
-    /// `ahead` holds the deadlines that the leader sent before the local store applied the lease's grant or renewal.
+    /// `unapplied` holds the deadlines that the leader sent before the local store applied the lease's grant or renewal.
     /// Such a deadline is dropped once it has passed, or once the store has applied that grant or renewal.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
-        self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
+        self.unapplied
+            .retain(|_, unapplied| unapplied.renewals > self.renewals_applied && unapplied.deadline_ms > now_ms);
     }
 
     /// Returns as many deadlines as fit into one message, in ascending order of id from `first_id`. Also returns the id
     /// at which the next page begins, if there is one.
     pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
-        // Merge the deadlines from two maps: `by_id` for the leases that the store has, and `ahead` for grants and
+        // Merge the deadlines from two maps: `by_id` for the leases that the store has, and `unapplied` for grants and
         // renewals that it has not applied yet. From each map, take one item more than fits into the message. The first
         // item that does not fit tells where the next message must begin.
         let take = ITEMS_PER_MESSAGE_MAX + 1;
         let applied = self.by_id.range(first_id..).take(take);
         let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));
-        let ahead = self.ahead.range(first_id..).take(take);
-        let ahead = ahead.map(|(&id, ahead)| (id, deadline(now_ms, id, ahead.renewals, ahead.deadline_ms)));
+        let unapplied = self.unapplied.range(first_id..).take(take);
+        let unapplied =
+            unapplied.map(|(&id, unapplied)| (id, deadline(now_ms, id, unapplied.renewals, unapplied.deadline_ms)));
 
         let mut merged: BTreeMap<i64, LeaseDeadline> = applied.collect();
-        merged.extend(ahead);
+        merged.extend(unapplied);
         let next_id = merged.keys().nth(ITEMS_PER_MESSAGE_MAX).copied();
         (merged.into_values().take(ITEMS_PER_MESSAGE_MAX).collect(), next_id)
     }
 
     /// Builds the two lookup tables that only a leader needs: the leases sorted by deadline, and the leases sorted by
-    /// when their deadline last changed. The tables are kept up to date until [`Self::end_order`].
-    pub(super) fn begin_order(&mut self) {
-        self.order = Some(Order::default());
-        self.reorder();
+    /// when their deadline last changed. The tables are kept up to date until [`Self::drop_indexes`].
+    pub(super) fn build_indexes(&mut self) {
+        self.indexes = Some(LeaderIndexes::default());
+        self.rebuild_indexes();
     }
 
-    /// Drops the sorted tables of leases that [`Self::begin_order`] built. Only a leader needs them.
-    pub(crate) fn end_order(&mut self) {
-        self.order = None;
+    /// Drops the sorted tables of leases that [`Self::build_indexes`] built. Only a leader needs them.
+    pub(crate) fn drop_indexes(&mut self) {
+        self.indexes = None;
     }
 
-    /// On a leader, rebuilds `self.order`, which sorts the leases by deadline and by latest change. Every deadline gets a
+    /// On a leader, rebuilds `self.indexes`, which sorts the leases by deadline and by latest change. Every deadline gets a
     /// new sequence number, which marks it as changed. So the leader sends all deadlines to the followers again.
-    fn reorder(&mut self) {
-        let Some(order) = &mut self.order else { return };
+    fn rebuild_indexes(&mut self) {
+        let Some(indexes) = &mut self.indexes else { return };
         for clock in self.by_id.values_mut() {
-            order.sequence += 1;
-            clock.sequence = order.sequence;
+            indexes.sequence += 1;
+            clock.sequence = indexes.sequence;
         }
-        order.by_sequence = self.by_id.iter().map(|(&id, clock)| (clock.sequence, id)).collect();
-        order.by_deadline = self.by_id.iter().map(|(&id, clock)| (clock.deadline_ms, id)).collect();
+        indexes.by_sequence = self.by_id.iter().map(|(&id, clock)| (clock.sequence, id)).collect();
+        indexes.by_deadline = self.by_id.iter().map(|(&id, clock)| (clock.deadline_ms, id)).collect();
     }
 
     /// Returns the newest sequence number that this leader has allocated, or 0 if this member does not serve leases as
     /// the leader. Each change of a deadline and each reply to a lease request takes the next number.
     pub(super) fn sequence(&self) -> u64 {
-        self.order.as_ref().map_or(0, |order| order.sequence)
+        self.indexes.as_ref().map_or(0, |indexes| indexes.sequence)
     }
 
     /// Allocates a sequence number for the reply to a lease request, without changing a deadline. The leader sends the
     /// reply once a quorum has acknowledged this number. The acknowledgements prove two things: the quorum has all
     /// earlier deadline changes, and this member was still the leader when the request arrived.
     pub(super) fn next_sequence(&mut self) -> u64 {
-        let order = self.order.as_mut().expect("only a leader that has recovered serves requests");
-        order.sequence += 1;
-        order.sequence
+        let indexes = self.indexes.as_mut().expect("only a leader that has recovered serves requests");
+        indexes.sequence += 1;
+        indexes.sequence
     }
 
     /// Returns the deadlines that changed after the sequence number `after`, oldest change first, as many as fit into
     /// one message. Also returns the sequence number to pass as `after` to get the next deadlines.
     pub(super) fn changed_after(&self, now_ms: u64, after: u64) -> (Vec<LeaseDeadline>, u64) {
-        let order = self.order.as_ref().expect("only a leader that has recovered sends deadlines");
-        let mut changed = order.by_sequence.range(after + 1..);
+        let indexes = self.indexes.as_ref().expect("only a leader that has recovered sends deadlines");
+        let mut changed = indexes.by_sequence.range(after + 1..);
         let deadlines = changed.by_ref().take(ITEMS_PER_MESSAGE_MAX).map(|(_, &id)| {
             let clock = &self.by_id[&id];
             deadline(now_ms, id, clock.renewals, clock.deadline_ms)
         });
         let deadlines = deadlines.collect();
-        (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
+        (deadlines, changed.next().map_or(indexes.sequence, |(left_out, _)| left_out - 1))
     }
 
     /// Removes one overdue lease from the leader's expiry queue. Returns its `id` and `renewals`, which the
     /// `LeaseExpire` command needs. The lease re-enters the queue if it gets a new deadline.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
-        let by_deadline = &mut self.order.as_mut()?.by_deadline;
+        let by_deadline = &mut self.indexes.as_mut()?.by_deadline;
         let &(_, id) =
             by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(ROUNDING_MS) <= now_ms)?;
         by_deadline.pop_first();

@@ -26,7 +26,7 @@ const EXPIRY_RETRY_MS: u64 = 500;
 /// The sender of a lease request: a member's id, and the random id of its process. The process id lets a restarted
 /// member ignore replies to requests from before the restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     pub(crate) member: u64,
     pub(crate) process: u64,
 }
@@ -45,7 +45,7 @@ enum Phase {
 #[derive(Debug)]
 struct Unconfirmed {
     sequence: u64,
-    asker: Asker,
+    requester: Requester,
     reply: LeaseReply,
 }
 
@@ -63,10 +63,10 @@ pub(crate) struct LeaseLeader {
     phase: Phase,
     streams: BTreeMap<u64, Stream>,
     /// Requests that wait for the next call of [`Self::serve`].
-    arrived: Vec<(Asker, LeaseRequest)>,
+    arrived: Vec<(Requester, LeaseRequest)>,
     /// Requests that wait for the store to apply a grant, revocation or expiry of their lease. They do not count
     /// towards the length limit of `arrived`, so that they cannot crowd out requests for other leases.
-    blocked: Vec<(Asker, LeaseRequest)>,
+    blocked: Vec<(Requester, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
     /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client.
@@ -108,11 +108,11 @@ impl LeaseLeader {
     }
 
     /// Starts the recovery, in which a new leader collects a quorum's lease deadlines. The store must have applied all
-    /// entries of earlier terms, so that it knows every lease and member. `asked` lists the other voters, which may
+    /// entries of earlier terms, so that it knows every lease and member. `other_voters` lists the other voters, which may
     /// know later deadlines.
-    pub(crate) fn begin_recovery(&mut self, own_id: u64, asked: Vec<u64>) {
+    pub(crate) fn begin_recovery(&mut self, own_id: u64, other_voters: Vec<u64>) {
         assert!(self.awaits_recovery(), "a leader recovers only once in its term");
-        self.phase = Phase::Recovering(Recovery::new(own_id, asked));
+        self.phase = Phase::Recovering(Recovery::new(own_id, other_voters));
     }
 
     /// While this new leader is collecting lease deadlines from a quorum, returns the members whose deadlines it
@@ -123,11 +123,11 @@ impl LeaseLeader {
 
     /// Handles a voter's reply to this new leader's request for lease deadlines. For each lease, the later of the local
     /// and the received deadline is kept.
-    pub(crate) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
+    pub(crate) fn handle_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if let Phase::Recovering(recovery) = &mut self.phase
             && reply.term == self.term
         {
-            recovery.take(now_ms, from, reply, clocks);
+            recovery.merge_page(now_ms, from, reply, clocks);
         }
     }
 
@@ -140,7 +140,7 @@ impl LeaseLeader {
     /// Starts to serve lease requests. Call it once this new leader has collected the lease deadlines of a quorum.
     pub(crate) fn begin_serving(&mut self, clocks: &mut LeaseClocks) {
         assert!(!self.is_serving(), "sequence numbers must not restart within a term");
-        clocks.begin_order();
+        clocks.build_indexes();
         self.promised = clocks.sequence();
         self.phase = Phase::Serving;
     }
@@ -148,7 +148,7 @@ impl LeaseLeader {
     /// Handles the number `copy` from a follower's heartbeat reply. The number identifies the follower's copy of the
     /// lease deadlines. If it is new, the leader starts to send that follower all deadlines. A follower changes the
     /// number to ask for that, for example after a restart.
-    pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
+    pub(crate) fn handle_copy_id(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
         }
@@ -160,7 +160,7 @@ impl LeaseLeader {
     }
 
     /// Records a follower's acknowledgement of a deadline update, unless it is from another term.
-    pub(crate) fn hear_ack(&mut self, from: u64, ack: LeaseUpdateAck, clocks: &LeaseClocks) {
+    pub(crate) fn handle_ack(&mut self, from: u64, ack: LeaseUpdateAck, clocks: &LeaseClocks) {
         if let Some(stream) = self.streams.get_mut(&from).filter(|_| ack.term == self.term) {
             stream.acknowledged(ack, clocks.sequence());
         }
@@ -168,9 +168,9 @@ impl LeaseLeader {
 
     /// Queues lease requests, up to a limit of `max`. The limit counts both the queued requests and those whose reply
     /// waits for a quorum. Further requests are dropped, and their sender retries them.
-    pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
+    pub(crate) fn add(&mut self, requester: Requester, requests: Vec<LeaseRequest>, max: usize) {
         let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
-        self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
+        self.arrived.extend(requests.into_iter().take(room).map(|request| (requester, request)));
     }
 
     /// Records that the entry at `index` grants or revokes the lease `id`.
@@ -215,7 +215,7 @@ impl LeaseLeader {
             return;
         }
 
-        for (asker, request) in self.arrived.drain(..) {
+        for (requester, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
             // The request must wait if a grant or revocation of this lease is committed but not applied here. Another
             // member may already have applied that change and told a client, so our reply must reflect it.
@@ -230,14 +230,14 @@ impl LeaseLeader {
             let is_expiring = self.expiring.contains(&id) && (renews || self.expiring_index <= commit);
             if is_changed || is_expiring {
                 if self.blocked.len() < max {
-                    self.blocked.push((asker, request));
+                    self.blocked.push((requester, request));
                 }
                 continue;
             }
 
             let remaining_ms = if renews { clocks.renew(now_ms, id) } else { clocks.remaining_ms(now_ms, id) };
             let reply = LeaseReply { ticket, remaining_ms };
-            self.unconfirmed.push_back(Unconfirmed { sequence: clocks.next_sequence(), asker, reply });
+            self.unconfirmed.push_back(Unconfirmed { sequence: clocks.next_sequence(), requester, reply });
         }
     }
 
@@ -268,12 +268,12 @@ impl LeaseLeader {
     pub(crate) fn take_confirmed(
         &mut self,
         is_quorum: impl Fn(&mut dyn Iterator<Item = u64>) -> bool,
-    ) -> BTreeMap<Asker, Vec<LeaseReply>> {
+    ) -> BTreeMap<Requester, Vec<LeaseReply>> {
         let count = self.unconfirmed.partition_point(|waiting| is_quorum(&mut self.holders(waiting.sequence)));
-        let mut replies: BTreeMap<Asker, Vec<LeaseReply>> = BTreeMap::new();
-        for Unconfirmed { sequence, asker, reply } in self.unconfirmed.drain(..count) {
+        let mut replies: BTreeMap<Requester, Vec<LeaseReply>> = BTreeMap::new();
+        for Unconfirmed { sequence, requester, reply } in self.unconfirmed.drain(..count) {
             self.promised = sequence;
-            replies.entry(asker).or_default().push(reply);
+            replies.entry(requester).or_default().push(reply);
         }
         replies
     }

@@ -12,22 +12,22 @@ const RETRY_TICKS_MAX: u64 = 16;
 
 /// The next page of lease deadlines to request from one voter, and when to send or repeat that request.
 #[derive(Debug)]
-struct Wanted {
+struct PageRequest {
     first_id: i64,
-    ask_tick: u64,
+    send_tick: u64,
     pause_ticks: u64,
 }
 
-impl Wanted {
+impl PageRequest {
     fn from(first_id: i64) -> Self {
-        Self { first_id, ask_tick: 0, pause_ticks: RETRY_TICKS_MIN }
+        Self { first_id, send_tick: 0, pause_ticks: RETRY_TICKS_MIN }
     }
 }
 
 /// A new leader's progress in collecting the lease deadlines of the other voters.
 #[derive(Debug)]
 pub(super) struct Recovery {
-    wanted: BTreeMap<u64, Wanted>,
+    wanted: BTreeMap<u64, PageRequest>,
     /// The members whose lease deadlines the new leader has received in full. The list includes the leader itself.
     pub(super) done: Vec<u64>,
 }
@@ -36,13 +36,16 @@ impl Recovery {
     /// Starts to collect the lease deadlines of `other_voters`. The leader already has its own deadlines, so `own_id`
     /// counts as done from the start.
     pub(super) fn new(own_id: u64, other_voters: Vec<u64>) -> Self {
-        Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
+        Self {
+            wanted: other_voters.into_iter().map(|id| (id, PageRequest::from(i64::MIN))).collect(),
+            done: vec![own_id],
+        }
     }
 
     /// Returns the requests for lease deadlines that must be sent or repeated at this tick, each with its receiver.
     pub(super) fn requests(&mut self, term: u64, tick: u64) -> impl Iterator<Item = (u64, DeadlinesRequest)> {
-        self.wanted.iter_mut().filter(move |(_, wanted)| wanted.ask_tick <= tick).map(move |(&to, wanted)| {
-            wanted.ask_tick = tick + wanted.pause_ticks;
+        self.wanted.iter_mut().filter(move |(_, wanted)| wanted.send_tick <= tick).map(move |(&to, wanted)| {
+            wanted.send_tick = tick + wanted.pause_ticks;
             wanted.pause_ticks = (2 * wanted.pause_ticks).min(RETRY_TICKS_MAX);
             (to, DeadlinesRequest { term, first_id: wanted.first_id })
         })
@@ -50,7 +53,7 @@ impl Recovery {
 
     /// Takes one page of a voter's lease deadlines, and keeps the later deadline for each lease. Ignores a page other
     /// than the one that the leader is waiting for.
-    pub(super) fn take(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
+    pub(super) fn merge_page(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if self.wanted.get(&from).is_none_or(|wanted| wanted.first_id != reply.first_id) {
             return;
         }
@@ -66,7 +69,7 @@ impl Recovery {
         }
 
         if let Some(next_id) = reply.next_id {
-            self.wanted.insert(from, Wanted::from(next_id));
+            self.wanted.insert(from, PageRequest::from(next_id));
         } else {
             self.wanted.remove(&from);
             self.done.push(from);

@@ -6,7 +6,7 @@
 use quorate_proto::quoratepb::LeaseRequest;
 use std::collections::BTreeMap;
 
-struct Open {
+struct PendingRequest {
     request: LeaseRequest,
     since_ms: u64,
     /// The tick at which the request was sent to the leader, or `None` if it is still to be sent.
@@ -15,15 +15,15 @@ struct Open {
 
 /// The lease requests that have no reply yet.
 #[derive(Default)]
-pub(crate) struct LeaseCallers {
-    open: BTreeMap<u64, Open>,
+pub(crate) struct PendingLeaseRequests {
+    open: BTreeMap<u64, PendingRequest>,
     has_unsent: bool,
     /// The key in `open` at which `take_unsent` starts to search, so that it need not scan the whole map. All requests
     /// with lower keys have been sent.
     first_unsent: u64,
 }
 
-impl LeaseCallers {
+impl PendingLeaseRequests {
     /// Queues a request. Returns `false` if `max` requests are open already.
     pub(crate) fn add(&mut self, now_ms: u64, request: LeaseRequest, max: usize) -> bool {
         if self.open.len() >= max {
@@ -32,7 +32,7 @@ impl LeaseCallers {
 
         self.first_unsent = if self.has_unsent { self.first_unsent.min(request.ticket) } else { request.ticket };
         self.has_unsent = true;
-        self.open.insert(request.ticket, Open { request, since_ms: now_ms, sent: None });
+        self.open.insert(request.ticket, PendingRequest { request, since_ms: now_ms, sent: None });
         true
     }
 

@@ -4,7 +4,7 @@
 //! This module decides when a batch begins. The queues are in [`crate::proposals`].
 
 use super::leases::Leases;
-use super::replica::{Replica, Role};
+use super::node_core::{NodeCore, Role};
 use super::v2_clock::V2Clock;
 use super::writes::Writes;
 use crate::proposals::ForwardVerdict;
@@ -52,78 +52,77 @@ impl Commands {
     /// Appends waiting commands to the log if this member leads, and otherwise forwards them to the leader.
     pub(super) fn advance(
         &mut self,
-        replica: &mut Replica,
+        core: &mut NodeCore,
         writes: &Writes,
         leases: &mut Leases,
         v2_clock: &V2Clock,
         now_ms: u64,
     ) {
-        if !replica.role.leads {
-            if replica.role.leader != 0 && replica.role.leader != replica.config.id {
-                let Role { leader, term, .. } = replica.role;
-                while let Some(forward) = replica.proposals.forward(now_ms, &replica.config, leader, term) {
-                    replica.send_kind(leader, Kind::Forward(forward));
+        if !core.role.leads {
+            if core.role.leader != 0 && core.role.leader != core.config.id {
+                let Role { leader, term, .. } = core.role;
+                while let Some(forward) = core.proposals.forward(now_ms, &core.config, leader, term) {
+                    core.send_kind(leader, Kind::Forward(forward));
                 }
             }
             return;
         }
 
-        if self.gathers_until(replica, now_ms).is_some() {
+        if self.gathers_until(core, now_ms).is_some() {
             return;
         }
-        while !replica.proposals.is_empty()
+        while !core.proposals.is_empty()
             && self.batches_unpersisted.len() < UNPERSISTED_BATCHES_MAX
-            && replica.consensus.has_room()
-            && !writes.is_overloaded(replica)
+            && core.raft.has_proposal_capacity()
+            && !writes.is_overloaded(core)
         {
-            let (count, changed_leases) = prepare_batch(replica, v2_clock, now_ms);
-            if count == 0 || !replica.consensus.propose(replica.proposals.encode_batch(count)) {
+            let (count, changed_leases) = prepare_batch(core, v2_clock, now_ms);
+            if count == 0 || !core.raft.propose(core.proposals.encode_batch(count)) {
                 return;
             }
 
-            let index = replica.consensus.last_index();
+            let index = core.raft.last_index();
             self.newest_batch = Batch { index, proposed_ms: now_ms };
             leases.proposed_changes(index, changed_leases);
-            replica.proposals.proposed(count, index, replica.consensus.term());
+            core.proposals.proposed(count, index, core.raft.term());
             self.batches_unpersisted.push_back(index);
         }
     }
 
     /// Returns the time at which the waiting commands become a batch although the newest batch is still uncommitted.
     /// Returns `None` if no command waits for that batch.
-    pub(super) fn gathers_until(&self, replica: &Replica, now_ms: u64) -> Option<u64> {
+    pub(super) fn gathers_until(&self, core: &NodeCore, now_ms: u64) -> Option<u64> {
         let Batch { index, proposed_ms } = self.newest_batch;
         let until_ms = proposed_ms + OVERLAP_AFTER_MS;
-        (!replica.proposals.is_empty() && replica.consensus.commit() < index && now_ms < until_ms).then_some(until_ms)
+        (!core.proposals.is_empty() && core.raft.commit() < index && now_ms < until_ms).then_some(until_ms)
     }
 
-    pub(super) fn hear_forward(&mut self, replica: &mut Replica, now_ms: u64, from: u64, mut forward: Forward) {
-        let leads = replica.consensus.is_leader() && replica.consensus.term() == forward.term;
-        let verdict =
-            replica.proposals.add_forwarded(now_ms, &replica.config, from, &mut forward, leads, self.start_term);
+    pub(super) fn handle_forward(&mut self, core: &mut NodeCore, now_ms: u64, from: u64, mut forward: Forward) {
+        let leads = core.raft.is_leader() && core.raft.term() == forward.term;
+        let verdict = core.proposals.add_forwarded(now_ms, &core.config, from, &mut forward, leads, self.start_term);
         if verdict == ForwardVerdict::Rejected {
             let rejected = ForwardRejected {
                 sequence: forward.sequence,
-                leader: replica.consensus.leader(),
+                leader: core.raft.leader(),
                 ids: forward.commands.iter().map(|command| command.id).collect(),
                 incarnation: forward.incarnation,
             };
-            replica.send_kind(from, Kind::ForwardRejected(rejected));
+            core.send_kind(from, Kind::ForwardRejected(rejected));
         }
     }
 
     /// Forgets the batches that have reached this member's disk.
-    pub(super) fn forget_persisted(&mut self, replica: &Replica) {
-        let persisted = replica.consensus.persisted_index();
+    pub(super) fn forget_persisted(&mut self, core: &NodeCore) {
+        let persisted = core.raft.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
             self.batches_unpersisted.pop_front();
         }
     }
 
     /// Rejects the commands that followers have forwarded, and forgets this leader's batches.
-    pub(super) fn stop_leading(&mut self, replica: &mut Replica) {
-        let rejections = replica.proposals.stop_leading(replica.role.leader);
-        replica.reject(rejections);
+    pub(super) fn stop_leading(&mut self, core: &mut NodeCore) {
+        let rejections = core.proposals.stop_leading(core.role.leader);
+        core.reject(rejections);
         self.batches_unpersisted.clear();
         self.newest_batch = Batch::default();
     }
@@ -131,12 +130,12 @@ impl Commands {
 
 /// Chooses the commands for the next log entry, and stamps the v2 API writes among them with the leader's time.
 /// Returns the number of commands, and the ids of the leases that these commands grant or revoke.
-fn prepare_batch(replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) -> (usize, Vec<i64>) {
+fn prepare_batch(core: &mut NodeCore, v2_clock: &V2Clock, now_ms: u64) -> (usize, Vec<i64>) {
     let mut count = 0;
     let mut changed_leases = Vec::new();
-    for command in replica.proposals.next_batch(replica.config.entry_bytes_max) {
+    for command in core.proposals.next_batch(core.config.entry_bytes_max) {
         let is_ready = match &mut command.operation {
-            Some(Operation::V2Change(change)) => v2_clock.stamp(now_ms, replica.feature_level, change),
+            Some(Operation::V2Change(change)) => v2_clock.stamp(now_ms, core.feature_level, change),
             Some(
                 Operation::LeaseGrant(LeaseGrantRequest { id, .. }) | Operation::LeaseRevoke(LeaseRevokeRequest { id }),
             ) => {

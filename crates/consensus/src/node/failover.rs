@@ -10,7 +10,7 @@
 //! In both cases the follower forgets its leader. If that leader sends another message, the follower follows it again.
 
 use super::leader_transfer::LeaderTransfer;
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use super::writes::Writes;
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ const EARLY_ELECTION_TICKS: u64 = 2;
 #[derive(Default)]
 pub(super) struct Failover {
     /// Members whose address refuses connections.
-    gone: BTreeSet<u64>,
+    exited: BTreeSet<u64>,
     /// Ticks until this member, which has no leader, asks the voters for pre-votes. The countdown restarts after each
     /// attempt. It is `None` once a leader is known or an election is under way.
     campaign_in_ticks: Option<u64>,
@@ -47,27 +47,27 @@ struct PreVoteRequest {
 impl Failover {
     /// Handles a broken connection to `peer`. If `peer` is the leader and refuses new connections, its process is gone.
     /// This member then forgets the leader and campaigns without waiting for the election timeout.
-    pub(super) fn lose(&mut self, replica: &mut Replica, peer: u64, refused: bool) {
-        replica.consensus.report_unreachable(peer);
+    pub(super) fn handle_peer_lost(&mut self, core: &mut NodeCore, peer: u64, refused: bool) {
+        core.raft.report_unreachable(peer);
         if !refused {
             return;
         }
-        self.gone.insert(peer);
-        if replica.consensus.leader() != peer || replica.consensus.is_leader() {
+        self.exited.insert(peer);
+        if core.raft.leader() != peer || core.raft.is_leader() {
             return;
         }
 
-        replica.consensus.forget_leader();
+        core.raft.forget_leader();
         // Another follower may have noticed first that the leader is gone, and sent a pre-vote request. This member
         // ignored any such request while it had a leader. Answer the request now, and give its sender time to win.
-        let rank = self.rank(replica);
+        let rank = self.rank(core);
         if let Some(PreVoteRequest { tick, from, message }) = self.pre_vote.take()
-            && replica.ticks <= tick + PRE_VOTE_KEPT_TICKS
+            && core.ticks <= tick + PRE_VOTE_KEPT_TICKS
         {
-            replica.consensus.step(from, message);
+            core.raft.step(from, message);
             self.campaign_in_ticks = Some(rank + 1);
         } else if rank == 0 {
-            self.campaign_and_repeat(replica);
+            self.campaign_and_repeat(core);
         } else {
             self.campaign_in_ticks = Some(rank);
         }
@@ -79,39 +79,34 @@ impl Failover {
     /// of campaigning against the sender. Raft ignored the request when it arrived, because this member still had a
     /// leader, so the node saved a copy in `pre_vote`. This case arises when a leader falls silent, because
     /// its followers time out at slightly different moments.
-    pub(super) fn tick_consensus(
-        &mut self,
-        replica: &mut Replica,
-        writes: &Writes,
-        leader_transfer: &mut LeaderTransfer,
-    ) {
+    pub(super) fn tick_raft(&mut self, core: &mut NodeCore, writes: &Writes, leader_transfer: &mut LeaderTransfer) {
         // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
-        if replica.consensus.has_voted() && writes.is_writing() {
+        if core.raft.has_voted() && writes.is_writing() {
             return;
         }
 
-        let ticks = replica.ticks;
-        let is_ending = replica.consensus.is_leader_lease_ending();
-        let asked = self.pre_vote.take_if(|request| is_ending && ticks <= request.tick + PRE_VOTE_KEPT_TICKS);
-        let transferee = replica.consensus.transferee();
-        replica.consensus.tick(asked.is_some());
+        let ticks = core.ticks;
+        let is_ending = core.raft.is_leader_lease_ending();
+        let saved_request = self.pre_vote.take_if(|request| is_ending && ticks <= request.tick + PRE_VOTE_KEPT_TICKS);
+        let transferee = core.raft.transferee();
+        core.raft.tick(saved_request.is_some());
         if let Some(to) = transferee {
-            leader_transfer.extend_transfer(replica, to);
+            leader_transfer.extend_transfer(core, to);
         }
 
-        if let Some(PreVoteRequest { from, message, .. }) = asked {
+        if let Some(PreVoteRequest { from, message, .. }) = saved_request {
             // The leader has been silent for an election timeout. Forget it, so that client requests wait for a new
             // leader instead of being forwarded to the silent one. Then answer the saved pre-vote request.
-            replica.consensus.forget_leader();
-            replica.consensus.step(from, message);
+            core.raft.forget_leader();
+            core.raft.step(from, message);
         }
     }
 
     /// Returns how many voters should campaign before this member: those that have a lower id, except for voters whose
     /// address refuses connections.
-    fn rank(&self, replica: &Replica) -> u64 {
-        let before = |&voter: &u64| voter < replica.config.id && !self.gone.contains(&voter);
-        replica.consensus.other_voters().into_iter().filter(before).count() as u64
+    fn rank(&self, core: &NodeCore) -> u64 {
+        let before = |&voter: &u64| voter < core.config.id && !self.exited.contains(&voter);
+        core.raft.other_voters().into_iter().filter(before).count() as u64
     }
 
     /// Counts down `campaign_in_ticks` once per tick, and campaigns when the countdown ends. Repeated campaigns are
@@ -120,10 +115,10 @@ impl Failover {
     /// The countdown is cancelled once an election is under way, for example when this member has voted. A new campaign
     /// would interrupt the members while they fsync their votes. If that election fails, Raft's ordinary election
     /// timeout starts the next one.
-    pub(super) fn campaign_after_loss(&mut self, replica: &mut Replica) {
+    pub(super) fn campaign_after_loss(&mut self, core: &mut NodeCore) {
         match self.campaign_in_ticks {
-            Some(_) if replica.consensus.awaits_election() => self.campaign_in_ticks = None,
-            Some(0 | 1) => self.campaign_and_repeat(replica),
+            Some(_) if core.raft.awaits_election() => self.campaign_in_ticks = None,
+            Some(0 | 1) => self.campaign_and_repeat(core),
             Some(ticks) => self.campaign_in_ticks = Some(ticks - 1),
             None => {}
         }
@@ -132,15 +127,15 @@ impl Failover {
     /// Schedules a campaign shortly after start-up, instead of after a full election timeout. This is harmless if the
     /// cluster already has a leader: the other members ignore the pre-vote request, and this member stops campaigning
     /// when it receives the leader's heartbeat.
-    pub(super) fn begin_early_election(&mut self, replica: &Replica) {
-        if replica.config.early_election {
-            self.campaign_in_ticks = Some(EARLY_ELECTION_TICKS + self.rank(replica));
+    pub(super) fn begin_early_election(&mut self, core: &NodeCore) {
+        if core.config.early_election {
+            self.campaign_in_ticks = Some(EARLY_ELECTION_TICKS + self.rank(core));
         }
     }
 
-    fn campaign_and_repeat(&mut self, replica: &mut Replica) {
-        replica.consensus.campaign();
-        self.campaign_later(replica);
+    fn campaign_and_repeat(&mut self, core: &mut NodeCore) {
+        core.raft.campaign();
+        self.campaign_later(core);
     }
 
     /// Schedules this member's next campaign, late enough that every other voter can try first. Voters campaign one
@@ -149,9 +144,9 @@ impl Failover {
     /// A leader also calls this when another member's higher term makes it step down. That member may lack recent
     /// entries, and then it cannot win the election. Without the former leader's campaign, the cluster would have no
     /// leader for a whole election timeout.
-    pub(super) fn campaign_later(&mut self, replica: &Replica) {
-        let voters = replica.consensus.other_voters().len() as u64 + 1;
-        self.campaign_in_ticks = Some(voters + self.rank(replica));
+    pub(super) fn campaign_later(&mut self, core: &NodeCore) {
+        let voters = core.raft.other_voters().len() as u64 + 1;
+        self.campaign_in_ticks = Some(voters + self.rank(core));
     }
 
     /// Cancels the next campaign, because a leader is known.
@@ -160,12 +155,12 @@ impl Failover {
     }
 
     /// Records that a member's process is running, because it has sent a message.
-    pub(super) fn hear(&mut self, from: u64) {
-        self.gone.remove(&from);
+    pub(super) fn mark_alive(&mut self, from: u64) {
+        self.exited.remove(&from);
     }
 
     /// Saves a pre-vote request, to answer it if the leader turns out to be gone.
-    pub(super) fn keep_pre_vote(&mut self, replica: &Replica, from: u64, message: &RaftMessage) {
-        self.pre_vote = Some(PreVoteRequest { tick: replica.ticks, from, message: message.clone() });
+    pub(super) fn keep_pre_vote(&mut self, core: &NodeCore, from: u64, message: &RaftMessage) {
+        self.pre_vote = Some(PreVoteRequest { tick: core.ticks, from, message: message.clone() });
     }
 }

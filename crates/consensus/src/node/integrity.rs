@@ -8,7 +8,7 @@
 //! weakened. A store is replaced only by a store that has applied at least as many entries.
 
 use super::leader_transfer::LeaderTransfer;
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use super::writes::Writes;
 use crate::api::{Effect, SnapshotPoint};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -26,7 +26,7 @@ const REPAIR: u32 = 1_000;
 ///
 /// If the transfer takes longer, the next member starts to send its store too. That is harmless, because the receiver
 /// refuses a second transfer while the first one is running.
-const ASK_ELECTIONS: u64 = 10;
+const REPAIR_RETRY_ELECTIONS: u64 = 10;
 
 /// The state for detecting and replacing a corrupt store: the periodic comparison of the members' data (digest rounds), this
 /// member's CORRUPT alarm, and the requests for a replacement store.
@@ -41,25 +41,25 @@ pub(super) struct Integrity {
     /// The earliest tick at which this member may again propose to raise or clear its CORRUPT alarm.
     alarm_tick: u64,
     /// The earliest tick at which this member may again ask another member for a replacement store.
-    ask_tick: u64,
+    next_request_tick: u64,
     /// Number of requests for a replacement store that this member has sent. It selects the next member to ask.
-    asked: usize,
+    requests_sent: usize,
     /// Whether this member has already reported, with [`Effect::NoRepairSource`], that no other member can supply a replacement
     /// for its corrupt store.
-    is_given_up: bool,
+    has_reported_no_source: bool,
     /// The members that want a copy of this member's store to replace their corrupt one. The value is the requester's applied
     /// index, which the copy must have reached.
-    askers: BTreeMap<u64, u64>,
+    requesters: BTreeMap<u64, u64>,
     /// Index of the newest committed entry that may change the store's data. The leader skips its periodic comparison
     /// of the members' data if this index has not advanced since the previous comparison.
     changed_at: u64,
-    rounds: Rounds,
+    rounds: DigestRounds,
 }
 
 /// The state from which a leader decides when to start a digest round, in which all members report a hash of their data
 /// for comparison.
 #[derive(Default)]
-struct Rounds {
+struct DigestRounds {
     next_ms: u64,
     /// The commit index when the leader started the newest comparison of the members' data. That comparison covers all
     /// entries up to this index.
@@ -77,31 +77,31 @@ pub(super) fn is_repair(message: &RaftMessage) -> bool {
 
 impl Integrity {
     /// Marks the store as corrupt, proposes a CORRUPT alarm for this member, and asks another member for a replacement store.
-    pub(super) fn store_broken(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
-        if !std::mem::replace(&mut replica.is_store_broken, true) {
-            self.alarm_tick = replica.ticks;
-            self.ask_tick = replica.ticks;
-            self.tick_store_repair(replica, leader_transfer, now_ms);
+    pub(super) fn store_quarantined(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
+        if !std::mem::replace(&mut core.is_store_quarantined, true) {
+            self.alarm_tick = core.ticks;
+            self.next_request_tick = core.ticks;
+            self.tick_store_repair(core, leader_transfer, now_ms);
         }
     }
 
-    /// Lets the next tick propose a CORRUPT alarm for this member, which goes on as before.
+    /// Makes the next tick propose a CORRUPT alarm for this member. The store stays in use.
     pub(super) fn store_damaged(&mut self) {
         self.is_damaged = true;
     }
 
     /// Marks the store as intact. The next tick then proposes to clear this member's CORRUPT alarm, if it is raised.
-    pub(super) fn store_whole(&mut self, replica: &mut Replica) {
-        replica.is_store_broken = false;
+    pub(super) fn store_intact(&mut self, core: &mut NodeCore) {
+        core.is_store_quarantined = false;
         self.is_damaged = false;
-        self.is_given_up = false;
-        self.alarm_tick = replica.ticks;
+        self.has_reported_no_source = false;
+        self.alarm_tick = core.ticks;
     }
 
     /// Records whether the store's list of active alarms has a CORRUPT alarm for this member.
-    pub(super) fn own_alarm(&mut self, replica: &Replica, stands: bool) {
+    pub(super) fn own_alarm(&mut self, core: &NodeCore, stands: bool) {
         if std::mem::replace(&mut self.is_alarmed, stands) != stands {
-            self.alarm_tick = replica.ticks;
+            self.alarm_tick = core.ticks;
         }
     }
 
@@ -113,19 +113,19 @@ impl Integrity {
 
     /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its CORRUPT alarm
     /// up to date, and requests a replacement for its store if the store is corrupt.
-    pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
-        self.open_round(replica, now_ms);
-        self.tick_store_repair(replica, leader_transfer, now_ms);
+    pub(super) fn tick(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
+        self.start_digest_round(core, now_ms);
+        self.tick_store_repair(core, leader_transfer, now_ms);
     }
 
     /// Starts a digest round if this member leads and a round is due. The leader proposes a `DigestCheck` entry. Each
     /// member that applies the entry reports a hash of its data, so that the hashes can be compared.
-    fn open_round(&mut self, replica: &mut Replica, now_ms: u64) {
-        let interval_ms = replica.config.digest_interval_ms;
-        let commit = replica.consensus.commit();
+    fn start_digest_round(&mut self, core: &mut NodeCore, now_ms: u64) {
+        let interval_ms = core.config.digest_interval_ms;
+        let commit = core.raft.commit();
         let rounds = &mut self.rounds;
-        if interval_ms == 0 || !replica.consensus.can_propose() {
-            *rounds = Rounds { next_ms: now_ms.saturating_add(interval_ms), ..Rounds::default() };
+        if interval_ms == 0 || !core.raft.can_propose() {
+            *rounds = DigestRounds { next_ms: now_ms.saturating_add(interval_ms), ..DigestRounds::default() };
             return;
         }
         if now_ms < rounds.next_ms {
@@ -137,98 +137,98 @@ impl Integrity {
         // - The data may have changed since the previous comparison.
         // - A member was behind at the previous comparison, and has now caught up. If it caught up through a snapshot,
         //   it skipped the previous `DigestCheck` entry, so its data is still unchecked.
-        let has_all = |id: &u64| replica.consensus.matched(*id) >= Some(commit);
+        let has_all = |id: &u64| core.raft.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
             rounds.opened_at = Some(commit);
-            let members = replica.consensus.members().iter().map(|member| member.id);
+            let members = core.raft.members().iter().map(|member| member.id);
             rounds.lagging = members.filter(|id| !has_all(id)).collect();
-            replica.proposals.add_own(now_ms, Operation::DigestCheck(DigestCheck {}), None);
+            core.proposals.add_own(now_ms, Operation::DigestCheck(DigestCheck {}), None);
         }
     }
 
     /// Proposes to raise this member's CORRUPT alarm if its store is corrupt, and to clear the alarm if the store is intact. Also
     /// requests a replacement for a corrupt store.
-    fn tick_store_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
-        let election_ticks = replica.config.election_ticks as u64;
-        let needs_alarm = replica.is_store_broken || self.is_damaged;
-        if needs_alarm != self.is_alarmed && replica.ticks >= self.alarm_tick {
-            self.alarm_tick = replica.ticks + election_ticks;
+    fn tick_store_repair(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
+        let election_ticks = core.config.election_ticks as u64;
+        let needs_alarm = core.is_store_quarantined || self.is_damaged;
+        if needs_alarm != self.is_alarmed && core.ticks >= self.alarm_tick {
+            self.alarm_tick = core.ticks + election_ticks;
             let action = if needs_alarm { AlarmAction::Activate } else { AlarmAction::Deactivate };
             let request =
-                AlarmRequest { action: action as i32, member_id: replica.config.id, alarm: AlarmType::Corrupt as i32 };
-            replica.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
+                AlarmRequest { action: action as i32, member_id: core.config.id, alarm: AlarmType::Corrupt as i32 };
+            core.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
         }
 
-        if replica.is_store_broken {
-            replica.consensus.store_stopped();
+        if core.is_store_quarantined {
+            core.raft.store_stopped();
         }
-        if replica.is_store_broken && !self.is_given_up && is_alone(replica) {
-            self.is_given_up = true;
-            replica.effects.push(Effect::NoRepairSource);
+        if core.is_store_quarantined && !self.has_reported_no_source && is_alone(core) {
+            self.has_reported_no_source = true;
+            core.effects.push(Effect::NoRepairSource);
         }
-        if replica.is_store_broken && !self.is_repairing() && replica.ticks >= self.ask_tick {
-            self.ask_tick = replica.ticks + ASK_ELECTIONS * election_ticks;
-            self.ask_for_repair(replica, leader_transfer);
+        if core.is_store_quarantined && !self.is_repairing() && core.ticks >= self.next_request_tick {
+            self.next_request_tick = core.ticks + REPAIR_RETRY_ELECTIONS * election_ticks;
+            self.request_repair(core, leader_transfer);
         }
     }
 
     /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the leader. If
     /// this member leads, it also transfers leadership, because it cannot serve clients from a corrupt store.
-    fn ask_for_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
-        let others = replica.others_leader_first();
+    fn request_repair(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer) {
+        let others = core.others_leader_first();
         if others.is_empty() {
             return;
         }
 
-        leader_transfer.transfer_leader(replica, 0);
-        let to = others[self.asked % others.len()];
-        self.asked += 1;
-        replica.send_kind(to, Kind::RepairRequest(RepairRequest { index: replica.applied }));
+        leader_transfer.transfer_leader(core, 0);
+        let to = others[self.requests_sent % others.len()];
+        self.requests_sent += 1;
+        core.send_kind(to, Kind::RepairRequest(RepairRequest { index: core.applied }));
     }
 
     /// Records that the member `from` wants a copy of this member's store to replace its own corrupt store.
-    pub(super) fn hear_repair_request(&mut self, replica: &Replica, from: u64, request: RepairRequest) {
-        if replica.consensus.members().get(from).is_some() {
-            self.askers.insert(from, request.index);
+    pub(super) fn handle_repair_request(&mut self, core: &NodeCore, from: u64, request: RepairRequest) {
+        if core.raft.members().get(from).is_some() {
+            self.requesters.insert(from, request.index);
         }
     }
 
     /// Returns whether this member should build a snapshot to replace another member's corrupt store.
-    pub(super) fn wants_repair_built(&self, replica: &Replica) -> bool {
-        !replica.is_store_broken && self.askers.values().any(|&index| index <= replica.applied)
+    pub(super) fn wants_repair_built(&self, core: &NodeCore) -> bool {
+        !core.is_store_quarantined && self.requesters.values().any(|&index| index <= core.applied)
     }
 
     /// Sends the snapshot at `point` to the members that asked for a replacement store. A member that has applied more
     /// entries than the snapshot contains keeps waiting for a newer one.
-    pub(super) fn send_repairs(&mut self, replica: &mut Replica, point: &SnapshotPoint) {
-        let (ready, waiting) = std::mem::take(&mut self.askers)
+    pub(super) fn send_repairs(&mut self, core: &mut NodeCore, point: &SnapshotPoint) {
+        let (ready, waiting) = std::mem::take(&mut self.requesters)
             .into_iter()
-            .partition(|&(_, index)| index <= point.index && !replica.is_store_broken);
-        self.askers = waiting;
+            .partition(|&(_, index)| index <= point.index && !core.is_store_quarantined);
+        self.requesters = waiting;
 
         let ready: BTreeMap<u64, u64> = ready;
         for to in ready.into_keys() {
             let message = RaftMessage {
                 message_type: REPAIR,
-                from: replica.config.id,
+                from: core.config.id,
                 to,
                 snapshot: Some(point.clone().into()),
                 ..RaftMessage::default()
             };
-            replica.effects.push(Effect::SendSnapshot { to, message });
+            core.effects.push(Effect::SendSnapshot { to, message });
         }
     }
 
     /// Installs the snapshot that another member sent to replace this member's corrupt store. Ignores the snapshot if the store
     /// is no longer corrupt, if another snapshot is being installed, or if it would move the applied index back.
-    pub(super) fn repair_arrived(&mut self, replica: &mut Replica, writes: &Writes, message: &RaftMessage) {
+    pub(super) fn repair_arrived(&mut self, core: &mut NodeCore, writes: &Writes, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
-        let is_wanted = replica.is_store_broken && self.installing.is_none() && !writes.is_installing();
-        if is_wanted && meta.index >= replica.applied {
+        let is_wanted = core.is_store_quarantined && self.installing.is_none() && !writes.is_installing();
+        if is_wanted && meta.index >= core.applied {
             let point = SnapshotPoint::from(meta.clone());
             self.installing = Some(point.clone());
-            replica.effects.push(Effect::InstallSnapshot(point));
+            core.effects.push(Effect::InstallSnapshot(point));
         }
     }
 
@@ -239,17 +239,17 @@ impl Integrity {
 
     /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the snapshot to
     /// replace its corrupt store, and `false` for an ordinary Raft snapshot.
-    pub(super) fn store_replaced(&mut self, replica: &mut Replica, index: u64) -> bool {
-        self.store_whole(replica);
+    pub(super) fn store_replaced(&mut self, core: &mut NodeCore, index: u64) -> bool {
+        self.store_intact(core);
         self.installing.take_if(|point| point.index == index).is_some()
     }
 }
 
 /// Proposes a report of `digest`, the hash of this member's data at the log entry `index`. Members compare these
 /// reports to detect a store that differs from the others.
-pub(super) fn report_digest(replica: &mut Replica, now_ms: u64, index: u64, digest: u64) {
-    let report = DigestReport { member_id: replica.config.id, index, digest };
-    replica.proposals.add_own(now_ms, Operation::DigestReport(report), None);
+pub(super) fn report_digest(core: &mut NodeCore, now_ms: u64, index: u64, digest: u64) {
+    let report = DigestReport { member_id: core.config.id, index, digest };
+    core.proposals.add_own(now_ms, Operation::DigestReport(report), None);
 }
 
 /// Returns whether this member leads and no other member could supply a replacement store. There are two such
@@ -257,9 +257,9 @@ pub(super) fn report_digest(replica: &mut Replica, now_ms: u64, index: u64, dige
 /// - All other members are reachable, but so far behind that they need a snapshot themselves.
 /// - There are no other members. A new leader knows this only after it has committed an entry in its own term.
 ///   Until then, its log may hold an uncommitted entry that adds a member.
-fn is_alone(replica: &Replica) -> bool {
-    let mut others = replica.consensus.members().iter().filter(|member| member.id != replica.config.id).peekable();
-    replica.consensus.is_leader()
-        && (others.peek().is_some() || replica.consensus.committed_in_term())
-        && others.all(|other| replica.consensus.needs_snapshot(other.id))
+fn is_alone(core: &NodeCore) -> bool {
+    let mut others = core.raft.members().iter().filter(|member| member.id != core.config.id).peekable();
+    core.raft.is_leader()
+        && (others.peek().is_some() || core.raft.committed_in_term())
+        && others.all(|other| core.raft.needs_snapshot(other.id))
 }

@@ -5,7 +5,7 @@
 //! progress since the stall began, and may take over. If all disks hang, no voter qualifies, so the leader stays and keeps
 //! renewing leases.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use super::writes::Writes;
 use bytes::Bytes;
 use quorate_proto::quoratepb::MemberReport;
@@ -79,23 +79,23 @@ impl Progress {
 
 impl LeaderTransfer {
     /// Forgets the followers' heartbeat replies and any search for a successor, after a change of leader or term.
-    pub(super) fn change_role(&mut self) {
+    pub(super) fn handle_role_change(&mut self) {
         self.followers.clear();
         self.commits.clear();
         self.probe = None;
     }
 
     /// Records a follower's reply to a heartbeat.
-    pub(super) fn hear(&mut self, from: u64, report: Option<MemberReport>, tick: u64) {
+    pub(super) fn record_heartbeat_reply(&mut self, from: u64, report: Option<MemberReport>, tick: u64) {
         self.followers.insert(from, Follower { report, tick });
     }
 
     /// Records a leader's commit index. Runs once per tick.
-    pub(super) fn note_commit(&mut self, replica: &Replica) {
-        if self.commits.len() > replica.config.election_ticks {
+    pub(super) fn note_commit(&mut self, core: &NodeCore) {
+        if self.commits.len() > core.config.election_ticks {
             self.commits.pop_front();
         }
-        self.commits.push_back(replica.consensus.commit());
+        self.commits.push_back(core.raft.commit());
     }
 
     /// Returns the index that a follower must have to count as caught up: the commit index of one election timeout ago.
@@ -110,15 +110,15 @@ impl LeaderTransfer {
         self.followers.get(&id)?.report
     }
 
-    pub(super) fn is_stalled(&self, replica: &Replica) -> bool {
-        self.stalled_ticks >= replica.config.election_ticks as u64
+    pub(super) fn is_stalled(&self, core: &NodeCore) -> bool {
+        self.stalled_ticks >= core.config.election_ticks as u64
     }
 
     /// Returns whether a follower has replied within the last `timeouts` election timeouts.
-    pub(super) fn is_heard(&self, replica: &Replica, id: u64, timeouts: u64) -> bool {
-        let ticks = timeouts * replica.config.election_ticks as u64;
-        let is_recent = |follower: &Follower| replica.ticks < follower.tick + ticks;
-        replica.consensus.is_active(id) || self.followers.get(&id).is_some_and(is_recent)
+    pub(super) fn replied_within(&self, core: &NodeCore, id: u64, timeouts: u64) -> bool {
+        let ticks = timeouts * core.config.election_ticks as u64;
+        let is_recent = |follower: &Follower| core.ticks < follower.tick + ticks;
+        core.raft.is_active(id) || self.followers.get(&id).is_some_and(is_recent)
     }
 
     fn may_succeed(&self, id: u64) -> bool {
@@ -126,9 +126,9 @@ impl LeaderTransfer {
     }
 
     /// Returns the priority of a follower that has replied within an election timeout, is not stalled, and has caught up.
-    pub(super) fn priority_if_current(&self, replica: &Replica, id: u64) -> Option<i64> {
+    pub(super) fn priority_if_current(&self, core: &NodeCore, id: u64) -> Option<i64> {
         let (Follower { report, tick }, index) = (*self.followers.get(&id)?, self.caught_up_index()?);
-        let is_recent = replica.ticks < tick + replica.config.election_ticks as u64;
+        let is_recent = core.ticks < tick + core.config.election_ticks as u64;
         report.filter(|report| is_recent && !report.stalled && report.applied >= index).map(|report| report.priority)
     }
 
@@ -140,29 +140,29 @@ impl LeaderTransfer {
     /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or a hanging
     /// or corrupt store. Prefers a voter that has replied recently, then the highest priority, then the highest applied index,
     /// then the longest log.
-    fn best_successor(&self, replica: &Replica, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
-        let candidates = replica.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
+    fn best_successor(&self, core: &NodeCore, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
+        let candidates = core.raft.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
             let applied = self.report_of(id).map(|report| report.applied);
             // The priority of a voter that is still catching up does not count, because writes would wait for it.
-            let priority = self.priority_if_current(replica, id);
-            (self.is_heard(replica, id, 1), priority, applied, replica.consensus.matched(id), Reverse(id))
+            let priority = self.priority_if_current(core, id);
+            (self.replied_within(core, id, 1), priority, applied, core.raft.matched(id), Reverse(id))
         })
     }
 
     /// Transfers leadership to the voter `to`, or to the best successor if `to` is 0. Never transfers it to a voter that reports
     /// a hanging disk or a hanging or corrupt store.
-    pub(super) fn transfer_leader(&mut self, replica: &mut Replica, to: u64) {
-        if let Some(to) = self.best_successor(replica, |id| to == 0 || id == to) {
+    pub(super) fn transfer_leader(&mut self, core: &mut NodeCore, to: u64) {
+        if let Some(to) = self.best_successor(core, |id| to == 0 || id == to) {
             (self.extensions, self.is_chosen) = (0, false);
-            replica.consensus.transfer_leader(to);
+            core.raft.transfer_leader(to);
         }
     }
 
     /// Works like [`Self::transfer_leader`], for a request from outside. A successor that it names is an operator's choice.
-    pub(super) fn transfer_on_request(&mut self, replica: &mut Replica, to: u64) {
-        self.transfer_leader(replica, to);
-        self.is_chosen = replica.consensus.transferee() == Some(to);
+    pub(super) fn transfer_on_request(&mut self, core: &mut NodeCore, to: u64) {
+        self.transfer_leader(core, to);
+        self.is_chosen = core.raft.transferee() == Some(to);
     }
 
     /// Returns whether an operator has chosen the successor of the current transfer.
@@ -176,9 +176,9 @@ impl LeaderTransfer {
     /// abort, the leader appends new entries. The successor then campaigns, and its higher term deposes the leader. But
     /// the successor lacks the new entries, so it loses the election and the cluster has no leader. Restarting the
     /// transfer prevents this, because a leader appends nothing during a transfer.
-    pub(super) fn extend_transfer(&mut self, replica: &mut Replica, to: u64) {
-        let is_given_up = replica.consensus.can_propose();
-        let has_caught_up = replica.consensus.matched(to) == Some(replica.consensus.last_index());
+    pub(super) fn extend_transfer(&mut self, core: &mut NodeCore, to: u64) {
+        let is_aborted = core.raft.can_propose();
+        let has_caught_up = core.raft.matched(to) == Some(core.raft.last_index());
         // Choose how many times the transfer may be restarted, and for how many election timeouts the successor may be
         // silent.
         //
@@ -186,21 +186,21 @@ impl LeaderTransfer {
         // is on disk. That can take two slow fsyncs: one that is already running, and one for the vote. So such a
         // successor may be silent for two timeouts.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
-        let is_coming = self.is_heard(replica, to, timeouts) && self.may_succeed(to);
+        let is_coming = self.replied_within(core, to, timeouts) && self.may_succeed(to);
 
-        if is_given_up && self.extensions < extensions_max && is_coming {
+        if is_aborted && self.extensions < extensions_max && is_coming {
             self.extensions += 1;
-            replica.consensus.transfer_leader(to);
+            core.raft.transfer_leader(to);
         }
     }
 
     /// Checks the progress of the disk and the store, once per tick. If syncing a write or applying an entry takes
     /// longer than an election timeout, a leader tries to transfer leadership to a healthy follower.
-    pub(super) fn transfer_leadership_when_stalled(&mut self, replica: &mut Replica, writes: &Writes) {
+    pub(super) fn transfer_leadership_when_stalled(&mut self, core: &mut NodeCore, writes: &Writes) {
         let writing = writes.is_writing().then_some(writes.durable_number());
-        let applying = (replica.applied < replica.consensus.handed_out()).then_some(replica.applied);
-        self.stalled_ticks = self.disk.observe(writing, replica.ticks).max(self.store.observe(applying, replica.ticks));
-        if !self.is_stalled(replica) {
+        let applying = (core.applied < core.raft.dispatched_index()).then_some(core.applied);
+        self.stalled_ticks = self.disk.observe(writing, core.ticks).max(self.store.observe(applying, core.ticks));
+        if !self.is_stalled(core) {
             self.probe = None;
             return;
         }
@@ -208,11 +208,11 @@ impl LeaderTransfer {
         // Append a probe: an empty entry that shows which followers can still apply entries. Replace the probe when it
         // gets old, because a follower that applied it may have stalled since. Do not replace a probe that is still
         // uncommitted: entries commit in order, so a new probe would only wait behind it.
-        let age_max = 4 * replica.config.election_ticks as u64;
-        let commit = replica.consensus.commit();
-        self.probe.take_if(|probe| replica.ticks >= probe.tick + age_max && commit >= probe.index);
-        if self.probe.is_none() && replica.consensus.propose(Bytes::new()) {
-            self.probe = Some(Probe { index: replica.consensus.last_index(), tick: replica.ticks, is_used: false });
+        let age_max = 4 * core.config.election_ticks as u64;
+        let commit = core.raft.commit();
+        self.probe.take_if(|probe| core.ticks >= probe.tick + age_max && commit >= probe.index);
+        if self.probe.is_none() && core.raft.propose(Bytes::new()) {
+            self.probe = Some(Probe { index: core.raft.last_index(), tick: core.ticks, is_used: false });
         }
 
         // Transfer leadership to a follower that has applied the probe entry. Followers on old releases do not report their
@@ -220,12 +220,12 @@ impl LeaderTransfer {
         let Some(probe) = self.probe.filter(|probe| !probe.is_used) else { return };
         let has_applied = |id: u64| match self.followers.get(&id) {
             Some(Follower { report: Some(report), .. }) => report.applied >= probe.index,
-            Some(Follower { report: None, .. }) => replica.consensus.matched(id) >= Some(probe.index),
+            Some(Follower { report: None, .. }) => core.raft.matched(id) >= Some(probe.index),
             None => false,
         };
-        if let Some(to) = self.best_successor(replica, has_applied) {
+        if let Some(to) = self.best_successor(core, has_applied) {
             self.probe = Some(Probe { is_used: true, ..probe });
-            self.transfer_leader(replica, to);
+            self.transfer_leader(core, to);
         }
     }
 }

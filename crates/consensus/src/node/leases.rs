@@ -5,12 +5,12 @@
 //! forget the term in a crash, and then acknowledge renewals from the previous, deposed leader. The new leader would
 //! never learn of those renewals.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use super::v2_clock::V2Clock;
 use super::writes::Writes;
 use crate::api::{Effect, Refusal};
-use crate::consensus::Consensus;
-use crate::leases::{Asker, ITEMS_PER_MESSAGE_MAX, LeaseCallers, LeaseClocks, LeaseCopy, LeaseLeader};
+use crate::leases::{ITEMS_PER_MESSAGE_MAX, LeaseClocks, LeaseFollower, LeaseLeader, PendingLeaseRequests, Requester};
+use crate::raft_adapter::RaftAdapter;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
@@ -23,19 +23,19 @@ use quorate_store::meta::feature_level::FeatureLevel;
 /// A member's in-memory state of lease deadlines.
 pub(super) struct Leases {
     clocks: LeaseClocks,
-    copy: LeaseCopy,
-    callers: LeaseCallers,
+    follower: LeaseFollower,
+    pending: PendingLeaseRequests,
     leader: Option<LeaseLeader>,
     /// The last time at which this member knew that the cluster had a leader able to renew leases.
-    led_ms: u64,
+    leader_seen_ms: u64,
     /// Set at each tick, and cleared by `serve`. It tells the leader to send its periodic updates of lease
     /// deadlines to the followers.
     is_tick: bool,
 }
 
 /// Returns a function that checks whether the given followers and this leader form a quorum.
-fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
-    move |followers| consensus.is_quorum(followers.chain([own_id]))
+fn is_quorum_with(raft: &RaftAdapter, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
+    move |followers| raft.is_quorum(followers.chain([own_id]))
 }
 
 impl Leases {
@@ -47,8 +47,16 @@ impl Leases {
         // exception is the first start after an import from etcd, because the member has never run before. Only an
         // import sets `remaining_s` (the time that a lease had left in etcd), so that field reveals such a start.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
-        let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
-        Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
+        let follower =
+            if is_first { LeaseFollower::after_import(process) } else { LeaseFollower::new(now_ms, process) };
+        Self {
+            clocks,
+            follower,
+            pending: PendingLeaseRequests::default(),
+            leader: None,
+            leader_seen_ms: now_ms,
+            is_tick: false,
+        }
     }
 
     /// Returns whether the current leader has begun to renew leases. Always returns `true` if there are no leases, or
@@ -56,92 +64,92 @@ impl Leases {
     ///
     /// A new leader sends heartbeats at once, but renews leases only later. It must first apply the first entry of its
     /// term, and collect the lease deadlines from a quorum.
-    pub(super) fn are_served(&self, replica: &Replica) -> bool {
-        let Self { leader, copy, clocks, .. } = self;
-        let has_begun = leader.as_ref().map_or(copy.term() == replica.role.term, LeaseLeader::is_serving);
-        has_begun || clocks.is_empty() || !renews_in_memory(replica)
+    pub(super) fn are_served(&self, core: &NodeCore) -> bool {
+        let Self { leader, follower, clocks, .. } = self;
+        let has_begun = leader.as_ref().map_or(follower.term() == core.role.term, LeaseLeader::is_serving);
+        has_begun || clocks.is_empty() || !renews_in_memory(core)
     }
 
     /// Records that the cluster has a leader that can renew leases. If this member knew of no such leader for more than
     /// an election timeout, extends all leases by the length of that gap, because clients could not renew them.
-    pub(super) fn note_leader(&mut self, replica: &Replica, now_ms: u64) {
-        let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.led_ms, now_ms));
-        if silence_ms > replica.election_ms() {
+    pub(super) fn note_leader(&mut self, core: &NodeCore, now_ms: u64) {
+        let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leader_seen_ms, now_ms));
+        if silence_ms > core.election_ms() {
             self.clocks.postpone(now_ms, silence_ms);
             // Perhaps the cluster had a leader all along, and only this member was cut off. In that case the leases
             // should not have been extended. So ask the leader for all its lease deadlines, which overwrite the local
             // ones.
-            self.copy.request_all();
+            self.follower.request_all();
         }
     }
 
     /// Resets the lease state that only a leader keeps, after a change of leader or term. Unanswered lease requests of
     /// local clients are marked to be sent again.
-    pub(super) fn change_role(&mut self, replica: &Replica) {
-        self.clocks.end_order();
-        self.leader = replica.role.leads.then(|| LeaseLeader::new(replica.role.term));
-        self.callers.resend(u64::MAX);
+    pub(super) fn handle_role_change(&mut self, core: &NodeCore) {
+        self.clocks.drop_indexes();
+        self.leader = core.role.leads.then(|| LeaseLeader::new(core.role.term));
+        self.pending.resend(u64::MAX);
     }
 
     /// Queues the lease renewals and TTL queries of this member's clients, to be sent to the leader.
     ///
     /// Below feature level 3, this member answers TTL queries itself. At those levels every renewal is a log entry, so
     /// every member knows all deadlines.
-    pub(super) fn ask(&mut self, replica: &mut Replica, now_ms: u64, requests: Vec<LeaseRequest>) {
+    pub(super) fn add_requests(&mut self, core: &mut NodeCore, now_ms: u64, requests: Vec<LeaseRequest>) {
         let (mut replies, mut refused) = (Vec::new(), Vec::new());
         for request in requests {
             let LeaseRequest { ticket, id, renews } = request;
-            if !renews && !renews_in_memory(replica) {
+            if !renews && !renews_in_memory(core) {
                 replies.push(LeaseReply { ticket, remaining_ms: self.clocks.remaining_ms(now_ms, id) });
-            } else if !self.callers.add(now_ms, request, replica.config.reads_max) {
+            } else if !self.pending.add(now_ms, request, core.config.reads_max) {
                 refused.push(ticket);
             }
         }
 
         if !replies.is_empty() {
-            replica.effects.push(Effect::LeaseReplies(replies));
+            core.effects.push(Effect::LeaseReplies(replies));
         }
-        refuse_leases(replica, refused, Refusal::TooManyRequests);
+        refuse_leases(core, refused, Refusal::TooManyRequests);
     }
 
     /// Resends lease requests that may have been lost, and refuses those that have waited too long. Runs once per tick.
-    pub(super) fn tick(&mut self, replica: &mut Replica, now_ms: u64) {
-        let election_ticks = replica.config.election_ticks as u64;
+    pub(super) fn tick(&mut self, core: &mut NodeCore, now_ms: u64) {
+        let election_ticks = core.config.election_ticks as u64;
         self.is_tick = true;
 
-        if let Some(before_ms) = now_ms.checked_sub(replica.config.waiting_ms_max) {
-            let tickets = self.callers.take_expired(before_ms);
-            refuse_leases(replica, tickets, replica.timeout_reason());
+        if let Some(before_ms) = now_ms.checked_sub(core.config.waiting_ms_max) {
+            let tickets = self.pending.take_expired(before_ms);
+            refuse_leases(core, tickets, core.timeout_reason());
         }
-        if let Some(tick) = replica.ticks.checked_sub(election_ticks / 2) {
-            self.callers.resend(tick);
+        if let Some(tick) = core.ticks.checked_sub(election_ticks / 2) {
+            self.pending.resend(tick);
         }
 
-        if replica.ticks.is_multiple_of(election_ticks) {
+        if core.ticks.is_multiple_of(election_ticks) {
             self.clocks.forget_outdated(now_ms);
         }
         if let Some(leader) = &mut self.leader {
-            leader.retain_members(|id| replica.consensus.matched(id).is_some());
+            leader.retain_members(|id| core.raft.matched(id).is_some());
         }
     }
 
     /// Passes the lease renewals and TTL queries of local clients to the leader. If this member is the leader, it
     /// serves all queued requests itself, and then proposes the expiry of overdue leases.
-    pub(super) fn advance(&mut self, replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) {
-        if replica.role.leader == 0 {
+    pub(super) fn advance(&mut self, core: &mut NodeCore, v2_clock: &V2Clock, now_ms: u64) {
+        if core.role.leader == 0 {
             return;
         }
 
-        let process = replica.config.process;
-        let requests = self.callers.take_unsent(replica.ticks);
+        let process = core.config.process;
+        let requests = self.pending.take_unsent(core.ticks);
         if let Some(leader) = &mut self.leader {
-            leader.add(Asker { member: replica.config.id, process }, requests, replica.config.reads_max);
-            self.recover(replica, now_ms);
-            self.serve(replica, now_ms);
-            self.propose_expiries(replica, v2_clock, now_ms);
+            leader.add(Requester { member: core.config.id, process }, requests, core.config.reads_max);
+            self.recover(core, now_ms);
+            self.serve(core, now_ms);
+            self.propose_expiries(core, v2_clock, now_ms);
         } else {
             for requests in requests.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseRequest]>::to_vec) {
-                replica.send_kind(replica.role.leader, Kind::LeaseRequests(LeaseRequests { process, requests }));
+                core.send_kind(core.role.leader, Kind::LeaseRequests(LeaseRequests { process, requests }));
             }
         }
     }
@@ -149,49 +157,49 @@ impl Leases {
     /// Lets a new leader collect the lease deadlines of the other voters, and then begin to serve lease requests. The
     /// collection starts once the store has applied all entries of earlier terms. It ends once a quorum has sent its
     /// deadlines.
-    fn recover(&mut self, replica: &Replica, now_ms: u64) {
-        let is_current = replica.is_store_current();
-        let is_needed = renews_in_memory(replica);
-        let Self { leader: Some(leader), clocks, led_ms, .. } = self else { return };
+    fn recover(&mut self, core: &NodeCore, now_ms: u64) {
+        let is_current = core.is_store_current();
+        let is_needed = renews_in_memory(core);
+        let Self { leader: Some(leader), clocks, leader_seen_ms, .. } = self else { return };
 
-        // Clients cannot renew leases during a change of leader, so `give_back` extends all leases by the time that was
-        // lost. It is called twice below: first for the time without a leader, and then for the time spent collecting
-        // the voters' deadlines.
-        let mut give_back = |clocks: &mut LeaseClocks| {
-            clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
+        // Clients cannot renew leases during a change of leader, so all leases are extended by the time that was lost. That
+        // happens twice below: first for the time without a leader, and then for the time spent collecting the voters'
+        // deadlines.
+        let mut extend_for_downtime = |clocks: &mut LeaseClocks| {
+            clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(leader_seen_ms, now_ms)));
         };
         if leader.awaits_recovery() && is_current {
-            give_back(clocks);
+            extend_for_downtime(clocks);
             if !is_needed || clocks.is_empty() {
                 return leader.begin_serving(clocks);
             }
-            leader.begin_recovery(replica.config.id, replica.consensus.other_voters());
+            leader.begin_recovery(core.config.id, core.raft.other_voters());
         }
 
-        if leader.recovered_from().is_some_and(|members| replica.consensus.is_quorum(members.iter().copied())) {
-            give_back(clocks);
+        if leader.recovered_from().is_some_and(|members| core.raft.is_quorum(members.iter().copied())) {
+            extend_for_downtime(clocks);
             leader.begin_serving(clocks);
         }
     }
 
     /// Processes the lease renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
     /// followers. The reply to a client is delayed until a quorum has stored the lease's deadline.
-    fn serve(&mut self, replica: &mut Replica, now_ms: u64) {
+    fn serve(&mut self, core: &mut NodeCore, now_ms: u64) {
         let Self { leader: Some(leader), clocks, is_tick, .. } = self else { return };
-        leader.serve(now_ms, replica.consensus.commit(), replica.config.reads_max, clocks);
-        let messages = leader.messages(now_ms, replica.ticks, std::mem::take(is_tick), clocks);
-        let confirmed = leader.take_confirmed(is_quorum_with(&replica.consensus, replica.config.id));
+        leader.serve(now_ms, core.raft.commit(), core.config.reads_max, clocks);
+        let messages = leader.messages(now_ms, core.ticks, std::mem::take(is_tick), clocks);
+        let confirmed = leader.take_confirmed(is_quorum_with(&core.raft, core.config.id));
 
         for (to, kind) in messages {
-            replica.send_kind(to, kind);
+            core.send_kind(to, kind);
         }
-        for (Asker { member, process }, replies) in confirmed {
-            if member == replica.config.id {
-                self.hear_replies(replica, LeaseReplies { process, replies });
+        for (Requester { member, process }, replies) in confirmed {
+            if member == core.config.id {
+                self.handle_replies(core, LeaseReplies { process, replies });
                 continue;
             }
             for replies in replies.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseReply]>::to_vec) {
-                replica.send_kind(member, Kind::LeaseReplies(LeaseReplies { process, replies }));
+                core.send_kind(member, Kind::LeaseReplies(LeaseReplies { process, replies }));
             }
         }
     }
@@ -201,16 +209,16 @@ impl Leases {
     /// This is safe even if a newer leader exists and this member does not know it yet. Either the entry is never
     /// committed, or the newer leader applies it before it renews any lease. So the entry cannot end a lease that the
     /// newer leader has renewed.
-    fn propose_expiries(&mut self, replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) {
-        if !replica.consensus.can_propose() || replica.is_store_broken {
+    fn propose_expiries(&mut self, core: &mut NodeCore, v2_clock: &V2Clock, now_ms: u64) {
+        if !core.raft.can_propose() || core.is_store_quarantined {
             return;
         }
 
         let Self { leader: Some(leader), clocks, .. } = self else { return };
-        let expiries = leader.take_expiries(now_ms, replica.consensus.last_index() + 1, clocks);
+        let expiries = leader.take_expiries(now_ms, core.raft.last_index() + 1, clocks);
         if !expiries.is_empty() {
             let unix_s = v2_clock.unix_s(now_ms);
-            replica.propose_own(
+            core.propose_own(
                 expiries.into_iter().map(|expiry| Operation::LeaseExpire(LeaseExpire { unix_s, ..expiry })),
             );
         }
@@ -222,71 +230,71 @@ impl Leases {
     /// Without the wait, two changes in a row could lose a renewal. For example, the voters are A, B and C, and only A
     /// and B store a renewal. Then D and E are added. A new leader may now collect the lease deadlines from the quorum
     /// C, D and E, and none of them knows of the renewal.
-    pub(super) fn are_replicated(&self, replica: &Replica) -> bool {
-        let is_quorum = is_quorum_with(&replica.consensus, replica.config.id);
-        !renews_in_memory(replica) || self.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
+    pub(super) fn are_replicated(&self, core: &NodeCore) -> bool {
+        let is_quorum = is_quorum_with(&core.raft, core.config.id);
+        !renews_in_memory(core) || self.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
     }
 
-    pub(super) fn hear_replies(&mut self, replica: &mut Replica, LeaseReplies { process, mut replies }: LeaseReplies) {
-        replies.retain(|reply| process == replica.config.process && self.callers.close(reply.ticket));
+    pub(super) fn handle_replies(&mut self, core: &mut NodeCore, LeaseReplies { process, mut replies }: LeaseReplies) {
+        replies.retain(|reply| process == core.config.process && self.pending.close(reply.ticket));
         if !replies.is_empty() {
-            replica.effects.push(Effect::LeaseReplies(replies));
+            core.effects.push(Effect::LeaseReplies(replies));
         }
     }
 
-    pub(super) fn hear_requests(
+    pub(super) fn handle_requests(
         &mut self,
-        replica: &Replica,
+        core: &NodeCore,
         from: u64,
         LeaseRequests { process, requests }: LeaseRequests,
     ) {
         if let Some(leader) = &mut self.leader {
-            leader.add(Asker { member: from, process }, requests, replica.config.reads_max);
+            leader.add(Requester { member: from, process }, requests, core.config.reads_max);
         }
     }
 
-    pub(super) fn hear_ack(&mut self, from: u64, ack: LeaseUpdateAck) {
+    pub(super) fn handle_ack(&mut self, from: u64, ack: LeaseUpdateAck) {
         if let Some(leader) = &mut self.leader {
-            leader.hear_ack(from, ack, &self.clocks);
+            leader.handle_ack(from, ack, &self.clocks);
         }
     }
 
-    pub(super) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply) {
+    pub(super) fn handle_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply) {
         if let Some(leader) = &mut self.leader {
-            leader.hear_deadlines(now_ms, from, reply, &mut self.clocks);
+            leader.handle_deadlines(now_ms, from, reply, &mut self.clocks);
         }
     }
 
-    pub(super) fn hear_update(
+    pub(super) fn handle_update(
         &mut self,
-        replica: &mut Replica,
+        core: &mut NodeCore,
         writes: &Writes,
         now_ms: u64,
         from: u64,
         update: LeaseUpdate,
     ) {
-        if !follows_in(replica, writes, update.term) {
+        if !follows_in(core, writes, update.term) {
             return;
         }
 
-        self.note_leader(replica, now_ms);
-        if let Some(ack) = self.copy.take(now_ms, update, &mut self.clocks) {
-            replica.send_kind(from, Kind::LeaseUpdateAck(ack));
+        self.note_leader(core, now_ms);
+        if let Some(ack) = self.follower.apply_update(now_ms, update, &mut self.clocks) {
+            core.send_kind(from, Kind::LeaseUpdateAck(ack));
         }
     }
 
-    pub(super) fn hear_deadlines_request(
+    pub(super) fn handle_deadlines_request(
         &mut self,
-        replica: &mut Replica,
+        core: &mut NodeCore,
         writes: &Writes,
         now_ms: u64,
         from: u64,
         request: DeadlinesRequest,
     ) {
-        if follows_in(replica, writes, request.term) {
-            self.note_leader(replica, now_ms);
-            let reply = self.copy.reply(now_ms, request, &self.clocks);
-            replica.send_kind(from, Kind::DeadlinesReply(reply));
+        if follows_in(core, writes, request.term) {
+            self.note_leader(core, now_ms);
+            let reply = self.follower.reply(now_ms, request, &self.clocks);
+            core.send_kind(from, Kind::DeadlinesReply(reply));
         }
     }
 
@@ -320,46 +328,46 @@ impl Leases {
     /// Called when this leader steps down because it heard from no quorum for one election timeout.
     ///
     /// Clients could not renew their leases during that time, so it counts as time without a leader. When there is a
-    /// leader again, all leases are extended by the time since `led_ms`.
-    pub(super) fn quorum_lost(&mut self, replica: &Replica) {
-        self.led_ms = self.led_ms.saturating_sub(replica.election_ms());
+    /// leader again, all leases are extended by the time since `leader_seen_ms`.
+    pub(super) fn quorum_lost(&mut self, core: &NodeCore) {
+        self.leader_seen_ms = self.leader_seen_ms.saturating_sub(core.election_ms());
     }
 
     /// Tells the leader which copy of the deadlines a follower holds.
-    pub(super) fn hear_report(&mut self, from: u64, report: Option<MemberReport>) {
+    pub(super) fn handle_report(&mut self, from: u64, report: Option<MemberReport>) {
         if let (Some(leader), Some(report)) = (&mut self.leader, report) {
-            leader.hear_copy(from, report.lease_copy);
+            leader.handle_copy_id(from, report.lease_copy);
         }
     }
 
-    /// Returns the name of this member's copy of the deadlines, for its reports to the leader.
-    pub(super) fn copy_name(&self) -> u64 {
-        self.copy.name()
+    /// Returns the id of this member's copy of the deadlines, for its reports to the leader.
+    pub(super) fn copy_id(&self) -> u64 {
+        self.follower.copy_id()
     }
 
     /// Sends the unanswered requests again if the connection to the leader broke.
-    pub(super) fn lose(&mut self, replica: &Replica, peer: u64) {
-        if peer == replica.role.leader {
-            self.callers.resend(u64::MAX);
+    pub(super) fn handle_peer_lost(&mut self, core: &NodeCore, peer: u64) {
+        if peer == core.role.leader {
+            self.pending.resend(u64::MAX);
         }
     }
 }
 
 /// Returns whether renewals bypass the log and are replicated in memory. Below feature level 3, some members may
 /// run an older release that does not know the messages for this, so every renewal is a log entry.
-fn renews_in_memory(replica: &Replica) -> bool {
-    replica.feature_level >= FeatureLevel::V0_3
+fn renews_in_memory(core: &NodeCore) -> bool {
+    core.feature_level >= FeatureLevel::V0_3
 }
 
-fn refuse_leases(replica: &mut Replica, tickets: Vec<u64>, reason: Refusal) {
+fn refuse_leases(core: &mut NodeCore, tickets: Vec<u64>, reason: Refusal) {
     if !tickets.is_empty() {
-        replica.effects.push(Effect::LeasesRefused { tickets, reason });
+        core.effects.push(Effect::LeasesRefused { tickets, reason });
     }
 }
 
 /// Returns whether this member may answer a leader's lease messages of `term`. It must be a follower in that term,
 /// and have the term on disk. Callers need not check who sent the message, because only the leader of a term sends
 /// `LeaseUpdate` and `DeadlinesRequest`.
-fn follows_in(replica: &Replica, writes: &Writes, term: u64) -> bool {
-    !replica.role.leads && replica.consensus.term() == term && writes.durable_term() == term
+fn follows_in(core: &NodeCore, writes: &Writes, term: u64) -> bool {
+    !core.role.leads && core.raft.term() == term && writes.durable_term() == term
 }

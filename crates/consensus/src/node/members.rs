@@ -10,10 +10,10 @@
 
 use super::leader_transfer::LeaderTransfer;
 use super::leases::Leases;
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use crate::api::{Effect, Refusal};
-use crate::consensus::{Joint, MembersStep};
 use crate::proposals::Origin;
+use crate::raft_adapter::{ConfChangeStep, Joint};
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb::Member;
@@ -42,15 +42,15 @@ pub(super) struct Changes {
     led_ticks: u64,
     /// The tick at which this leader last tried to transfer leadership for a membership change. A change that removes
     /// the leader needs such a transfer, so that the next leader can carry out the removal.
-    handed_over: Option<u64>,
+    last_transfer_tick: Option<u64>,
     /// The tick at which this leader noticed that it is being replaced: the cluster is in a joint configuration (old
     /// and new voters), and the leader is only among the old voters.
-    goes_since: Option<u64>,
+    leaving_since: Option<u64>,
 }
 
 /// The leader's decision about a waiting membership change.
 enum Decision {
-    Propose(Vec<MembersStep>),
+    Propose(Vec<ConfChangeStep>),
     Refuse(Refusal),
     /// The change removes or replaces this leader, so a successor must propose it.
     TransferLeadership,
@@ -59,46 +59,46 @@ enum Decision {
 impl Changes {
     /// Proposes the entry that ends a joint configuration, if one is active. Otherwise proposes the waiting membership
     /// changes, one at a time.
-    pub(super) fn advance(&mut self, replica: &mut Replica, leases: &Leases, leader_transfer: &mut LeaderTransfer) {
-        let is_wanted = replica.consensus.joint() != Joint::No || replica.proposals.next_change().is_some();
-        if !is_wanted || !leases.are_replicated(replica) {
+    pub(super) fn advance(&mut self, core: &mut NodeCore, leases: &Leases, leader_transfer: &mut LeaderTransfer) {
+        let is_wanted = core.raft.joint() != Joint::No || core.proposals.next_change().is_some();
+        if !is_wanted || !leases.are_replicated(core) {
             return;
         }
 
-        replica.consensus.propose_leave();
-        while replica.consensus.can_change_members()
-            && replica.consensus.joint() == Joint::No
-            && let Some(command) = replica.proposals.next_change()
+        core.raft.propose_leave();
+        while core.raft.can_change_members()
+            && core.raft.joint() == Joint::No
+            && let Some(command) = core.proposals.next_change()
         {
             let Some(Operation::MemberChange(change)) = &command.operation else {
                 unreachable!("the queue of changes holds changes")
             };
-            match decide_change(replica, change) {
+            match decide_change(core, change) {
                 Decision::Propose(steps) => {
                     let context = Bytes::from(command.encode_to_vec());
-                    if !replica.consensus.propose_change(steps, context) {
+                    if !core.raft.propose_change(steps, context) {
                         return;
                     }
-                    replica.proposals.take_change();
+                    core.proposals.take_change();
                 }
                 Decision::Refuse(reason) => {
-                    if let Some((id, origin)) = replica.proposals.take_change() {
-                        refuse_change(replica, id, origin, reason);
+                    if let Some((id, origin)) = core.proposals.take_change() {
+                        refuse_change(core, id, origin, reason);
                     }
                 }
                 Decision::TransferLeadership => {
-                    self.transfer_leadership_for_change(replica, leader_transfer);
+                    self.transfer_leadership_for_change(core, leader_transfer);
                     return;
                 }
             }
         }
     }
 
-    fn transfer_leadership_for_change(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
-        let retry_ticks = 2 * replica.config.election_ticks as u64;
-        if self.handed_over.is_none_or(|tick| replica.ticks >= tick + retry_ticks) {
-            self.handed_over = Some(replica.ticks);
-            leader_transfer.transfer_leader(replica, 0);
+    fn transfer_leadership_for_change(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer) {
+        let retry_ticks = 2 * core.config.election_ticks as u64;
+        if self.last_transfer_tick.is_none_or(|tick| core.ticks >= tick + retry_ticks) {
+            self.last_transfer_tick = Some(core.ticks);
+            leader_transfer.transfer_leader(core, 0);
         }
     }
 
@@ -109,23 +109,23 @@ impl Changes {
     /// configuration.
     pub(super) fn transfer_leadership_when_replaced(
         &mut self,
-        replica: &mut Replica,
+        core: &mut NodeCore,
         leader_transfer: &mut LeaderTransfer,
     ) {
-        if replica.consensus.joint() != Joint::Goes || !replica.consensus.can_change_members() {
-            self.goes_since = None;
-        } else if replica.ticks >= *self.goes_since.get_or_insert(replica.ticks) + JOINT_TICKS {
-            self.transfer_leadership_for_change(replica, leader_transfer);
+        if core.raft.joint() != Joint::Leaving || !core.raft.can_change_members() {
+            self.leaving_since = None;
+        } else if core.ticks >= *self.leaving_since.get_or_insert(core.ticks) + JOINT_TICKS {
+            self.transfer_leadership_for_change(core, leader_transfer);
         }
     }
 
     /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one
     /// election timeout ago. If the learner replaces a voter, the same change removes that voter.
-    pub(super) fn promote_caught_up(&mut self, replica: &mut Replica, leader_transfer: &LeaderTransfer, now_ms: u64) {
+    pub(super) fn promote_caught_up(&mut self, core: &mut NodeCore, leader_transfer: &LeaderTransfer, now_ms: u64) {
         self.led_ticks += 1;
         let Some(caught_up) = leader_transfer.caught_up_index() else { return };
 
-        if !replica.consensus.can_change_members() || replica.proposals.next_change().is_some() {
+        if !core.raft.can_change_members() || core.proposals.next_change().is_some() {
             return;
         }
 
@@ -133,27 +133,26 @@ impl Changes {
         // learner may replace that voter only if the voter is silent, that is, has stopped replying. A new leader waits
         // one election timeout before it calls any voter silent, because the first replies may still be on their way.
         let is_silent = |voter: u64| {
-            voter != replica.config.id
-                && self.led_ticks > replica.config.election_ticks as u64
-                && !leader_transfer.is_heard(replica, voter, 2)
+            voter != core.config.id
+                && self.led_ticks > core.config.election_ticks as u64
+                && !leader_transfer.replied_within(core, voter, 2)
         };
         let is_ready = |&(id, voter): &(u64, u64)| {
-            let has_caught_up =
-                replica.consensus.is_active(id) && replica.consensus.matched(id).is_some_and(|has| has >= caught_up);
-            has_caught_up && (!replica.consensus.members().is_rejoining(id) || is_silent(voter))
+            let has_caught_up = core.raft.is_active(id) && core.raft.matched(id).is_some_and(|has| has >= caught_up);
+            has_caught_up && (!core.raft.members().is_rejoining(id) || is_silent(voter))
         };
 
-        if let Some((id, replaces)) = replica.consensus.members().auto_promoted().find(is_ready) {
+        if let Some((id, replaces)) = core.raft.members().auto_promoted().find(is_ready) {
             let member = Some(Member { id, ..Member::default() });
             let change = MemberChange { member, action: Action::Promote as i32, replaces, ..MemberChange::default() };
-            replica.proposals.add_own(now_ms, Operation::MemberChange(change), None);
+            core.proposals.add_own(now_ms, Operation::MemberChange(change), None);
         }
     }
 }
 
 /// Decides whether this leader proposes a membership change, refuses it, or leaves it to the next leader.
-fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
-    let members = replica.consensus.members();
+fn decide_change(core: &NodeCore, change: &MemberChange) -> Decision {
+    let members = core.raft.members();
     let id = change.member.as_ref().map_or(0, |member| member.id);
     let is_learner = match change.action() {
         Action::Add => change.member.as_ref().is_some_and(|member| member.is_learner),
@@ -162,24 +161,23 @@ fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
     };
 
     match change.action() {
-        Action::Remove if id == replica.config.id && members.check(change).is_ok() => {
+        Action::Remove if id == core.config.id && members.check(change).is_ok() => {
             return Decision::TransferLeadership;
         }
         // This change promotes a learner and removes this leader, so the next leader must propose it. But if this
         // leader is the only voter, no other member can lead yet. It then proposes the change itself, and
         // `transfer_leadership_when_replaced` transfers leadership afterwards.
         Action::Promote
-            if change.replaces == replica.config.id
-                && members.check(change).is_ok()
-                && !replica.consensus.is_sole_voter() =>
+            if change.replaces == core.config.id && members.check(change).is_ok() && !core.raft.is_sole_voter() =>
         {
             return Decision::TransferLeadership;
         }
-        // The check at commit time refuses it with the lasting reason, however far behind it is.
+        // A replica cannot be promoted. Skip the check of its lag, so that the caller gets the permanent error from commit
+        // time.
         Action::Promote if members.get(id).is_some_and(|member| member.is_replica) => {}
         Action::Promote => {
-            let own = replica.consensus.matched(replica.config.id).unwrap_or(0);
-            match replica.consensus.matched(id) {
+            let own = core.raft.matched(core.config.id).unwrap_or(0);
+            match core.raft.matched(id) {
                 None => return Decision::Refuse(Refusal::MemberNotFound),
                 Some(matched) if matched * 10 < own * READY_TENTHS => {
                     return Decision::Refuse(Refusal::LearnerNotReady);
@@ -197,42 +195,42 @@ fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
         _ if is_learner => MAKE_LEARNER,
         _ => MAKE_VOTER,
     };
-    let mut steps = vec![MembersStep { change_type, node_id: id }];
+    let mut steps = vec![ConfChangeStep { change_type, node_id: id }];
     if change.action() == Action::Promote && change.replaces != 0 {
-        steps.push(MembersStep { change_type: REMOVE, node_id: change.replaces });
+        steps.push(ConfChangeStep { change_type: REMOVE, node_id: change.replaces });
     }
     Decision::Propose(steps)
 }
 
-fn refuse_change(replica: &mut Replica, id: u64, origin: Origin, reason: Refusal) {
+fn refuse_change(core: &mut NodeCore, id: u64, origin: Origin, reason: Refusal) {
     match origin {
         Origin::Here if id == 0 => {}
-        Origin::Here => replica.effects.push(Effect::Refused { ids: vec![id], reason }),
+        Origin::Here => core.effects.push(Effect::Refused { ids: vec![id], reason }),
         Origin::Forwarded { from, incarnation, .. } => {
             let reason = match reason {
                 Refusal::LearnerNotReady => Reason::LearnerNotReady,
                 _ => Reason::MemberNotFound,
             };
-            replica.send_kind(from, Kind::ForwardRefused(ForwardRefused { id, incarnation, reason: reason as i32 }));
+            core.send_kind(from, Kind::ForwardRefused(ForwardRefused { id, incarnation, reason: reason as i32 }));
         }
     }
 }
 
 /// Handles the leader's refusal of a membership change that this member forwarded. Passes the refusal on to the
 /// local caller.
-pub(super) fn hear_refusal(replica: &mut Replica, from: u64, refused: &ForwardRefused) {
-    if replica.proposals.forward_refused(from, &replica.config, refused) {
+pub(super) fn handle_refusal(core: &mut NodeCore, from: u64, refused: &ForwardRefused) {
+    if core.proposals.forward_refused(from, &core.config, refused) {
         let reason = match refused.reason() {
             Reason::LearnerNotReady => Refusal::LearnerNotReady,
             Reason::MemberNotFound => Refusal::MemberNotFound,
         };
-        replica.effects.push(Effect::Refused { ids: vec![refused.id], reason });
+        core.effects.push(Effect::Refused { ids: vec![refused.id], reason });
     }
 }
 
 /// Stops tracking a forwarded membership change once its entry is committed. This includes a change that has no
 /// effect because it fails the checks that every member runs at commit time.
-pub(super) fn change_committed(replica: &mut Replica, change: &Bytes) {
+pub(super) fn change_committed(core: &mut NodeCore, change: &Bytes) {
     let (id, _) = decode_change(change.clone());
-    replica.proposals.committed_change(id);
+    core.proposals.committed_change(id);
 }

@@ -5,22 +5,22 @@
 //! rounds, and for twice as many after each transfer to it. A round lasts one election timeout. The voter must also reach every
 //! member that the leader serves, or the transfer would cut that member off.
 
+use super::connectivity::Connectivity;
 use super::leader_transfer::LeaderTransfer;
-use super::links::Links;
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use crate::api::Effect;
-use crate::consensus::Joint;
+use crate::raft_adapter::Joint;
 use bytes::Bytes;
 use quorate_proto::quoratepb::LinkTest;
 use std::collections::BTreeMap;
 
 /// The rounds for which a voter must keep up before the first transfer to it.
 const PROOF_ROUNDS: u64 = 5;
-/// That time doubles at most so often.
+/// Maximum number of times that `PROOF_ROUNDS` is doubled for one voter.
 const DOUBLINGS_MAX: u32 = 6;
-/// The transfers to a voter are forgotten after so many rounds without one.
+/// The transfers to a voter are forgotten after this many rounds without one.
 const MEMORY_ROUNDS: u64 = 600;
-/// A leader that an operator has chosen keeps the lead for so many rounds.
+/// A leader that an operator has chosen keeps the leadership for this many rounds.
 const CHOSEN_ROUNDS: u64 = 300;
 
 /// A member's state for the transfers that priorities cause.
@@ -33,7 +33,7 @@ pub(super) struct Priority {
     /// The index of the empty entry that the successor must apply just before a transfer.
     probe: Option<u64>,
     chosen: Option<Chosen>,
-    links: Links,
+    connectivity: Connectivity,
 }
 
 /// An operator's choice of this member as the leader.
@@ -49,79 +49,78 @@ struct Transfers {
     last_round: u64,
 }
 
-fn round_of(replica: &Replica) -> u64 {
-    replica.ticks / replica.config.election_ticks as u64
+fn round_of(core: &NodeCore) -> u64 {
+    core.ticks / core.config.election_ticks as u64
 }
 
 impl Priority {
     /// Forgets what this member has seen as a leader, after a change of leader or term.
-    pub(super) fn change_role(&mut self) {
+    pub(super) fn handle_role_change(&mut self) {
         self.streaks.clear();
         self.probe = None;
     }
 
     /// Records that an operator has chosen this member to lead in `term`.
-    pub(super) fn choose(&mut self, replica: &Replica, term: u64) {
-        self.chosen = Some(Chosen { term, until_round: round_of(replica) + CHOSEN_ROUNDS });
+    pub(super) fn choose(&mut self, core: &NodeCore, term: u64) {
+        self.chosen = Some(Chosen { term, until_round: round_of(core) + CHOSEN_ROUNDS });
     }
 
     /// Handles a test of the link between two members.
-    pub(super) fn hear_link_test(&mut self, replica: &mut Replica, test: LinkTest) {
-        self.links.hear(replica, test);
+    pub(super) fn handle_link_test(&mut self, core: &mut NodeCore, test: LinkTest) {
+        self.connectivity.handle_test(core, test);
     }
 
     /// Watches the voters of a higher priority, and transfers leadership when one has proven itself. Runs once per tick.
-    pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
-        if !replica.role.leads {
+    pub(super) fn tick(&mut self, core: &mut NodeCore, leader_transfer: &mut LeaderTransfer) {
+        if !core.role.leads {
             return;
         }
-        let round = round_of(replica);
-        if replica.ticks.is_multiple_of(replica.config.election_ticks as u64) {
-            self.end_round(replica, leader_transfer);
+        let round = round_of(core);
+        if core.ticks.is_multiple_of(core.config.election_ticks as u64) {
+            self.end_round(core, leader_transfer);
         }
 
-        let is_chosen =
-            self.chosen.is_some_and(|chosen| chosen.term == replica.role.term && round < chosen.until_round);
-        let is_free = !is_chosen && replica.consensus.joint() == Joint::No && replica.consensus.can_change_members();
-        let Some(to) = self.best_proven(replica, leader_transfer).filter(|_| is_free) else {
+        let is_chosen = self.chosen.is_some_and(|chosen| chosen.term == core.role.term && round < chosen.until_round);
+        let is_free = !is_chosen && core.raft.joint() == Joint::No && core.raft.can_change_members();
+        let Some(to) = self.best_proven(core, leader_transfer).filter(|_| is_free) else {
             self.probe = None;
             return;
         };
 
         // In a quiet cluster, a disk that hangs looks like one that keeps up. Only a new entry tells them apart.
         match self.probe {
-            None => self.probe = replica.consensus.propose(Bytes::new()).then(|| replica.consensus.last_index()),
+            None => self.probe = core.raft.propose(Bytes::new()).then(|| core.raft.last_index()),
             Some(index) if leader_transfer.has_applied(to, index) => {
                 let transfers = self.transfers.entry(to).or_default();
                 *transfers = Transfers { count: transfers.count + 1, last_round: round };
                 self.streaks.remove(&to);
-                leader_transfer.transfer_leader(replica, to);
-                replica.effects.push(Effect::Yielding { to });
+                leader_transfer.transfer_leader(core, to);
+                core.effects.push(Effect::Yielding { to });
             }
             Some(_) => {}
         }
     }
 
-    fn end_round(&mut self, replica: &mut Replica, leader_transfer: &LeaderTransfer) {
-        self.transfers.retain(|_, transfers| round_of(replica) < transfers.last_round + MEMORY_ROUNDS);
+    fn end_round(&mut self, core: &mut NodeCore, leader_transfer: &LeaderTransfer) {
+        self.transfers.retain(|_, transfers| round_of(core) < transfers.last_round + MEMORY_ROUNDS);
 
         let is_preferred =
-            |&id: &u64| leader_transfer.priority_if_current(replica, id) > Some(replica.config.leader_priority);
-        let preferred = replica.consensus.other_voters().into_iter().filter(is_preferred);
+            |&id: &u64| leader_transfer.priority_if_current(core, id) > Some(core.config.leader_priority);
+        let preferred = core.raft.other_voters().into_iter().filter(is_preferred);
         self.streaks = preferred.map(|id| (id, self.streaks.get(&id).map_or(1, |rounds| rounds + 1))).collect();
 
         for &id in self.streaks.keys() {
-            self.links.test(replica, leader_transfer, id);
+            self.connectivity.test(core, leader_transfer, id);
         }
     }
 
     /// Returns the voter of the highest priority among those that have kept up for long enough, and reach all members.
-    fn best_proven(&self, replica: &Replica, leader_transfer: &LeaderTransfer) -> Option<u64> {
+    fn best_proven(&self, core: &NodeCore, leader_transfer: &LeaderTransfer) -> Option<u64> {
         let is_proven = |&(id, rounds): &(&u64, &u64)| {
             let doublings = self.transfers.get(id).map_or(0, |transfers| transfers.count.min(DOUBLINGS_MAX));
-            *rounds >= PROOF_ROUNDS << doublings && self.links.reaches_all(replica, leader_transfer, *id)
+            *rounds >= PROOF_ROUNDS << doublings && self.connectivity.reaches_all(core, leader_transfer, *id)
         };
         let proven = self.streaks.iter().filter(is_proven).map(|(&id, _)| id);
-        proven.max_by_key(|&id| leader_transfer.priority_if_current(replica, id))
+        proven.max_by_key(|&id| leader_transfer.priority_if_current(core, id))
     }
 }

@@ -6,7 +6,7 @@
 //! Giving up raises an alarm, and puts the store into quarantine if an entry waits for one of the records. So a member never
 //! gives up while it knows no leader. It may be partitioned from members that have good copies.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use crate::api::Effect;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
@@ -19,28 +19,28 @@ const ROUNDS_MAX: usize = 3;
 pub(super) struct RecordRepair {
     wanted: Vec<RecordName>,
     /// Number of requests sent since the list of corrupt records last changed.
-    asked: usize,
+    requests_sent: usize,
     /// The tick at which the next member is asked for copies of the corrupt records, even if the previous member has not replied.
-    ask_tick: u64,
+    next_request_tick: u64,
 }
 
 impl RecordRepair {
     /// Sets the list of corrupt records, and asks other members for copies of them. An empty list means that all records are
     /// intact.
-    pub(super) fn records_wanted(&mut self, replica: &mut Replica, names: Vec<RecordName>) {
+    pub(super) fn records_wanted(&mut self, core: &mut NodeCore, names: Vec<RecordName>) {
         if self.wanted != names {
-            *self = Self { wanted: names, asked: 0, ask_tick: replica.ticks };
+            *self = Self { wanted: names, requests_sent: 0, next_request_tick: core.ticks };
         }
-        self.ask_for_records(replica);
+        self.request_records(core);
     }
 
     /// Sends the next request for the corrupt records if it is due. The leader is asked first, then the other members in turn.
-    pub(super) fn ask_for_records(&mut self, replica: &mut Replica) {
-        let leader = replica.consensus.leader();
-        if self.wanted.is_empty() || replica.is_store_broken || replica.ticks < self.ask_tick {
+    pub(super) fn request_records(&mut self, core: &mut NodeCore) {
+        let leader = core.raft.leader();
+        if self.wanted.is_empty() || core.is_store_quarantined || core.ticks < self.next_request_tick {
             return;
         }
-        let others = replica.others_leader_first();
+        let others = core.others_leader_first();
         if others.is_empty() {
             return;
         }
@@ -48,39 +48,39 @@ impl RecordRepair {
         if leader == 0 {
             // Never give up while no leader is known: this member may be cut off from members that have good copies.
             // Wrap the request count around, so that it stays below the limit that is checked next.
-            self.asked %= others.len();
+            self.requests_sent %= others.len();
         }
-        if self.asked >= ROUNDS_MAX * others.len() {
+        if self.requests_sent >= ROUNDS_MAX * others.len() {
             *self = Self::default();
-            replica.effects.push(Effect::RecordsLost);
+            core.effects.push(Effect::RecordsLost);
             return;
         }
 
-        let to = others[self.asked % others.len()];
-        self.asked += 1;
-        self.ask_tick = replica.ticks + replica.config.election_ticks as u64;
+        let to = others[self.requests_sent % others.len()];
+        self.requests_sent += 1;
+        self.next_request_tick = core.ticks + core.config.election_ticks as u64;
         let records = self.wanted.clone();
-        replica.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
+        core.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
     /// Passes another member's copies of the corrupt records to the store.
     ///
     /// The copies may not repair every record, so this also allows the request to the next member to go out at once.
     /// But after every other member has been asked, the node waits one election timeout before it asks them all again.
-    pub(super) fn hear_records(&mut self, replica: &mut Replica, from: u64, reply: RecordsReply) {
+    pub(super) fn handle_records(&mut self, core: &mut NodeCore, from: u64, reply: RecordsReply) {
         if self.wanted.is_empty() {
             return;
         }
-        if !self.asked.is_multiple_of(replica.others_leader_first().len().max(1)) {
-            self.ask_tick = replica.ticks;
+        if !self.requests_sent.is_multiple_of(core.others_leader_first().len().max(1)) {
+            self.next_request_tick = core.ticks;
         }
-        replica.effects.push(Effect::RepairRecords { from, reply });
+        core.effects.push(Effect::RepairRecords { from, reply });
     }
 }
 
 /// Handles another member's request for copies of records.
-pub(super) fn hear_records_request(replica: &mut Replica, from: u64, request: RecordsRequest) {
-    if replica.consensus.members().get(from).is_some() && !replica.is_store_broken {
-        replica.effects.push(Effect::SendRecords { to: from, request });
+pub(super) fn handle_records_request(core: &mut NodeCore, from: u64, request: RecordsRequest) {
+    if core.raft.members().get(from).is_some() && !core.is_store_quarantined {
+        core.effects.push(Effect::SendRecords { to: from, request });
     }
 }

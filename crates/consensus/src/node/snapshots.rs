@@ -2,7 +2,7 @@
 //!
 //! The two belong together, because a follower that receives a snapshot also needs the entries after it.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use crate::api::Effect;
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ struct Pin {
     /// The follower needs the entries after this index.
     index: u64,
     /// The last tick at which the follower was active.
-    heard: u64,
+    last_active_tick: u64,
 }
 
 /// The state of the snapshots that are built for followers, and of the log that they replace.
@@ -55,11 +55,11 @@ impl Snapshots {
     ///
     /// Entries that a follower needs after a snapshot are kept longer. They are dropped only if the applied entries
     /// exceed [`CATCH_UP_FACTOR`] times that limit.
-    pub(super) fn trim(&self, replica: &mut Replica) {
+    pub(super) fn trim(&self, core: &mut NodeCore) {
         let pinned = self.pins.values().map(|pin| pin.index);
         let keep_after = pinned.chain(self.built.map(|built| built.index)).min();
-        replica.consensus.trim(replica.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
-        replica.consensus.trim(replica.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
+        core.raft.trim(core.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
+        core.raft.trim(core.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
     }
 
     /// Unpins the log entries that followers no longer need for catching up from a snapshot. Runs once per tick.
@@ -67,54 +67,54 @@ impl Snapshots {
     /// A follower that was sent a snapshot needs the entries after it, so a `Pin` keeps `trim` from dropping them. The
     /// pin is removed when the follower has caught up, has left the cluster, or has been silent for two election
     /// timeouts.
-    pub(super) fn unpin_unneeded(&mut self, replica: &Replica) {
-        let consensus = &replica.consensus;
-        let ticks = replica.ticks;
-        let keep_ticks = 2 * replica.config.election_ticks as u64;
-        let committed = std::mem::replace(&mut self.committed, consensus.commit());
+    pub(super) fn unpin_unneeded(&mut self, core: &NodeCore) {
+        let raft = &core.raft;
+        let ticks = core.ticks;
+        let keep_ticks = 2 * core.config.election_ticks as u64;
+        let committed = std::mem::replace(&mut self.committed, raft.commit());
         self.pins.retain(|&to, pin| {
-            let Some(matched) = consensus.matched(to) else { return false };
-            if consensus.is_active(to) {
-                pin.heard = ticks;
+            let Some(matched) = raft.matched(to) else { return false };
+            if raft.is_active(to) {
+                pin.last_active_tick = ticks;
             }
             pin.index = pin.index.max(matched);
-            matched < committed && ticks <= pin.heard + keep_ticks
+            matched < committed && ticks <= pin.last_active_tick + keep_ticks
         });
     }
 
     /// Releases the newest snapshot, and the entries after it, two election timeouts after it was built. The followers that
     /// waited for it have had their turn by then, and a later follower gets a new one. Runs once per tick.
-    pub(super) fn release_built(&mut self, replica: &mut Replica) {
+    pub(super) fn release_built(&mut self, core: &mut NodeCore) {
         // A build that is under way replaces this snapshot, perhaps with one of the same index.
-        let is_old = |built: &mut BuiltSnapshot| replica.ticks > built.tick + 2 * replica.config.election_ticks as u64;
+        let is_old = |built: &mut BuiltSnapshot| core.ticks > built.tick + 2 * core.config.election_ticks as u64;
         if !self.building
             && let Some(BuiltSnapshot { index, .. }) = self.built.take_if(is_old)
         {
-            replica.consensus.withdraw_snapshot(index);
-            replica.effects.push(Effect::ReleaseSnapshot { index });
+            core.raft.withdraw_snapshot(index);
+            core.effects.push(Effect::ReleaseSnapshot { index });
         }
     }
 
     /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it
     /// and the log in memory has dropped it.
-    pub(super) fn truncate_log(&mut self, replica: &mut Replica) {
-        let up_to = self.checkpointed.min(replica.consensus.first_index() - 1);
+    pub(super) fn truncate_log(&mut self, core: &mut NodeCore) {
+        let up_to = self.checkpointed.min(core.raft.first_index() - 1);
         if up_to > self.truncated {
             self.truncated = up_to;
-            replica.effects.push(Effect::TruncateLog { up_to });
+            core.effects.push(Effect::TruncateLog { up_to });
         }
     }
 
     /// Records that the store's checkpoint at `index` is durable.
-    pub(super) fn checkpointed(&mut self, replica: &mut Replica, index: u64) {
+    pub(super) fn checkpointed(&mut self, core: &mut NodeCore, index: u64) {
         self.checkpointed = self.checkpointed.max(index);
-        self.truncate_log(replica);
+        self.truncate_log(core);
     }
 
     /// Asks the store for a snapshot, unless it is building one.
-    pub(super) fn build(&mut self, replica: &mut Replica) {
+    pub(super) fn build(&mut self, core: &mut NodeCore) {
         if !std::mem::replace(&mut self.building, true) {
-            replica.effects.push(Effect::BuildSnapshot);
+            core.effects.push(Effect::BuildSnapshot);
         }
     }
 
@@ -124,14 +124,14 @@ impl Snapshots {
     }
 
     /// Records that the snapshot at `index` is ready to be sent.
-    pub(super) fn built(&mut self, replica: &Replica, index: u64) {
+    pub(super) fn built(&mut self, core: &NodeCore, index: u64) {
         self.building = false;
-        self.built = Some(BuiltSnapshot { index, tick: replica.ticks });
+        self.built = Some(BuiltSnapshot { index, tick: core.ticks });
     }
 
     /// Keeps the entries after `index` for a follower that is sent a snapshot.
-    pub(super) fn pin(&mut self, replica: &Replica, to: u64, index: u64) {
-        self.pins.insert(to, Pin { index, heard: replica.ticks });
+    pub(super) fn pin(&mut self, core: &NodeCore, to: u64, index: u64) {
+        self.pins.insert(to, Pin { index, last_active_tick: core.ticks });
     }
 
     /// Stops keeping entries for a follower.

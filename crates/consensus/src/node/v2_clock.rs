@@ -5,7 +5,7 @@
 //! the leader shifts the v2 clock and all deadlines by the same amount. Each key keeps its remaining time, so setting the wall
 //! clock never makes a key expire early.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -54,13 +54,13 @@ impl V2Clock {
         Self { applied, ..Self::default() }
     }
 
-    /// Returns the wall-clock time in seconds since 1970, or 0 if `hear_time_of_day` has not supplied a reading yet.
+    /// Returns the wall-clock time in seconds since 1970, or 0 if `handle_time_of_day` has not supplied a reading yet.
     pub(super) fn unix_s(&self, now_ms: u64) -> i64 {
         self.time_of_day.map_or(0, |reading| reading.at(now_ms) / (1_000 * NS_PER_MS))
     }
 
     /// Drops the state that only a leader keeps. Called after a change of leader or term.
-    pub(super) fn change_role(&mut self) {
+    pub(super) fn handle_role_change(&mut self) {
         self.own = None;
         self.expiry_index = 0;
     }
@@ -69,7 +69,7 @@ impl V2Clock {
     /// by the same amount, so that the TTL stays the same. Does nothing below feature level 3, which has no v2 clock.
     ///
     /// Returns whether the write may be proposed now. The result is `false` if the write needs the clock and
-    /// `take_over` has not started it yet.
+    /// `start_as_leader` has not started it yet.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
 
@@ -84,21 +84,20 @@ impl V2Clock {
     /// Starts a new leader's v2 clock, by which v2 keys expire. The clock continues from the last time that was written
     /// into the log, or from the wall clock if the log has none. Does nothing until the store has applied all entries
     /// of earlier terms, since they may hold a later time.
-    pub(super) fn take_over(&mut self, replica: &mut Replica, now_ms: u64) {
-        if self.own.is_none() && replica.feature_level >= FeatureLevel::V0_3 && replica.is_store_current() {
+    pub(super) fn start_as_leader(&mut self, core: &mut NodeCore, now_ms: u64) {
+        if self.own.is_none() && core.feature_level >= FeatureLevel::V0_3 && core.is_store_current() {
             self.own = self.applied.or(self.time_of_day);
-            self.follow_time_of_day(replica, now_ms);
+            self.follow_time_of_day(core, now_ms);
         }
     }
 
     /// Corrects the clock by which v2 keys expire, if it has drifted too far from the wall clock. Proposes a command
     /// that shifts the clock and the deadlines of all v2 keys by the same amount, so each key keeps its remaining time.
-    fn follow_time_of_day(&mut self, replica: &mut Replica, now_ms: u64) {
+    fn follow_time_of_day(&mut self, core: &mut NodeCore, now_ms: u64) {
         let (Some(own), Some(time_of_day)) = (self.own, self.time_of_day) else { return };
         let time_ns = time_of_day.at(now_ms);
         let by_ns = time_ns.saturating_sub(own.at(now_ms));
-        if by_ns.unsigned_abs() > DRIFT_NS_MAX && replica.propose_own([Operation::V2Shift(V2Shift { by_ns, time_ns })])
-        {
+        if by_ns.unsigned_abs() > DRIFT_NS_MAX && core.propose_own([Operation::V2Shift(V2Shift { by_ns, time_ns })]) {
             self.own = Some(time_of_day);
         }
     }
@@ -109,28 +108,28 @@ impl V2Clock {
     /// `V2Expire` has a second use: it saves the v2 clock's time in the log, for the next leader to continue from. So
     /// while any key has a deadline, the leader proposes one at least every `READING_INTERVAL_MS`, even if no key is
     /// due.
-    pub(super) fn hear_time_of_day(
+    pub(super) fn handle_time_of_day(
         &mut self,
-        replica: &mut Replica,
+        core: &mut NodeCore,
         now_ms: u64,
         reading: Reading,
         deadline_ns: Option<i64>,
     ) {
         self.time_of_day = Some(reading);
-        self.follow_time_of_day(replica, now_ms);
+        self.follow_time_of_day(core, now_ms);
 
         // Choose the clock against which to check the deadline. From feature level 3 on, the leader runs a separate
         // clock for v2 keys. Below that level, deadlines are wall-clock times, so the leader uses its wall clock.
-        let has_clock = replica.feature_level >= FeatureLevel::V0_3;
+        let has_clock = core.feature_level >= FeatureLevel::V0_3;
         let clock = if has_clock { self.own } else { self.time_of_day };
         let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };
 
         let time_ns = clock.at(now_ms);
         let is_old = self.applied.is_none_or(|reading| now_ms >= reading.at_ms + READING_INTERVAL_MS);
         let is_wanted = deadline_ns <= time_ns || (has_clock && is_old);
-        let expire = Operation::V2Expire(V2Expire { time_ns, term: replica.role.term });
-        if is_wanted && replica.applied >= self.expiry_index && replica.propose_own([expire]) {
-            self.expiry_index = replica.consensus.last_index();
+        let expire = Operation::V2Expire(V2Expire { time_ns, term: core.role.term });
+        if is_wanted && core.applied >= self.expiry_index && core.propose_own([expire]) {
+            self.expiry_index = core.raft.last_index();
         }
     }
 

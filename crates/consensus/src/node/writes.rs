@@ -6,10 +6,10 @@
 //! When a snapshot arrives from the leader, later entries are written to the log only after the store has installed the
 //! snapshot. A membership change is applied only after a commit index that covers it is durable.
 
-use super::replica::Replica;
+use super::node_core::NodeCore;
 use crate::api::{CommittedEntry, Effect, HardState, Persist, SnapshotPoint};
-use crate::consensus::{ENTRY_OVERHEAD_BYTES, Round};
 use crate::proposals::BACKLOG_BYTES_MAX;
+use crate::raft_adapter::{ENTRY_OVERHEAD_BYTES, ReadyBatch};
 use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 use quorate_store::store::Position;
@@ -26,9 +26,9 @@ const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 /// A log write that is not durable yet.
 struct Write {
     number: u64,
-    /// Number of the newest `Round` that waits for this write. A `Round` is one batch of Raft's output (a `Ready` in
-    /// the `raft` crate). When the write completes, the node tells Raft that this round is durable.
-    round: u64,
+    /// Number of the newest `ReadyBatch` that waits for this write. When the write completes, the node tells Raft that this
+    /// batch is durable.
+    ready_number: u64,
     /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
     /// Bytes of memory that the entries of this write take.
@@ -41,10 +41,10 @@ struct Write {
 }
 
 impl Write {
-    fn new(round: u64, term: u64, persist: Persist, messages: Vec<RaftMessage>) -> Self {
+    fn new(ready_number: u64, term: u64, persist: Persist, messages: Vec<RaftMessage>) -> Self {
         let cost = |entry: &LogEntry| entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES;
         let bytes = persist.entries.iter().map(cost).sum();
-        Self { number: persist.number, round, term, bytes, persist: Some(persist), messages }
+        Self { number: persist.number, ready_number, term, bytes, persist: Some(persist), messages }
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Writes {
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
     /// Committed entries that are not passed to the store yet. A membership change waits here until this member's disk
-    /// records that the change is committed; [`Self::hand_out`] explains why. Later entries queue behind it.
+    /// records that the change is committed; [`Self::dispatch_committed`] explains why. Later entries queue behind it.
     applies_held: VecDeque<HeldEntries>,
     /// The Raft snapshot that the store is installing.
     installing: Option<SnapshotPoint>,
@@ -117,71 +117,71 @@ impl Writes {
     ///
     /// A corrupt store does not count as lagging. It applies nothing until it is replaced, but the quorum may need this member to
     /// keep acknowledging entries. [`crate::apply`] limits the memory of the entries that pile up meanwhile.
-    pub(super) fn is_overloaded(&self, replica: &Replica) -> bool {
-        let is_store_behind = replica.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !replica.is_store_broken;
+    pub(super) fn is_overloaded(&self, core: &NodeCore) -> bool {
+        let is_store_behind = core.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !core.is_store_quarantined;
         self.pending_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
     }
 
-    /// Starts the log write that a round of Raft's output needs, if any. Returns the messages that may be sent at once.
-    pub(super) fn write_round(
+    /// Starts the log write that a batch of Raft's output needs, if any. Returns the messages that may be sent at once.
+    pub(super) fn write_ready(
         &mut self,
-        replica: &mut Replica,
-        mut round: Round,
+        core: &mut NodeCore,
+        mut ready: ReadyBatch,
         changes_members: bool,
     ) -> Vec<RaftMessage> {
-        if let Some(hard_state) = round.hard_state {
+        if let Some(hard_state) = ready.hard_state {
             self.hard_state = hard_state;
             self.hard_state_unwritten = Some(hard_state);
         }
 
-        if self.must_hold_messages(replica, changes_members) {
-            round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
+        if self.must_hold_messages(core, changes_members) {
+            ready.messages_persisted.splice(..0, std::mem::take(&mut ready.messages));
         }
 
         // Force a write of the commit index if a membership change was committed. The change may be applied only after
-        // that index is on disk; `hand_out` explains why.
+        // that index is on disk; `dispatch_committed` explains why.
         if changes_members {
             self.hard_state_unwritten = Some(self.hard_state);
         }
-        if round.must_sync || changes_members {
+        if ready.must_sync || changes_members {
             self.write_number += 1;
-            if let Some(point) = &round.snapshot {
+            if let Some(point) = &ready.snapshot {
                 // The store must apply the entries in `applies_held` before it installs the snapshot, so release them
                 // now. They were waiting for the commit index to reach the disk, so that a crash could not undo them.
                 // The snapshot gives the same protection: it includes these entries, and is durable once installed.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
-                replica.effects.extend(held);
-                replica.proposals.skipped_entries(point.index);
+                core.effects.extend(held);
+                core.proposals.skipped_entries(point.index);
                 self.installing = Some(point.clone());
-                replica.effects.push(Effect::InstallSnapshot(point.clone()));
+                core.effects.push(Effect::InstallSnapshot(point.clone()));
             }
             let persist = Persist {
                 number: self.write_number,
                 hard_state: self.hard_state_unwritten.take(),
-                entries: round.entries,
-                snapshot: round.snapshot,
+                entries: ready.entries,
+                snapshot: ready.snapshot,
             };
-            let write = Write::new(round.number, self.hard_state.term, persist, round.messages_persisted);
+            let write = Write::new(ready.number, self.hard_state.term, persist, ready.messages_persisted);
             self.pending_bytes += write.bytes;
             self.pending.push_back(write);
-            self.release(replica);
+            self.release(core);
         } else if let Some(last) = self.pending.back_mut() {
-            // This round of Raft's output has nothing to write. But its `messages_persisted` may be sent only when all
+            // This batch of Raft's output has nothing to write. But its `messages_persisted` may be sent only when all
             // earlier writes are durable, so attach them to the newest write.
-            last.round = round.number;
-            last.messages.extend(round.messages_persisted);
+            last.ready_number = ready.number;
+            last.messages.extend(ready.messages_persisted);
         } else {
-            replica.consensus.persisted(round.number);
-            round.messages.splice(..0, round.messages_persisted);
+            core.raft.persisted(ready.number);
+            ready.messages.splice(..0, ready.messages_persisted);
         }
-        round.messages
+        ready.messages
     }
 
     /// Returns whether this leader must delay its messages until its writes are durable.
     ///
     /// Normally a leader sends its messages at once. The two exceptions below apply to a leader that is the only voter.
     /// If such a leader loses unsynced state in a crash, no other voter can restore that state.
-    fn must_hold_messages(&self, replica: &Replica, changes_members: bool) -> bool {
+    fn must_hold_messages(&self, core: &NodeCore, changes_members: bool) -> bool {
         // A sole voter becomes the leader before its new term is on disk. Suppose that it sends entries to a learner
         // and then crashes. After the restart it is elected in the same term again, and may send the learner different
         // entries with the same index and term.
@@ -192,8 +192,7 @@ impl Writes {
         // with the old membership and waits forever for the removed voter's vote.
         let is_change_unwritten = changes_members || !self.applies_held.is_empty();
 
-        replica.consensus.is_leader()
-            && (is_term_unwritten || (is_change_unwritten && replica.consensus.is_sole_voter()))
+        core.raft.is_leader() && (is_term_unwritten || (is_change_unwritten && core.raft.is_sole_voter()))
     }
 
     /// Writes the commit index to disk if the index has not changed for a tick. Normally the index is written with the
@@ -201,7 +200,7 @@ impl Writes {
     ///
     /// This write matters if all members crash and only one restarts. That member has no leader to ask, so it can apply
     /// entries only up to the commit index on its disk.
-    pub(super) fn write_commit(&mut self, replica: &mut Replica) {
+    pub(super) fn write_commit(&mut self, core: &mut NodeCore) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
         if commit != self.hard_state.commit || !self.pending.is_empty() || self.installing.is_some() {
             return;
@@ -212,7 +211,7 @@ impl Writes {
         self.write_number += 1;
         let number = self.write_number;
         let persist = Persist { number, hard_state: Some(hard_state), entries: Vec::new(), snapshot: None };
-        replica.effects.push(Effect::Persist(persist));
+        core.effects.push(Effect::Persist(persist));
     }
 
     /// Passes committed entries to the store. A membership change, and every entry after it, waits until the commit
@@ -221,42 +220,47 @@ impl Writes {
     /// The wait prevents this sequence: Member A applies the removal of member B. B learns of that and shuts down for
     /// good. A crashes before its commit index is on disk, and restarts with B still among the voters. A may now wait
     /// forever for B's vote.
-    pub(super) fn hand_out(&mut self, replica: &mut Replica, entries: Vec<CommittedEntry>, changes_members: bool) {
+    pub(super) fn dispatch_committed(
+        &mut self,
+        core: &mut NodeCore,
+        entries: Vec<CommittedEntry>,
+        changes_members: bool,
+    ) {
         if changes_members {
             self.applies_held.push_back(HeldEntries { write_number: self.write_number, entries });
         } else if let Some(&HeldEntries { write_number, .. }) = self.applies_held.back() {
             self.applies_held.push_back(HeldEntries { write_number, entries });
         } else {
-            replica.effects.push(Effect::Apply(entries));
+            core.effects.push(Effect::Apply(entries));
         }
     }
 
     /// Sends the pending log writes to the disk, as `Effect::Persist`. Does nothing while the store is installing a
     /// snapshot.
-    pub(super) fn release(&mut self, replica: &mut Replica) {
+    pub(super) fn release(&mut self, core: &mut NodeCore) {
         if self.installing.is_some() {
             return;
         }
         for write in &mut self.pending {
             if let Some(persist) = write.persist.take() {
-                replica.effects.push(Effect::Persist(persist));
+                core.effects.push(Effect::Persist(persist));
             }
         }
     }
 
     /// Completes the writes up to `number`, and releases the entries that waited for them. Returns the messages that
     /// waited, or `None` if no pending write was completed.
-    pub(super) fn persisted(&mut self, replica: &mut Replica, number: u64) -> Option<Vec<RaftMessage>> {
+    pub(super) fn persisted(&mut self, core: &mut NodeCore, number: u64) -> Option<Vec<RaftMessage>> {
         self.write_persisted = number;
         let mut messages = Vec::new();
-        let mut round = None;
+        let mut ready_number = None;
         while self.pending.front().is_some_and(|write| write.number <= number)
             && let Some(write) = self.pending.pop_front()
         {
             assert!(write.persist.is_none(), "write {} was never handed out", write.number);
             self.pending_bytes -= write.bytes;
             self.durable_term = self.durable_term.max(write.term);
-            round = Some(write.round);
+            ready_number = Some(write.ready_number);
             messages.extend(write.messages);
         }
         debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "only writes in flight count as unwritten");
@@ -264,13 +268,13 @@ impl Writes {
         while self.applies_held.front().is_some_and(|held| held.write_number <= number)
             && let Some(HeldEntries { entries, .. }) = self.applies_held.pop_front()
         {
-            replica.effects.push(Effect::Apply(entries));
+            core.effects.push(Effect::Apply(entries));
         }
 
-        replica.consensus.persisted(round?);
-        // Report the store's applied index to Raft again. `Consensus::applied` caps the index at the last durable
+        core.raft.persisted(ready_number?);
+        // Report the store's applied index to Raft again. `RaftAdapter::applied` caps the index at the last durable
         // entry, and more entries have just become durable.
-        replica.consensus.applied(replica.applied);
+        core.raft.applied(core.applied);
         Some(messages)
     }
 

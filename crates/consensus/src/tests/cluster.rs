@@ -253,7 +253,7 @@ pub(super) struct Machine {
 
 /// A message or a snapshot in transit.
 #[derive(Clone)]
-pub(super) enum Letter {
+pub(super) enum Packet {
     Peer(PeerMessage),
     Snapshot(RaftMessage, Box<ModelStore>),
 }
@@ -262,10 +262,10 @@ pub(super) enum Letter {
 pub(super) struct Cluster {
     pub(super) now_ms: u64,
     pub(super) members: BTreeMap<u64, Machine>,
-    /// The letters in transit, as (sender, receiver, letter).
-    pub(super) wire: Vec<(u64, u64, Letter)>,
-    /// Letters that the test has delayed by taking them off the wire.
-    pub(super) held: Vec<(u64, u64, Letter)>,
+    /// The packets in transit, as (sender, receiver, packet).
+    pub(super) wire: Vec<(u64, u64, Packet)>,
+    /// Packets that the test has delayed by taking them off the wire.
+    pub(super) held: Vec<(u64, u64, Packet)>,
     /// The (sender, receiver) pairs whose messages are lost.
     pub(super) cut: Vec<(u64, u64)>,
     /// One line of text for each effect since the test last cleared this list.
@@ -396,10 +396,10 @@ impl Cluster {
             let member = self.members.get_mut(&id).expect("it was there");
             match effect {
                 Effect::Persist(persist) => member.persists.push_back(persist),
-                Effect::Send { to, message } => self.wire.push((id, to, Letter::Peer(message))),
+                Effect::Send { to, message } => self.wire.push((id, to, Packet::Peer(message))),
                 Effect::SendSnapshot { to, message } => {
                     let store = member.built.clone().expect("a snapshot was built");
-                    self.wire.push((id, to, Letter::Snapshot(message, Box::new(store))));
+                    self.wire.push((id, to, Packet::Snapshot(message, Box::new(store))));
                 }
                 Effect::Apply(entries) => member.applies.push_back(entries),
                 Effect::BuildSnapshot => member.wants_build = true,
@@ -430,34 +430,34 @@ impl Cluster {
         }
     }
 
-    /// Delivers the letter at `position` on the wire.
+    /// Delivers the packet at `position` on the wire.
     pub(super) fn deliver(&mut self, position: usize) {
-        let (from, to, letter) = self.wire.remove(position);
-        self.hand_over(from, to, letter);
+        let (from, to, packet) = self.wire.remove(position);
+        self.hand_over(from, to, packet);
     }
 
-    /// Moves the letters from `from` to `to` off the wire and into `held`.
+    /// Moves the packets from `from` to `to` off the wire and into `held`.
     pub(super) fn hold(&mut self, from: u64, to: u64) {
         let (held, wire) =
-            std::mem::take(&mut self.wire).into_iter().partition(|letter| (letter.0, letter.1) == (from, to));
+            std::mem::take(&mut self.wire).into_iter().partition(|packet| (packet.0, packet.1) == (from, to));
         self.wire = wire;
         self.held = held;
     }
 
-    /// Drops the letter at `position` on the wire. If it is a snapshot, the sender is notified of the failure.
+    /// Drops the packet at `position` on the wire. If it is a snapshot, the sender is notified of the failure.
     pub(super) fn lose(&mut self, position: usize) {
-        let (from, to, letter) = self.wire.remove(position);
-        if let Letter::Snapshot(..) = letter {
+        let (from, to, packet) = self.wire.remove(position);
+        if let Packet::Snapshot(..) = packet {
             self.input(from, Input::SnapshotSent { to, delivered: false });
         }
     }
 
-    pub(super) fn hand_over(&mut self, from: u64, to: u64, letter: Letter) {
+    pub(super) fn hand_over(&mut self, from: u64, to: u64, packet: Packet) {
         let lost = self.cut.contains(&(from, to)) || self.members.get(&to).is_none_or(|member| member.node.is_none());
-        match letter {
-            Letter::Peer(message) if !lost => self.input(to, Input::Peer { from, message }),
-            Letter::Peer(_) => {}
-            Letter::Snapshot(message, store) => {
+        match packet {
+            Packet::Peer(message) if !lost => self.input(to, Input::Peer { from, message }),
+            Packet::Peer(_) => {}
+            Packet::Snapshot(message, store) => {
                 if !lost {
                     if self.member(to).install.is_none() {
                         self.member(to).arrived = Some(*store);
@@ -584,7 +584,7 @@ impl Cluster {
     }
 }
 
-/// Returns whether a letter is a Raft message or a snapshot.
-pub(super) fn is_raft(letter: &Letter) -> bool {
-    matches!(letter, Letter::Peer(PeerMessage { kind: Some(Kind::Raft(_)) }) | Letter::Snapshot(..))
+/// Returns whether a packet is a Raft message or a snapshot.
+pub(super) fn is_raft(packet: &Packet) -> bool {
+    matches!(packet, Packet::Peer(PeerMessage { kind: Some(Kind::Raft(_)) }) | Packet::Snapshot(..))
 }

@@ -1,6 +1,6 @@
 //! Rounds of digests, and what a member with a corrupt store must still do.
 
-use super::cluster::{Cluster, Letter, change, member, put};
+use super::cluster::{Cluster, Packet, change, member, put};
 use crate::api::Input;
 use quorate_proto::quoratepb::RecordName;
 use quorate_proto::quoratepb::member_change::Action;
@@ -144,7 +144,7 @@ fn a_snapshot_that_cannot_be_read_is_built_again() {
             cluster.input(1, Input::Tick);
             while !cluster.wire.is_empty() || cluster.build_one(1) || cluster.persist_one(3) {
                 match cluster.wire.first() {
-                    Some((.., Letter::Snapshot(..))) => cluster.lose(0),
+                    Some((.., Packet::Snapshot(..))) => cluster.lose(0),
                     Some(_) => cluster.deliver(0),
                     None => {}
                 }

@@ -33,14 +33,14 @@ fn send(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> u64 {
 }
 
 /// Sends a request, and returns the reply if it arrives without any tick.
-fn ask(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> Option<Option<u64>> {
+fn request_lease(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> Option<Option<u64>> {
     let ticket = send(cluster, at, id, renews);
     cluster.settle();
     cluster.member(at).lease_replies.remove(&ticket)
 }
 
 fn remaining_ms(cluster: &mut Cluster, at: u64, id: i64) -> u64 {
-    ask(cluster, at, id, false).expect("a reply").expect("the lease")
+    request_lease(cluster, at, id, false).expect("a reply").expect("the lease")
 }
 
 fn isolate(cluster: &mut Cluster, ids: &[u64]) {
@@ -67,8 +67,8 @@ fn a_renewal_writes_nothing() {
     ticks(&mut cluster, 30);
     cluster.notes.clear();
     for at in [1, 2, 3] {
-        assert_eq!(ask(&mut cluster, at, at as i64, true), Some(Some(10_000)));
-        assert_eq!(ask(&mut cluster, at, 99, true), Some(None));
+        assert_eq!(request_lease(&mut cluster, at, at as i64, true), Some(Some(10_000)));
+        assert_eq!(request_lease(&mut cluster, at, 99, true), Some(None));
     }
     assert!(!cluster.notes.iter().any(|note| note.contains("persist")), "{:#?}", cluster.notes);
 }
@@ -88,7 +88,7 @@ fn a_leader_that_missed_a_renewal_learns_it_from_the_quorum() {
     let mut cluster = with_leases(&[1, 2, 3]);
     ticks(&mut cluster, 60);
     isolate(&mut cluster, &[2]);
-    assert_eq!(ask(&mut cluster, 1, LEASES, true), Some(Some(10_000)));
+    assert_eq!(request_lease(&mut cluster, 1, LEASES, true), Some(Some(10_000)));
 
     fail_over(&mut cluster, 1, 2);
     assert!(remaining_ms(&mut cluster, 2, LEASES) >= 9_600);
@@ -100,7 +100,7 @@ fn a_member_that_lost_its_memory_answers_for_the_worst_case() {
     let mut cluster = with_leases(&[1, 2, 3]);
     ticks(&mut cluster, 60);
     isolate(&mut cluster, &[2]);
-    assert_eq!(ask(&mut cluster, 1, 1, true), Some(Some(10_000)));
+    assert_eq!(request_lease(&mut cluster, 1, 1, true), Some(Some(10_000)));
 
     // Member 3 is asked for its deadlines before its store has reapplied the grant.
     cluster.crash(3);
@@ -261,7 +261,7 @@ fn voters_change_only_while_their_quorum_has_every_renewal() {
     let mut cluster = with_leases(&[1, 2, 3, 4, 5]);
     ticks(&mut cluster, 60);
     isolate(&mut cluster, &[4, 5]);
-    assert_eq!(ask(&mut cluster, 1, 1, true), Some(Some(10_000)));
+    assert_eq!(request_lease(&mut cluster, 1, 1, true), Some(Some(10_000)));
     cluster.cut.clear();
 
     let removal = |id| change(100 + id, Action::Remove, member(id, false), false);
@@ -278,7 +278,7 @@ fn voters_change_only_while_their_quorum_has_every_renewal() {
 /// Below the feature level for replicated renewals, a member computes the remaining TTL itself. Its leader may run
 /// release 0.2.0, which would never reply.
 #[test]
-fn below_the_level_a_member_tells_the_time_by_itself() {
+fn below_feature_level_3_a_member_answers_ttl_queries_itself() {
     let mut cluster = with_leases(&[1, 2, 3]);
     cluster.crash(2);
     cluster.member(2).level = FeatureLevel::BASE;

@@ -29,7 +29,7 @@ fn is_promoted_at_a_distance(delay: usize) -> bool {
         let mut answers = Vec::new();
         let mut is_busy = true;
         while is_busy {
-            answers.extend(cluster.wire.extract_if(.., |letter| letter.0 == 4));
+            answers.extend(cluster.wire.extract_if(.., |packet| packet.0 == 4));
             is_busy = !cluster.wire.is_empty();
             if is_busy {
                 cluster.deliver(0);
@@ -46,7 +46,7 @@ fn is_promoted_at_a_distance(delay: usize) -> bool {
                 .pop_front()
                 .into_iter()
                 .flatten()
-                .for_each(|(from, to, letter)| cluster.hand_over(from, to, letter));
+                .for_each(|(from, to, packet)| cluster.hand_over(from, to, packet));
         }
     }
     voters_after(&mut cluster, 0).contains(&4)

@@ -1,6 +1,6 @@
 //! Randomized safety test: three members crash and restart while their messages are lost, duplicated and reordered.
 
-use super::cluster::{Cluster, Letter, grant, put, renew};
+use super::cluster::{Cluster, Packet, grant, put, renew};
 use crate::api::Input;
 use proptest::prelude::*;
 use quorate_testing::SeededRandom;
@@ -45,9 +45,9 @@ fn run(seed: u64) {
                     match random.below(20) {
                         0 => cluster.lose(position),
                         1 => {
-                            let (from, to, letter) = cluster.wire[position].clone();
-                            if matches!(letter, Letter::Peer(_)) {
-                                cluster.hand_over(from, to, letter);
+                            let (from, to, packet) = cluster.wire[position].clone();
+                            if matches!(packet, Packet::Peer(_)) {
+                                cluster.hand_over(from, to, packet);
                             }
                         }
                         _ => cluster.deliver(position),

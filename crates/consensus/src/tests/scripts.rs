@@ -124,9 +124,9 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
         "deliver" => deliver(cluster, &words[1..]),
         "drop" => {
             let (from, to) = (number(1), number(2));
-            cluster.wire.retain(|letter| (letter.0, letter.1) != (from, to));
+            cluster.wire.retain(|packet| (packet.0, packet.1) != (from, to));
         }
-        // Delays the letters between two members until `release`.
+        // Delays the packets between two members until `release`.
         "hold" => cluster.hold(number(1), number(2)),
         "release" => cluster.wire.extend(std::mem::take(&mut cluster.held)),
         "persist" => while cluster.persist_one(number(1)) {},
@@ -225,7 +225,7 @@ fn command(word: &str) -> Command {
     }
 }
 
-/// Runs the verb `deliver`. Without arguments it delivers all letters on the wire. `deliver 1 2` delivers those from
+/// Runs the verb `deliver`. Without arguments it delivers all packets on the wire. `deliver 1 2` delivers those from
 /// member 1 to member 2, and `deliver 1 2 twice` delivers each of those twice.
 fn deliver(cluster: &mut Cluster, words: &[&str]) {
     let pair: Option<(u64, u64)> =
@@ -233,13 +233,13 @@ fn deliver(cluster: &mut Cluster, words: &[&str]) {
     let twice = words.last() == Some(&"twice");
     let (chosen, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut cluster.wire)
         .into_iter()
-        .partition(|letter| pair.is_none_or(|pair| (letter.0, letter.1) == pair));
+        .partition(|packet| pair.is_none_or(|pair| (packet.0, packet.1) == pair));
     cluster.wire = rest;
-    for (from, to, letter) in chosen {
+    for (from, to, packet) in chosen {
         if twice {
-            cluster.hand_over(from, to, letter.clone());
+            cluster.hand_over(from, to, packet.clone());
         }
-        cluster.hand_over(from, to, letter);
+        cluster.hand_over(from, to, packet);
     }
 }
 
@@ -265,7 +265,7 @@ fn state(cluster: &Cluster, id: u64) -> String {
     if !machine.store.expiries.is_empty() {
         let _ = write!(words, " expiries={:?}", machine.store.expiries);
     }
-    let waiting = cluster.wire.iter().filter(|letter| letter.1 == id && is_raft(&letter.2)).count();
+    let waiting = cluster.wire.iter().filter(|packet| packet.1 == id && is_raft(&packet.2)).count();
     if waiting > 0 {
         let _ = write!(words, " mail={waiting}");
     }

@@ -1,6 +1,6 @@
 //! Tests members whose disk or store hangs while the rest of the member keeps running.
 
-use super::cluster::{Cluster, Letter, put};
+use super::cluster::{Cluster, Packet, put};
 use crate::api::Input;
 use quorate_proto::quoratepb::RecordName;
 
@@ -56,7 +56,7 @@ fn write(cluster: &mut Cluster, ids: std::ops::Range<u64>, mut settle: impl FnMu
 /// A follower applies back-pressure: at its buffer limit it accepts no more entries. It catches up when the hung part
 /// resumes.
 #[test]
-fn a_follower_holds_little_for_a_part_that_stands_still() {
+fn a_follower_bounds_its_memory_while_its_disk_or_store_hangs() {
     for part in [Part::Disk, Part::Store] {
         let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 1 << 30);
         cluster.elect(1);
@@ -85,8 +85,8 @@ fn a_leader_that_wrote_as_far_ahead_as_it_may_goes_on() {
     assert!(ahead < HELD_BYTES_MAX, "{ahead} bytes were written ahead");
     while cluster.persist_one(2) {}
     let now_ms = cluster.now_ms;
-    for (from, to, letter) in std::mem::take(&mut cluster.wire) {
-        if let (1, Letter::Peer(message), Some(leader)) = (to, letter, &mut cluster.member(1).node) {
+    for (from, to, packet) in std::mem::take(&mut cluster.wire) {
+        if let (1, Packet::Peer(message), Some(leader)) = (to, packet, &mut cluster.member(1).node) {
             leader.handle(now_ms, Input::Peer { from, message });
         }
     }

@@ -1,6 +1,6 @@
 //! Tests of node behaviour that the golden scripts cannot express.
 
-use super::cluster::{Cluster, Letter, put, renew, revoke};
+use super::cluster::{Cluster, Packet, put, renew, revoke};
 use crate::api::{Input, Refusal};
 use crate::proposals::BACKLOG_COMMANDS_MAX;
 use bytes::Bytes;
@@ -48,12 +48,12 @@ fn a_follower_catches_up_under_load_with_one_snapshot() {
     };
     write(&mut cluster, 20);
     cluster.cut.clear();
-    let is_snapshot = |letter: &(u64, u64, Letter)| matches!(letter.2, Letter::Snapshot(..));
+    let is_snapshot = |packet: &(u64, u64, Packet)| matches!(packet.2, Packet::Snapshot(..));
     let mut on_its_way = None;
     for _ in 0..20 {
         cluster.now_ms += 100;
         cluster.input(1, Input::Tick);
-        while let Some(position) = cluster.wire.iter().position(|letter| !is_snapshot(letter)) {
+        while let Some(position) = cluster.wire.iter().position(|packet| !is_snapshot(packet)) {
             cluster.deliver(position);
             cluster.build_one(1);
         }
@@ -62,14 +62,14 @@ fn a_follower_catches_up_under_load_with_one_snapshot() {
             break;
         }
     }
-    let (from, to, letter) = on_its_way.expect("3 lacks what the log has no more");
+    let (from, to, packet) = on_its_way.expect("3 lacks what the log has no more");
     write(&mut cluster, 20);
     // The snapshot stays in transit for a long time.
     for _ in 0..25 {
         cluster.tick_all();
     }
     cluster.notes.clear();
-    cluster.hand_over(from, to, letter);
+    cluster.hand_over(from, to, packet);
     // The follower has the snapshot, but the first appends to it are lost while writes continue.
     cluster.cut = vec![(1, 3)];
     cluster.settle();
@@ -89,8 +89,8 @@ fn a_follower_catches_up_under_load_with_one_snapshot() {
 }
 
 fn appends(cluster: &Cluster, to: u64) -> Vec<RaftMessage> {
-    let of_letter = |(_, receiver, letter): &(u64, u64, Letter)| match letter {
-        Letter::Peer(PeerMessage { kind: Some(Kind::Raft(message)) })
+    let of_letter = |(_, receiver, packet): &(u64, u64, Packet)| match packet {
+        Packet::Peer(PeerMessage { kind: Some(Kind::Raft(message)) })
             if *receiver == to && message.message_type == APPEND =>
         {
             Some(message.clone())
@@ -116,15 +116,15 @@ fn an_append_never_carries_entries_that_do_not_follow_it() {
     cluster.cut.clear();
     cluster.input(1, Input::Propose(vec![put(6, 10)]));
     let lost = appends(&cluster, 2).pop().expect("2 is sent the newest entry");
-    while let Some(position) = cluster.wire.iter().position(|letter| letter.1 == 3) {
+    while let Some(position) = cluster.wire.iter().position(|packet| packet.1 == 3) {
         cluster.deliver(position);
     }
     cluster.wire.clear();
     while cluster.persist_one(3) {}
     while cluster.persist_one(1) {}
-    let commit = cluster.wire.iter().position(|letter| letter.1 == 1).expect("3 acknowledged");
+    let commit = cluster.wire.iter().position(|packet| packet.1 == 1).expect("3 acknowledged");
     let (_, _, acknowledged) = cluster.wire.remove(commit);
-    let Letter::Peer(acknowledged) = acknowledged else { panic!("an acknowledgement") };
+    let Packet::Peer(acknowledged) = acknowledged else { panic!("an acknowledgement") };
     cluster.wire.clear();
     // The leader handles two messages before it sends anything: an acknowledgement that commits an entry and so queues
     // an empty append to member 2, and member 2's rejection of an earlier append.
@@ -194,7 +194,7 @@ fn messages_that_break_the_protocol_are_dropped() {
 /// detects this in the leader's first append. If its log starts after the end of the leader's log, the leader notifies
 /// it.
 #[test]
-fn a_member_with_another_history_is_told() {
+fn a_diverged_log_is_reported() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
     cluster.elect(1);
     cluster.input(1, Input::Propose(vec![put(1, 10)]));
@@ -237,7 +237,7 @@ fn a_copy_of_a_read_index_request_confirms_no_later_read() {
     cluster.elect(1);
     cluster.input(2, Input::Read { ticket: 1 });
     let (_, _, request) = cluster.wire[0].clone();
-    while let Some(position) = cluster.wire.iter().position(|letter| letter.0 != 3) {
+    while let Some(position) = cluster.wire.iter().position(|packet| packet.0 != 3) {
         cluster.deliver(position);
     }
     let (_, _, late_reply) = cluster.wire.pop().expect("3 has answered the heartbeat");
@@ -281,11 +281,11 @@ fn a_large_append_is_not_repeated_for_each_heartbeat() {
         cluster.input(1, Input::Tick);
         while !cluster.wire.is_empty() {
             let before = appends(&cluster, 3).len();
-            let letter = cluster.wire.remove(0);
+            let packet = cluster.wire.remove(0);
             if appends(&cluster, 3).len() < before {
                 copies += 1;
             } else {
-                cluster.hand_over(letter.0, letter.1, letter.2);
+                cluster.hand_over(packet.0, packet.1, packet.2);
             }
         }
         while cluster.persist_one(1) | cluster.persist_one(2) | cluster.apply_one(1) {}
@@ -359,7 +359,7 @@ fn a_leader_that_nobody_follows_asks_again() {
     cluster.cut.clear();
     let term = cluster.node(1).status().term + 1;
     let late = RaftMessage { message_type: APPENDED, from: 3, to: 1, term, ..RaftMessage::default() };
-    cluster.hand_over(3, 1, Letter::Peer(PeerMessage { kind: Some(Kind::Raft(late)) }));
+    cluster.hand_over(3, 1, Packet::Peer(PeerMessage { kind: Some(Kind::Raft(late)) }));
     assert_eq!(cluster.leader(), None);
     let ticks = (1..=20).find(|_| {
         cluster.tick_all();

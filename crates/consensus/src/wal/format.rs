@@ -22,7 +22,7 @@ pub(super) const FRAME_ALIGNMENT: u64 = 8;
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
 /// The frame number of an end mark: an empty frame that closes a segment. It is written only after the next segment was
 /// created. So if recovery finds this frame in the last segment, a newer segment file is missing.
-pub(super) const SUCCEEDED: u64 = u64::MAX;
+pub(super) const END_MARK_NUMBER: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
 /// Length of the first part of a segment's header, including that part's checksum. The part has the same layout in all
@@ -77,17 +77,17 @@ impl SegmentHeader {
 
         // Checksum the part of the header that is the same in all format versions. This checksum lets an older release
         // tell a newer format from a damaged header.
-        seal(&mut bytes[..COMMON_HEADER_BYTES]);
+        write_checksum(&mut bytes[..COMMON_HEADER_BYTES]);
         if let Some(mark) = self.mark {
             bytes[64..72].copy_from_slice(&mark.to_le_bytes());
-            seal(&mut bytes);
+            write_checksum(&mut bytes);
         }
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let common: &[u8; COMMON_HEADER_BYTES] = bytes.first_chunk().ok_or(HeaderError::Damaged)?;
-        if common[..8] != SEGMENT_MAGIC || !is_sealed(common) {
+        if common[..8] != SEGMENT_MAGIC || !has_valid_checksum(common) {
             return Err(HeaderError::Damaged);
         }
 
@@ -95,7 +95,7 @@ impl SegmentHeader {
             UNMARKED_VERSION => None,
             FORMAT_VERSION => {
                 let whole: &[u8; SEGMENT_HEADER_BYTES] = bytes.first_chunk().ok_or(HeaderError::Damaged)?;
-                Some(is_sealed(whole).then(|| read_u64(whole, 64)).ok_or(HeaderError::Damaged)?)
+                Some(has_valid_checksum(whole).then(|| read_u64(whole, 64)).ok_or(HeaderError::Damaged)?)
             }
             version => return Err(HeaderError::Version(version)),
         };
@@ -108,7 +108,7 @@ impl SegmentHeader {
         })
     }
 
-    /// Infers a corrupt header from the segment's first frame, which lies where no client's value can.
+    /// Reconstructs a corrupt header from the segment's first frame. No client's value can lie at that frame's offset.
     pub(super) fn of_first_frame(bytes: &[u8], identity: Identity, sequence: u64) -> Option<Self> {
         let mark = u64::from_le_bytes(*bytes.get(FIRST_FRAME_OFFSET as usize..)?.first_chunk()?);
         [Some(mark), None].into_iter().find_map(|mark| {
@@ -119,13 +119,13 @@ impl SegmentHeader {
 }
 
 /// Overwrites the last four bytes with the checksum of the bytes before them.
-fn seal(bytes: &mut [u8]) {
+fn write_checksum(bytes: &mut [u8]) {
     let end = bytes.len() - 4;
     let sum = crc32c::crc32c(&bytes[..end]);
     bytes[end..].copy_from_slice(&sum.to_le_bytes());
 }
 
-fn is_sealed(bytes: &[u8]) -> bool {
+fn has_valid_checksum(bytes: &[u8]) -> bool {
     let end = bytes.len() - 4;
     crc32c::crc32c(&bytes[..end]) == read_u32(bytes, end)
 }
@@ -167,17 +167,17 @@ pub(super) fn encode_frame<'a>(
     buffer.resize(frame_bytes(body_bytes) as usize, 0);
     buffer[..8].copy_from_slice(&frame.mark.to_le_bytes());
     buffer[8..16].copy_from_slice(&frame.number.to_le_bytes());
-    buffer[16..20].copy_from_slice(&place_of(frame.offset).to_le_bytes());
+    buffer[16..20].copy_from_slice(&encode_offset(frame.offset).to_le_bytes());
     buffer[20..24].copy_from_slice(&(body_bytes as u32).to_le_bytes());
     buffer[24..28].copy_from_slice(&body_sum.to_le_bytes());
-    seal(&mut buffer[..FRAME_HEADER_BYTES]);
+    write_checksum(&mut buffer[..FRAME_HEADER_BYTES]);
 }
 
 /// Converts a file offset to the form in which a frame's header stores it.
 ///
 /// A frame is valid only at the offset that its header names. So a copy of a frame elsewhere in the file, such as
 /// inside a client's value, is never mistaken for a real frame.
-fn place_of(offset: u64) -> u32 {
+fn encode_offset(offset: u64) -> u32 {
     (offset / FRAME_ALIGNMENT) as u32
 }
 
@@ -197,7 +197,7 @@ pub(super) fn frame_head(bytes: &[u8], base: u64, header: &SegmentHeader, offset
     let start = usize::try_from(offset.checked_sub(base)?).ok()?;
     let bytes: &[u8; FRAME_HEADER_BYTES] = bytes.get(start..)?.first_chunk()?;
     let (number, length) = match header.mark {
-        Some(mark) if read_u64(bytes, 0) == mark && read_u32(bytes, 16) == place_of(offset) => {
+        Some(mark) if read_u64(bytes, 0) == mark && read_u32(bytes, 16) == encode_offset(offset) => {
             (read_u64(bytes, 8), read_u32(bytes, 20))
         }
         None if bytes[..4] == UNMARKED_FRAME_MAGIC && read_u64(bytes, 8) == header.sequence => {
@@ -208,7 +208,7 @@ pub(super) fn frame_head(bytes: &[u8], base: u64, header: &SegmentHeader, offset
 
     let body_start = start + FRAME_HEADER_BYTES;
     let head = FrameHead { number, body_bytes: length as usize, body_start, body_sum: read_u32(bytes, 24) };
-    is_sealed(bytes).then_some(head)
+    has_valid_checksum(bytes).then_some(head)
 }
 
 /// Decodes the frame at `offset` and returns its number and body, or `None` if the frame is invalid or incomplete. The

@@ -26,7 +26,7 @@ const BLOCK_BYTES: u64 = 256 << 10;
 pub struct LogReader {
     disk: Arc<dyn Disk>,
     directory: String,
-    place: Option<Place>,
+    cursor: Option<Cursor>,
     /// Index of the next entry to return.
     next: u64,
     /// Entries that were read but not returned yet. They start at `next` and have no gaps.
@@ -36,7 +36,7 @@ pub struct LogReader {
 }
 
 /// A position between two frames of a segment.
-struct Place {
+struct Cursor {
     sequence: u64,
     path: String,
     file: Arc<dyn DiskFile>,
@@ -57,7 +57,7 @@ struct Block {
     bytes: Bytes,
 }
 
-impl Place {
+impl Cursor {
     fn open(disk: &dyn Disk, directory: &str, sequence: u64, name: &str) -> Result<Self, DiskError> {
         let path = format!("{directory}/{name}");
         let read = || {
@@ -120,7 +120,7 @@ impl Place {
 impl LogReader {
     /// Creates a reader for the log that a [`super::Wal`] writes in `directory`.
     pub fn new(disk: Arc<dyn Disk>, directory: &str) -> Self {
-        Self { disk, directory: directory.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
+        Self { disk, directory: directory.to_owned(), cursor: None, next: 0, entries: VecDeque::new(), committed: 0 }
     }
 
     /// Returns consecutive entries, beginning at the index `from`. If that entry is gone from the log, begins at the
@@ -129,30 +129,30 @@ impl LogReader {
     /// Stops after about `bytes_max` bytes. Returns no entry after `applied`, the last index that this member's store
     /// has applied.
     pub fn read(&mut self, from: u64, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
-        if self.place.is_none() || from != self.next {
+        if self.cursor.is_none() || from != self.next {
             self.seek(from)?;
         }
-        let read = self.read_on(applied, bytes_max);
+        let read = self.read_from_cursor(applied, bytes_max);
         if read.is_err() {
-            self.place = None;
+            self.cursor = None;
         }
         read
     }
 
-    fn read_on(&mut self, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
-        let mut given: Vec<LogEntry> = Vec::new();
+    fn read_from_cursor(&mut self, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
+        let mut result: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut is_end = false;
 
         // Stop at a gap that a snapshot left in the log. The next call continues after the gap.
-        let is_gap = |given: &[LogEntry], next: u64| given.last().is_some_and(|last| last.index + 1 != next);
-        while bytes < bytes_max && self.next <= applied && !is_gap(&given, self.next) {
+        let is_gap = |result: &[LogEntry], next: u64| result.last().is_some_and(|last| last.index + 1 != next);
+        while bytes < bytes_max && self.next <= applied && !is_gap(&result, self.next) {
             if self.next <= self.committed
                 && let Some(entry) = self.entries.pop_front()
             {
                 bytes += entry.data.len() + entry.context.len();
                 self.next = entry.index + 1;
-                given.push(entry);
+                result.push(entry);
             } else if is_end {
                 break;
             } else if !self.advance()? {
@@ -163,27 +163,27 @@ impl LogReader {
                 is_end = true;
             }
         }
-        Ok(given)
+        Ok(result)
     }
 
     /// Reads the next frame or moves to the next segment. Returns `false` at the end of the log.
     fn advance(&mut self) -> Result<bool, DiskError> {
-        let Some(place) = &mut self.place else { return Ok(false) };
-        let mut records = place.next()?;
+        let Some(cursor) = &mut self.cursor else { return Ok(false) };
+        let mut records = cursor.next()?;
         if records.is_none() {
             // This segment has no further frame, so look for the next segment file. Its sequence number may be more
             // than one higher, because the writer may have deleted segments that this reader has not read yet.
             let segments = segments(&*self.disk, &self.directory)?;
-            let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
+            let Some((&sequence, name)) = segments.range(cursor.sequence + 1..).next() else { return Ok(false) };
             // Read the current segment once more. Since the first attempt, the writer may have added a last frame to it
             // and then created the next segment.
-            records = place.next()?;
+            records = cursor.next()?;
             if records.is_none() {
-                self.place = Some(Place::open(&*self.disk, &self.directory, sequence, name)?);
+                self.cursor = Some(Cursor::open(&*self.disk, &self.directory, sequence, name)?);
                 return Ok(true);
             }
         }
-        records.into_iter().flatten().for_each(|record| self.take(record));
+        records.into_iter().flatten().for_each(|record| self.replay_record(record));
         Ok(true)
     }
 
@@ -197,7 +197,7 @@ impl LogReader {
         }
     }
 
-    fn take(&mut self, record: ReadRecord) {
+    fn replay_record(&mut self, record: ReadRecord) {
         match record {
             ReadRecord::HardState(hard_state) => self.committed = self.committed.max(hard_state.commit),
             ReadRecord::Entry(entry) if entry.index >= self.next => {
@@ -231,18 +231,18 @@ impl LogReader {
     /// moves to the oldest segment.
     fn seek(&mut self, from: u64) -> Result<(), DiskError> {
         self.entries.clear();
-        self.place = None;
+        self.cursor = None;
         self.next = from;
         self.committed = 0;
 
         for (&sequence, name) in segments(&*self.disk, &self.directory)?.iter().rev() {
-            let mut place = Place::open(&*self.disk, &self.directory, sequence, name)?;
-            let Some(records) = place.next()? else { continue };
+            let mut cursor = Cursor::open(&*self.disk, &self.directory, sequence, name)?;
+            let Some(records) = cursor.next()? else { continue };
             let before = records.iter().find_map(|record| match record {
                 ReadRecord::Position { index, .. } => Some(*index),
                 _ => None,
             });
-            self.place = Some(Place::open(&*self.disk, &self.directory, sequence, name)?);
+            self.cursor = Some(Cursor::open(&*self.disk, &self.directory, sequence, name)?);
             if before.is_some_and(|index| index < from) {
                 break;
             }
@@ -255,6 +255,6 @@ impl LogReader {
 /// backup (see the module `held`).
 fn segments(disk: &dyn Disk, directory: &str) -> Result<BTreeMap<u64, String>, DiskError> {
     let names = disk.list(directory).map_err(|error| DiskError::io(directory, error))?;
-    let sequence = |name: &str| sequence_of(name).or_else(|| held::numbers(name).map(|(sequence, _)| sequence));
+    let sequence = |name: &str| sequence_of(name).or_else(|| held::parse_name(name).map(|(sequence, _)| sequence));
     Ok(names.into_iter().filter_map(|name| Some((sequence(&name)?, name))).collect())
 }

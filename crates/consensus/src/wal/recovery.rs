@@ -8,8 +8,8 @@
 //! - Everything that was read is durable when recovery returns, even if an earlier sync failed.
 
 use super::format::{
-    FIRST_FRAME_OFFSET, FORMAT_VERSION, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, HeaderError, ReadRecord,
-    SEGMENT_HEADER_BYTES, SUCCEEDED, SegmentHeader, decode_frame, decode_records, frame_bytes,
+    END_MARK_NUMBER, FIRST_FRAME_OFFSET, FORMAT_VERSION, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, HeaderError, ReadRecord,
+    SEGMENT_HEADER_BYTES, SegmentHeader, decode_frame, decode_records, frame_bytes,
 };
 use super::{Active, EntryId, Identity, Recovered, Sealed, Spare, segment_path, sequence_of};
 use crate::api::SnapshotPoint;
@@ -129,14 +129,18 @@ pub(super) fn salvage(disk: &dyn Disk, directory: &str, identity: Identity, appl
     Salvaged { recovered: before_damage.unwrap_or_default(), damage, first_sequence: None }
 }
 
-/// Reads a damaged log as the stretches of whole frames between its damaged places. The last stretch is empty unless it reaches
-/// the end of the log. The term of a stretch's start may be unknown.
-pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) -> Result<Vec<Recovered>, DiskError> {
-    let (mut stretches, mut found) = (Vec::new(), LogFiles::default());
-    let mut cut = |found: &mut LogFiles| stretches.push(std::mem::take(found).recovered);
+/// Splits a damaged log at each damaged part, and returns the fragments of intact frames. The last fragment is empty unless it
+/// reaches the end of the log. The term of a fragment's start may be unknown.
+pub(crate) fn read_fragments(
+    disk: &dyn Disk,
+    directory: &str,
+    identity: Identity,
+) -> Result<Vec<Recovered>, DiskError> {
+    let (mut fragments, mut found) = (Vec::new(), LogFiles::default());
+    let mut cut = |found: &mut LogFiles| fragments.push(std::mem::take(found).recovered);
     let (mut is_continued, mut newest_frame) = (false, 0);
     for sequence in sequences(disk, directory)? {
-        // A reused file whose header is corrupt may hold only the frames of its former life.
+        // A recycled file whose header is corrupt may hold only the frames of its previous segment.
         let segment = load_damaged(disk, directory, sequence, identity)?;
         let Some(segment) = segment.filter(|segment| segment.header.first_frame > newest_frame) else {
             cut(&mut found);
@@ -149,7 +153,7 @@ pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) ->
 
         for offset in (FIRST_FRAME_OFFSET..segment.bytes.len() as u64).step_by(FRAME_ALIGNMENT as usize) {
             let Some((number, body)) = decode_frame(&segment.bytes, 0, &segment.header, offset) else { continue };
-            if number == SUCCEEDED {
+            if number == END_MARK_NUMBER {
                 is_continued = true;
                 break;
             }
@@ -163,7 +167,7 @@ pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) ->
 
             (newest_frame, found.next_frame) = (number, number + 1);
             if decode_records(body)
-                .is_none_or(|records| !records.into_iter().all(|record| found.take_after_damage(record)))
+                .is_none_or(|records| !records.into_iter().all(|record| found.replay_after_damage(record)))
             {
                 cut(&mut found);
             }
@@ -174,7 +178,7 @@ pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) ->
         cut(&mut found);
     }
     cut(&mut found);
-    Ok(stretches)
+    Ok(fragments)
 }
 
 /// Returns the sequence numbers of the segments in `directory`, in ascending order.
@@ -235,7 +239,7 @@ fn replay_all(
         let file_bytes = segment.bytes.len() as u64;
         if is_last {
             ensure_end(&segment, end, found.next_frame)?;
-            settle(&segment, last, end).map_err(|error| DiskError::io(&segment.path, error))?;
+            sync_tail(&segment, last, end).map_err(|error| DiskError::io(&segment.path, error))?;
             let mark = segment.header.mark;
             found.active = Some(Active { sequence, file: segment.file, file_bytes, offset: end, index_max, mark });
         } else {
@@ -339,7 +343,7 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
             if let ReadRecord::Entry(entry) = &record {
                 index_max = index_max.max(entry.index);
             }
-            found.take(record).map_err(|what| DiskError::corrupt(&segment.path, offset, what))?;
+            found.replay_record(record).map_err(|what| DiskError::corrupt(&segment.path, offset, what))?;
         }
 
         last = offset;
@@ -354,7 +358,7 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
 /// A frame is written only after the previous one is synced. So a valid frame after `end` proves that the frame at
 /// `end` was once complete: it is damaged, not torn by a crash.
 ///
-/// An end mark (a frame numbered `SUCCEEDED`) is written only after the next segment was created. The caller found no
+/// An end mark (a frame numbered `END_MARK_NUMBER`) is written only after the next segment was created. The caller found no
 /// newer segment, so an end mark proves that a segment file is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
     let length = segment.bytes.len() as u64;
@@ -364,7 +368,7 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
             && number >= next_frame
         {
             let what = match number {
-                SUCCEEDED => format!("the log went on in {:016x}.wal, which is missing", segment.sequence + 1),
+                END_MARK_NUMBER => format!("the log went on in {:016x}.wal, which is missing", segment.sequence + 1),
                 number => format!("frame {next_frame} is damaged: frame {number} at offset {offset} follows it"),
             };
             return Err(DiskError::corrupt(&segment.path, end, what));
@@ -379,12 +383,12 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 /// in a reused segment file can look like a frame.
 ///
 /// The frame's `number` must fit its position:
-/// - The frame that closes a segment (number `SUCCEEDED`) must directly follow the log, at distance 0.
+/// - The frame that closes a segment (number `END_MARK_NUMBER`) must directly follow the log, at distance 0.
 /// - Any other frame must leave room for the frames before it. For example, if `next_frame` is 7 and `number` is 10,
 ///   `distance` must have room for at least the headers of frames 7, 8 and 9.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
-    if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
+    if number == END_MARK_NUMBER { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
 }
 
 /// Rewrites and syncs the last valid frame, and cuts off a torn frame after it.
@@ -394,7 +398,7 @@ fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
 /// rewrite, because a frame is written only after the previous one was synced successfully.
 ///
 /// A torn frame is cut off by zeroing its header, which works even on a full disk.
-fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
+fn sync_tail(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     let length = segment.bytes.len() as u64;
     let mut bytes = segment.bytes.slice(last as usize..end.min(length) as usize).to_vec();
     let head_end = (end + FRAME_HEADER_BYTES as u64).min(length);
@@ -411,8 +415,8 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
 }
 
 impl LogFiles {
-    /// Replays a record of a stretch that may begin anywhere. Returns whether it fits the records before it.
-    fn take_after_damage(&mut self, record: ReadRecord) -> bool {
+    /// Replays a record of a fragment, which may begin anywhere in the log. Returns whether the record fits those before it.
+    fn replay_after_damage(&mut self, record: ReadRecord) -> bool {
         let has_start = self.has_records || !matches!(record, ReadRecord::HardState(_) | ReadRecord::Clean);
         if let ReadRecord::Entry(entry) = &record
             && (!self.has_records || entry.index <= self.recovered.start.index)
@@ -420,13 +424,13 @@ impl LogFiles {
             self.recovered.start.index = entry.index.saturating_sub(1);
         }
 
-        let fits = self.take(record).is_ok();
+        let fits = self.replay_record(record).is_ok();
         self.has_records = has_start;
         fits
     }
 
     /// Replays one record. Fails with a description if the record contradicts the log so far.
-    fn take(&mut self, record: ReadRecord) -> Result<(), String> {
+    fn replay_record(&mut self, record: ReadRecord) -> Result<(), String> {
         let first = !std::mem::replace(&mut self.has_records, true);
         let log = &mut self.recovered;
         log.clean = record == ReadRecord::Clean;
@@ -450,12 +454,12 @@ impl LogFiles {
                     ));
                 }
             }
-            ReadRecord::Entry(entry) => self.take_entry(entry)?,
+            ReadRecord::Entry(entry) => self.replay_entry(entry)?,
         }
         Ok(())
     }
 
-    fn take_entry(&mut self, entry: LogEntry) -> Result<(), String> {
+    fn replay_entry(&mut self, entry: LogEntry) -> Result<(), String> {
         let log = &mut self.recovered;
         let last = log.last().index;
         if entry.index > last + 1 {

@@ -121,7 +121,7 @@ fn states(life: &[Persist]) -> Vec<Model> {
 }
 
 #[test]
-fn everything_comes_back() {
+fn a_reopened_log_has_all_records() {
     let disk = MemoryDisk::new();
     let (mut wal, recovered) = open(&disk).expect("a new log opens");
     assert_eq!(recovered, Recovered::default());
@@ -175,7 +175,7 @@ fn old_segments_go_and_come_back_as_spares() {
 
 /// On a nearly full disk, deleting the log's spare files is the only way for a member to get the space to start.
 #[test]
-fn spares_are_given_up_where_there_is_no_room() {
+fn spares_can_be_turned_off() {
     let disk = MemoryDisk::new();
     let (mut wal, _) = open(&disk).expect("a new log opens");
     let spares = || disk.paths().iter().filter(|path| path.ends_with(".spare")).count();
@@ -197,7 +197,7 @@ fn spares_are_given_up_where_there_is_no_room() {
 }
 
 #[test]
-fn the_log_of_somebody_else_is_refused() {
+fn the_log_of_another_member_is_refused() {
     let disk = MemoryDisk::new();
     drop(open(&disk).expect("a new log opens"));
     let other = Identity { member_id: 2, ..IDENTITY };
@@ -295,7 +295,7 @@ fn damaged_segments_that_nobody_needs_are_given_up() {
             let mut bytes = disk.contents(&path).expect("it is there");
             bytes[at] ^= 1;
             disk.overwrite(&path, &bytes);
-            let give_up = |applied| Wal::give_up_damaged(&disk, "wal", IDENTITY, applied);
+            let give_up = |applied| Wal::delete_damaged_segments(&disk, "wal", IDENTITY, applied);
             assert!(matches!(give_up(index_max - 1), Err(DiskError::Corrupt { .. })), "entry {index_max} is needed");
             assert!(Wal::salvage(&disk, "wal", index_max - 1).2.is_some());
             if damaged == wal.active.sequence {
@@ -474,7 +474,7 @@ fn pieces_of_the_log_in_values_are_no_frames() {
 /// number comes from the log, because a wall clock may be set back. It exceeds all earlier numbers, and also the wall
 /// clock in nanoseconds, which older releases use.
 #[test]
-fn lives_are_told_apart_without_a_clock() {
+fn incarnations_differ_without_a_clock() {
     let disk = MemoryDisk::new();
     let mut before = 1_900_000_000_000_000_000;
     for seed in 0..20 {
@@ -578,7 +578,7 @@ proptest! {
 
     /// After any sequence of steps, the log holds the same entries as a vector in memory.
     #[test]
-    fn a_log_is_a_vector_that_lasts(steps in prop::collection::vec(step(), 1..60)) {
+    fn the_log_behaves_like_a_durable_vector(steps in prop::collection::vec(step(), 1..60)) {
         let disk = MemoryDisk::new();
         let (mut wal, _) = open(&disk).expect("a new log opens");
         let (mut model, mut term, mut truncated) = (Model::default(), 1, 0);

@@ -64,7 +64,7 @@ fn a_reader_gives_each_committed_entry_once_and_never_a_replaced_one() {
 }
 
 #[test]
-fn what_is_gone_is_passed_over() {
+fn a_reader_skips_deleted_entries() {
     let disk = MemoryDisk::new();
     let (mut wal, _) = open(&disk).expect("a new log opens");
     for index in 1..=10 {
@@ -90,7 +90,7 @@ fn what_is_gone_is_passed_over() {
 }
 
 #[test]
-fn held_segments_survive_until_somebody_says_what_is_wanted() {
+fn held_segments_are_kept_until_limits_are_set() {
     let disk = MemoryDisk::new();
     let (mut wal, _) = open(&disk).expect("a new log opens");
     wal.hold(1, 1 << 20).expect("the disk works");

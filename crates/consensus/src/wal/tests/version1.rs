@@ -75,7 +75,7 @@ fn an_old_log_is_read_and_goes_on() {
 /// distinguish them.
 #[test]
 fn forged_frames_of_a_client_are_no_damage() {
-    for forged in [SUCCEEDED, SUCCEEDED - 1, 1 << 40, 500] {
+    for forged in [END_MARK_NUMBER, END_MARK_NUMBER - 1, 1 << 40, 500] {
         let (disk, model) = old_log(&[&[7; 24][..], &frame(2, forged, &[]), &frame(2, forged, &[])].concat());
         let recovered = open(&disk).unwrap_or_else(|error| panic!("frame {forged}: {error}")).1;
         assert_eq!(model.check(&recovered, 0), Ok(()));
@@ -86,7 +86,7 @@ fn forged_frames_of_a_client_are_no_damage() {
 #[test]
 fn damage_in_an_old_log_is_noticed() {
     let follows = [&[7; 40][..], &frame(2, 4, &[])].concat();
-    for (rest, complaint) in [(frame(2, SUCCEEDED, &[]), "which is missing"), (follows, "frame 3 is damaged")] {
+    for (rest, complaint) in [(frame(2, END_MARK_NUMBER, &[]), "which is missing"), (follows, "frame 3 is damaged")] {
         let error = open(&old_log(&rest).0).err().expect("it is refused");
         assert!(error.to_string().contains(complaint), "{error}");
     }

@@ -1,7 +1,7 @@
 //! The adapter over the `raft` crate. Only this module and its submodules use that crate.
 //!
-//! `Consensus` wraps Raft's state machine and the log in memory. The node feeds it messages, ticks and proposals, and
-//! collects the resulting work as a `Round`. Queues of commands and reads, the disk and the clock belong to the node
+//! `RaftAdapter` wraps Raft's state machine and the log in memory. The node feeds it messages, ticks and proposals, and
+//! collects the resulting work as a `ReadyBatch`. Queues of commands and reads, the disk and the clock belong to the node
 //! and its driver.
 //!
 //! The adapter keeps three invariants:
@@ -13,18 +13,19 @@
 //! - A member that has accepted a snapshot does not campaign until the snapshot is durably installed.
 
 mod acks;
+mod append_throttle;
 mod convert;
 mod election;
 mod log;
 mod membership;
-mod repeats;
 
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
 use acks::LatestAck;
+use append_throttle::AppendThrottle;
 use bytes::Bytes;
-pub(crate) use convert::{MembersStep, check_entries};
+pub(crate) use convert::{ConfChangeStep, check_entries};
 use convert::{
-    entry_from_raft, entry_to_raft, members_from_entry, message_from_raft, message_to_raft, snapshot_from_raft,
+    conf_change_from_entry, entry_from_raft, entry_to_raft, message_from_raft, message_to_raft, snapshot_from_raft,
 };
 use election::Election;
 pub(crate) use log::ENTRY_OVERHEAD_BYTES;
@@ -37,7 +38,6 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use repeats::Repeats;
 use std::collections::VecDeque;
 
 /// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB, and together they must fit into
@@ -46,11 +46,11 @@ use std::collections::VecDeque;
 const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// Maximum total size of the committed entries in one [`Round`], in bytes. A larger entry is delivered alone.
+/// Maximum total size of the committed entries in one [`ReadyBatch`], in bytes. A larger entry is delivered alone.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// The settings and the recovered state from which [`Consensus`] starts.
-pub(crate) struct ConsensusStart {
+/// The settings and the recovered state from which [`RaftAdapter`] starts.
+pub(crate) struct RaftStartState {
     pub(crate) id: u64,
     pub(crate) election_ticks: usize,
     pub(crate) seed: u64,
@@ -64,15 +64,15 @@ pub(crate) struct ConsensusStart {
     pub(crate) members: Membership,
 }
 
-/// One batch of work that Raft asks the node to do. The `raft` crate calls it a `Ready`.
+/// One batch of work that Raft asks the node to do. It is the `raft` crate's `Ready`, converted to our types.
 #[derive(Default)]
-pub(crate) struct Round {
-    /// Raft's number for this batch of work. The node passes it to [`Consensus::persisted`] once the writes are
+pub(crate) struct ReadyBatch {
+    /// Raft's number for this batch of work. The node passes it to [`RaftAdapter::persisted`] once the writes are
     /// durable.
     pub(crate) number: u64,
     /// Messages that may be sent at once.
     pub(crate) messages: Vec<RaftMessage>,
-    /// Messages that may be sent only when the log writes of this `Round` and of all earlier ones are durable.
+    /// Messages that may be sent only when the log writes of this `ReadyBatch` and of all earlier ones are durable.
     pub(crate) messages_persisted: Vec<RaftMessage>,
     /// The new hard state, if it changed.
     pub(crate) hard_state: Option<HardState>,
@@ -115,9 +115,9 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
 /// Builds a log entry for the membership change `step`, in the form in which a leader would write it. `context` is the
 /// encoded command that requested the change. If `step` is `None`, the entry is the empty change that makes Raft leave
 /// a joint configuration.
-pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, context: Bytes) -> LogEntry {
+pub(crate) fn change_entry(index: u64, term: u64, step: Option<ConfChangeStep>, context: Bytes) -> LogEntry {
     let changes = step.into_iter().collect();
-    let data = convert::MembersEntry { transition: 0, changes, context }.encode_to_vec().into();
+    let data = convert::ConfChangeEntry { transition: 0, changes, context }.encode_to_vec().into();
     let entry_type = EntryType::EntryConfChangeV2 as u32;
     LogEntry { entry_type, term, index, data, context: Bytes::new() }
 }
@@ -125,7 +125,7 @@ pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, con
 /// Returns the encoded command in a membership change entry, or `None` for any other entry.
 pub(crate) fn change_context(entry: &LogEntry) -> Option<Bytes> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as u32;
-    is_change.then(|| members_from_entry(entry.data.clone())).flatten().map(|(_, context)| context)
+    is_change.then(|| conf_change_from_entry(entry.data.clone())).flatten().map(|(_, context)| context)
 }
 
 /// A contradiction between the logs of two members. It can occur only if a member's files were lost or replaced.
@@ -140,24 +140,24 @@ pub(crate) enum LogFault {
 }
 
 /// The Raft state of one member.
-pub(crate) struct Consensus {
+pub(crate) struct RaftAdapter {
     raw: RawNode<MemoryLog>,
     election: Election,
-    repeats: Repeats,
+    append_throttle: AppendThrottle,
     latest_ack: LatestAck,
     /// A counter that `step` appends to the id of each read-index request from a follower, to make the id unique.
     reads_forwarded: u64,
     id: u64,
-    /// The member table as of the log index `handed_out`. It changes together with Raft's configuration.
+    /// The member table as of the log index `dispatched_index`. It changes together with Raft's configuration.
     members: Membership,
-    /// Whether Raft's configuration is joint (a voter is being replaced), as of the log index `handed_out`.
+    /// Whether Raft's configuration is joint (a voter is being replaced), as of the log index `dispatched_index`.
     joint: Joint,
-    /// Index of the last committed entry that was handed to the apply loop in a [`Round`].
-    handed_out: u64,
+    /// Index of the last committed entry that was handed to the apply loop in a [`ReadyBatch`].
+    dispatched_index: u64,
 }
 
-impl Consensus {
-    pub(crate) fn new(start: ConsensusStart) -> Self {
+impl RaftAdapter {
+    pub(crate) fn new(start: RaftStartState) -> Self {
         let entries: VecDeque<Entry> = start
             .entries
             .iter()
@@ -176,8 +176,8 @@ impl Consensus {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             batch_append: true,
-            // `has_room` needs Raft's count of uncommitted bytes, but Raft keeps that count only if this limit is set.
-            // So set a limit that is never reached. `has_room` enforces the real limit, `UNCOMMITTED_BYTES_MAX`.
+            // `has_proposal_capacity` needs Raft's count of uncommitted bytes, but Raft keeps that count only if this limit is set.
+            // So set a limit that is never reached. `has_proposal_capacity` enforces the real limit, `UNCOMMITTED_BYTES_MAX`.
             max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..raft::Config::default()
@@ -201,13 +201,13 @@ impl Consensus {
                 StdRng::seed_from_u64(start.seed ^ start.id.rotate_left(32)),
                 start.hard_state.term,
             ),
-            repeats: Repeats::default(),
+            append_throttle: AppendThrottle::default(),
             latest_ack: LatestAck::default(),
             reads_forwarded: 0,
             id: start.id,
             members: start.members,
             joint,
-            handed_out: start.applied,
+            dispatched_index: start.applied,
         }
     }
 
@@ -261,11 +261,11 @@ impl Consensus {
         }
 
         if message.msg_type == MessageType::MsgAppendResponse && message.reject {
-            self.repeats.forget(from);
+            self.append_throttle.forget(from);
         }
 
         // Append a counter to the id (Raft's "context") of a follower's read-index request, so that the id is unique
-        // even if the request arrives twice. `next_round` strips the counter from the reply.
+        // even if the request arrives twice. `next_ready` strips the counter from the reply.
         //
         // Raft matches heartbeat replies to requests by id. When a quorum confirms one request, Raft also confirms all
         // requests ahead of it in the queue. So a repeated id could cause a stale read:
@@ -292,7 +292,7 @@ impl Consensus {
     }
 
     /// Returns whether this member can propose and its uncommitted entries leave room for another batch.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_proposal_capacity(&self) -> bool {
         self.can_propose() && self.raw.raft.uncommitted_size() < UNCOMMITTED_BYTES_MAX
     }
 
@@ -339,7 +339,7 @@ impl Consensus {
     }
 
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
-        self.repeats.forget(peer);
+        self.append_throttle.forget(peer);
         self.raw.report_unreachable(peer);
     }
 
@@ -348,7 +348,7 @@ impl Consensus {
         self.raw.report_snapshot(to, status);
     }
 
-    /// Tells Raft that the log writes of the [`Round`] with this `number`, and of all earlier ones, are durable.
+    /// Tells Raft that the log writes of the [`ReadyBatch`] with this `number`, and of all earlier ones, are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
@@ -370,12 +370,12 @@ impl Consensus {
     /// Raft refuses to campaign until all committed membership changes are applied. So this function tells Raft that
     /// the committed entries are applied, although they are not.
     pub(crate) fn store_stopped(&mut self) {
-        self.applied(self.handed_out);
+        self.applied(self.dispatched_index);
     }
 
     /// Returns the index of the last committed entry that was handed to the apply loop.
-    pub(crate) fn handed_out(&self) -> u64 {
-        self.handed_out
+    pub(crate) fn dispatched_index(&self) -> u64 {
+        self.dispatched_index
     }
 
     /// Drops old applied entries from memory; see [`MemoryLog::trim`].
@@ -399,12 +399,12 @@ impl Consensus {
     }
 
     /// Returns the next batch of work, or `None` if Raft has nothing to do.
-    pub(crate) fn next_round(&mut self) -> Option<Round> {
+    pub(crate) fn next_ready(&mut self) -> Option<ReadyBatch> {
         if !self.raw.has_ready() {
             return None;
         }
         let mut ready = self.raw.ready();
-        let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
+        let mut batch = ReadyBatch { number: ready.number(), must_sync: ready.must_sync(), ..ReadyBatch::default() };
 
         // Collect the messages to send. A read-index reply carries the id of the follower's request, to which `step`
         // appended a counter to make it unique. Strip that counter, so that the follower recognizes its id.
@@ -413,10 +413,12 @@ impl Consensus {
                 let context = &mut message.entries[0].data;
                 context.truncate(context.len() - size_of_val(&self.reads_forwarded));
             }
-            message_from_raft(message, &mut round.messages);
+            message_from_raft(message, &mut batch.messages);
         }
         let pause_ticks = self.raw.raft.election_timeout();
-        round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
+        batch
+            .messages
+            .retain(|sent| classify(sent) != MessageClass::Append || self.append_throttle.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
             if self.latest_ack.is_repeated_by(&message) {
                 continue;
@@ -426,39 +428,39 @@ impl Consensus {
             // once. Linearizable reads then do not wait for an fsync.
             let is_immediate =
                 matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
-            message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });
+            message_from_raft(message, if is_immediate { &mut batch.messages } else { &mut batch.messages_persisted });
         }
 
-        round.hard_state = ready.hs().map(|hard_state| HardState {
+        batch.hard_state = ready.hs().map(|hard_state| HardState {
             term: hard_state.term,
             vote: hard_state.vote,
             commit: hard_state.commit,
         });
-        round.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
+        batch.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
 
-        // Update the log in memory. The node writes the same changes to disk later, from the returned `Round`.
+        // Update the log in memory. The node writes the same changes to disk later, from the returned `ReadyBatch`.
         if !ready.snapshot().is_empty() {
             let point = snapshot_from_raft(ready.snapshot());
             self.raw.mut_store().reset(point.index, point.term);
             self.joint = Joint::of(&point.conf_state, self.id);
-            round.snapshot = Some(point);
+            batch.snapshot = Some(point);
         }
         let entries = ready.take_entries();
-        round.entries = entries.iter().map(entry_from_raft).collect();
+        batch.entries = entries.iter().map(entry_from_raft).collect();
         self.raw.mut_store().append(&entries);
 
         let committed = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
-        round.committed = committed.into_iter().map(|entry| self.committed_entry(entry)).collect();
-        self.handed_out = round.committed.last().map_or(self.handed_out, |entry| entry.index);
-        Some(round)
+        batch.committed = committed.into_iter().map(|entry| self.committed_entry(entry)).collect();
+        self.dispatched_index = batch.committed.last().map_or(self.dispatched_index, |entry| entry.index);
+        Some(batch)
     }
 
     fn committed_entry(&mut self, entry: Entry) -> CommittedEntry {
         let payload = match entry.entry_type {
             EntryType::EntryNormal if entry.data.is_empty() => Payload::Empty,
             EntryType::EntryNormal => Payload::Commands(entry.data),
-            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => self.members_payload(entry.data),
+            EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => self.apply_conf_change_entry(entry.data),
         };
         CommittedEntry { index: entry.index, term: entry.term, payload }
     }

@@ -5,7 +5,7 @@
 //! its first one, which Raft needs to compare logs.
 
 use crate::api::{HardState, SnapshotPoint};
-use crate::consensus::convert::{conf_state_to_raft, snapshot_to_raft};
+use crate::raft_adapter::convert::{conf_state_to_raft, snapshot_to_raft};
 use quorate_proto::quoratepb::ConfState;
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};

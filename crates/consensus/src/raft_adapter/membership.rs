@@ -8,8 +8,8 @@
 //! entry is applied, the current leader proposes the second entry, after which the new voters decide alone. So every
 //! quorum overlaps with the quorums of the previous configuration.
 
-use super::Consensus;
-use super::convert::{MembersEntry, MembersStep, conf_state_from_raft, members_from_entry};
+use super::RaftAdapter;
+use super::convert::{ConfChangeEntry, ConfChangeStep, conf_change_from_entry, conf_state_from_raft};
 use crate::api::Payload;
 use bytes::Bytes;
 use prost::Message as _;
@@ -22,10 +22,10 @@ use raft::eraftpb::{Entry, EntryType};
 
 /// Raft's `ConfChangeTransition::Auto`. It is used for a change that adds, promotes or removes a single member, which
 /// needs no joint configuration.
-const SINGLE_STEP: u32 = 0;
+const AUTO_TRANSITION: u32 = 0;
 /// Raft's `ConfChangeTransition::Explicit`. The change starts a joint configuration, which lasts until the leader ends
 /// it with a second, empty change (see `propose_leave`).
-const UNTIL_LEFT: u32 = 2;
+const EXPLICIT_TRANSITION: u32 = 2;
 
 /// Whether Raft's configuration is joint, and whether this member remains a voter afterwards. A configuration is joint
 /// while a voter is being replaced: decisions then need majorities of both the old and the new voters.
@@ -35,9 +35,9 @@ pub(crate) enum Joint {
     #[default]
     No,
     /// The configuration is joint, and this member is one of the new voters.
-    Stays,
+    Remaining,
     /// The configuration is joint, and this member is not one of the new voters.
-    Goes,
+    Leaving,
 }
 
 impl Joint {
@@ -45,30 +45,30 @@ impl Joint {
     pub(super) fn of(conf_state: &ConfState, id: u64) -> Self {
         match conf_state.voters_outgoing.is_empty() {
             true => Self::No,
-            false if conf_state.voters.contains(&id) => Self::Stays,
-            false => Self::Goes,
+            false if conf_state.voters.contains(&id) => Self::Remaining,
+            false => Self::Leaving,
         }
     }
 }
 
-impl Consensus {
+impl RaftAdapter {
     /// Appends a membership change to the log. Returns `false` and does nothing if this member does not lead or another
     /// change is in progress. If `steps` has more than one item, the change uses joint consensus, so that all steps
     /// take effect together. `context` is the encoded command that requested the change.
-    pub(crate) fn propose_change(&mut self, steps: Vec<MembersStep>, context: Bytes) -> bool {
-        let transition = if steps.len() > 1 { UNTIL_LEFT } else { SINGLE_STEP };
+    pub(crate) fn propose_change(&mut self, steps: Vec<ConfChangeStep>, context: Bytes) -> bool {
+        let transition = if steps.len() > 1 { EXPLICIT_TRANSITION } else { AUTO_TRANSITION };
         self.can_change_members()
             && self.joint == Joint::No
-            && self.append_change(MembersEntry { transition, changes: steps, context })
+            && self.append_change(ConfChangeEntry { transition, changes: steps, context })
     }
 
     /// Appends the entry that ends a joint configuration. Only a leader that is one of the new voters does so. Returns
     /// `false` if nothing was appended.
     pub(crate) fn propose_leave(&mut self) -> bool {
-        self.can_change_members() && self.joint == Joint::Stays && self.append_change(MembersEntry::default())
+        self.can_change_members() && self.joint == Joint::Remaining && self.append_change(ConfChangeEntry::default())
     }
 
-    fn append_change(&mut self, change: MembersEntry) -> bool {
+    fn append_change(&mut self, change: ConfChangeEntry) -> bool {
         let data = change.encode_to_vec().into();
         self.propose_entry(Entry { entry_type: EntryType::EntryConfChangeV2, data, ..Default::default() })
     }
@@ -97,8 +97,8 @@ impl Consensus {
 
     /// Checks a committed membership change and, if it is valid, applies it to Raft's configuration and the member
     /// table. Every member reaches the same verdict.
-    pub(super) fn members_payload(&mut self, data: Bytes) -> Payload {
-        let Some((steps, change)) = members_from_entry(data) else { return Payload::Empty };
+    pub(super) fn apply_conf_change_entry(&mut self, data: Bytes) -> Payload {
+        let Some((steps, change)) = conf_change_from_entry(data) else { return Payload::Empty };
         let (_, wanted) = decode_change(change.clone());
 
         let verdict = match &wanted {

@@ -213,27 +213,27 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
 /// Raft's `ConfChangeV2` as it is encoded in an entry. The type is declared again here so that prost can decode it.
 /// Entries come from the network, and the `raft` crate's own decoder can overflow the stack on malformed input.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct MembersEntry {
+pub(crate) struct ConfChangeEntry {
     #[prost(uint32, tag = "1")]
     pub(crate) transition: u32,
     #[prost(message, repeated, tag = "2")]
-    pub(crate) changes: Vec<MembersStep>,
+    pub(crate) changes: Vec<ConfChangeStep>,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) context: Bytes,
 }
 
 /// One step of a membership change. `change_type` 0 adds a voter, 1 removes a member, and 2 adds a learner.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct MembersStep {
+pub(crate) struct ConfChangeStep {
     #[prost(uint32, tag = "1")]
     pub(crate) change_type: u32,
     #[prost(uint64, tag = "2")]
     pub(crate) node_id: u64,
 }
 
-/// Tells [`check_entries`] which fields of a [`MembersEntry`] contain nested messages. The array `holds` is indexed by
+/// Tells [`check_entries`] which fields of a [`ConfChangeEntry`] contain nested messages. The array `holds` is indexed by
 /// protobuf field number. Field 2 contains the steps of the change, and field 3 contains the encoded command.
-static MEMBERS_ENTRY: MessageShape = MessageShape {
+static CONF_CHANGE_ENTRY: MessageShape = MessageShape {
     full_name: "an entry's change of members",
     holds: &[None, None, Some(&FLAT), Some(&QUORATEPB_COMMAND)],
 };
@@ -246,15 +246,15 @@ pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
     }
     message.entries.iter().try_for_each(|entry| {
         let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as u32;
-        shape::check(&entry.data, if is_change { &MEMBERS_ENTRY } else { &QUORATEPB_COMMANDBATCH }, TXN_LEVELS_MAX)
+        shape::check(&entry.data, if is_change { &CONF_CHANGE_ENTRY } else { &QUORATEPB_COMMANDBATCH }, TXN_LEVELS_MAX)
             .map(drop)
     })
 }
 
 /// Decodes a membership change entry. Returns the change in Raft's type, and the encoded command that requested it.
 /// Returns `None` if the data is malformed.
-pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
-    let entry = MembersEntry::decode(data).ok()?;
+pub(crate) fn conf_change_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
+    let entry = ConfChangeEntry::decode(data).ok()?;
     let transition = match entry.transition {
         0 => ConfChangeTransition::Auto,
         1 => ConfChangeTransition::Implicit,

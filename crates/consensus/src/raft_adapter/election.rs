@@ -5,7 +5,7 @@
 //! of its own. So a member that has voted waits at least two election timeouts before it campaigns. For comparison, two
 //! election timeouts are the longest that an etcd member waits.
 
-use super::Consensus;
+use super::RaftAdapter;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 use rand::RngExt;
@@ -55,7 +55,7 @@ impl Election {
     }
 }
 
-impl Consensus {
+impl RaftAdapter {
     /// Returns whether this member has voted, for itself or another member, and has seen no leader since.
     pub(crate) fn has_voted(&self) -> bool {
         let raft = &self.raw.raft;
@@ -104,7 +104,7 @@ impl Consensus {
 
     /// Advances Raft's clock by one tick. If `yields` is set, this member does not start a campaign on this tick.
     pub(crate) fn tick(&mut self, yields: bool) {
-        self.repeats.tick();
+        self.append_throttle.tick();
         if self.is_leader() || (!yields && self.may_campaign()) {
             // Replace Raft's random election timeout with ours, so that simulated runs are reproducible. Raft draws a
             // new timeout from an unseeded generator whenever the term or the role changes. It reads the timeout only

@@ -4,7 +4,7 @@
 //! newer renewal.
 //!
 //! A restarted follower must ignore the updates that were sent before its restart, because it has forgotten which of
-//! them it had applied. To recognize them, it picks a random number at each start, called `name`. The leader puts that
+//! them it had applied. To recognize them, it picks a random number at each start, called `copy_id`. The leader puts that
 //! number into each update, and the follower ignores updates with any other number.
 
 use super::LeaseClocks;
@@ -13,10 +13,10 @@ use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, Le
 /// Tracks how many of the leader's deadline changes this follower has applied. The deadlines themselves are in
 /// [`LeaseClocks`].
 #[derive(Debug)]
-pub(crate) struct LeaseCopy {
+pub(crate) struct LeaseFollower {
     /// A random number that identifies this follower's copy of the lease deadlines. When the leader sees that the
     /// number has changed, it sends all deadlines again.
-    name: u64,
+    copy_id: u64,
     term: u64,
     /// The sequence number of the last deadline change that this follower has applied. The leader numbers its changes,
     /// and the follower applies them in that order.
@@ -31,25 +31,25 @@ pub(crate) struct LeaseCopy {
     uninformed_since_ms: Option<u64>,
 }
 
-impl LeaseCopy {
-    /// Creates a member's lease replication state at start-up, before any leader has sent it deadlines. `name`
+impl LeaseFollower {
+    /// Creates a member's lease replication state at start-up, before any leader has sent it deadlines. `copy_id`
     /// identifies this member's copy of the deadlines. It must be random, so that the leader notices a restart and
     /// sends all deadlines again.
-    pub(crate) fn new(now_ms: u64, name: u64) -> Self {
-        Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
+    pub(crate) fn new(now_ms: u64, copy_id: u64) -> Self {
+        Self { copy_id, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
     /// Like [`Self::new`], but for a member's first start after an import from etcd. After a normal start, a member may
     /// have forgotten renewals, so a new leader extends all leases as a precaution. An imported member has never run
     /// and has forgotten nothing, so it does not cause that extension.
-    pub(crate) fn first(name: u64) -> Self {
-        Self { uninformed_since_ms: None, ..Self::new(0, name) }
+    pub(crate) fn after_import(copy_id: u64) -> Self {
+        Self { uninformed_since_ms: None, ..Self::new(0, copy_id) }
     }
 
     /// Returns the random number that identifies this copy of the deadlines. The follower reports it in each heartbeat
     /// reply.
-    pub(crate) fn name(&self) -> u64 {
-        self.name
+    pub(crate) fn copy_id(&self) -> u64 {
+        self.copy_id
     }
 
     /// Returns the term of the leader that most recently sent lease deadlines to this follower, or 0 if none has.
@@ -57,26 +57,26 @@ impl LeaseCopy {
         self.term
     }
 
-    /// Makes the leader send all lease deadlines again. This works by changing `name`, the number that identifies this
+    /// Makes the leader send all lease deadlines again. This works by changing `copy_id`, the number that identifies this
     /// follower's copy of the deadlines. The leader sees the new number in the next heartbeat reply, and assumes that
     /// the follower has no deadlines.
     pub(crate) fn request_all(&mut self) {
-        self.name = self.name.wrapping_add(1);
+        self.copy_id = self.copy_id.wrapping_add(1);
         (self.received, self.complete) = (0, 0);
     }
 
     /// Applies an update of lease deadlines from the current leader, and returns the acknowledgement.
     /// - If the update arrives out of order, it is not applied, but an acknowledgement is still returned.
-    /// - If the update is addressed to another copy of the deadlines (`copy` is not `self.name`), returns `None`. That
+    /// - If the update is addressed to another copy of the deadlines (`copy` is not `self.copy_id`), returns `None`. That
     ///   happens, for example, if the leader sent it before this member restarted.
-    pub(crate) fn take(
+    pub(crate) fn apply_update(
         &mut self,
         now_ms: u64,
         update: LeaseUpdate,
         clocks: &mut LeaseClocks,
     ) -> Option<LeaseUpdateAck> {
         let LeaseUpdate { term, copy, attempt, after, through, more, deadlines } = update;
-        if copy != self.name {
+        if copy != self.copy_id {
             return None;
         }
         if term != self.term {
@@ -86,7 +86,7 @@ impl LeaseCopy {
         let gap = after > self.received;
         if !gap && through >= self.received {
             for deadline in deadlines {
-                clocks.copy(now_ms, deadline);
+                clocks.set_from_leader(now_ms, deadline);
             }
             self.received = through;
             if !more {

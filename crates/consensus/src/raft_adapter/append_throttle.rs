@@ -26,9 +26,9 @@ struct Sent {
 
 /// The newest large append message that was sent to each follower, by the follower's id.
 #[derive(Default)]
-pub(super) struct Repeats(BTreeMap<u64, Sent>);
+pub(super) struct AppendThrottle(BTreeMap<u64, Sent>);
 
-impl Repeats {
+impl AppendThrottle {
     /// Returns whether an append may be sent now. A large append may be repeated only after a pause. The first pause
     /// lasts `pause_ticks`. It doubles with each repetition, up to 16 times that length.
     pub(super) fn allows(&mut self, append: &RaftMessage, pause_ticks: usize) -> bool {
