@@ -3,26 +3,27 @@
 //!
 //! - The **time of day** is the median of the members' wall clocks. It labels things: time marks, backups, JSON Web Tokens.
 //! - The **monotonic clock** is never set. It is that of the oldest process, which each member passes on. It ages simple tokens.
-//! - The **v2 clock** comes from the log (`node/v2_clock.rs`). Here it only tells clients how much time a key has left.
+//! - The **v2 clock** comes from the log (`consensus/node/v2_clock.rs`). Here it only gives a key's remaining TTL.
 //!
-//! Owns no clock: times are arguments.
+//! The methods take the current time as an argument.
 
 use parking_lot::RwLock;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Monotonic clocks whose ages differ by no more than this began together. No reading is under way for so long.
-const BEGUN_TOGETHER: Duration = Duration::from_secs(5);
+/// Two monotonic clocks count as started together if their ages differ by at most this. No reading is in transit for so long.
+const START_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// Shared by all that ask.
+/// This member's view of the cluster's three clocks. All threads share it.
 #[derive(Debug)]
 pub struct ClusterClock(RwLock<State>);
 
 /// The monotonic clock at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonotonicReading {
-    /// The time of day at which it began, ns since 1970. It tells this clock from those before a restart of all members.
+    /// The time of day at which the clock started, in ns since 1970. It distinguishes this clock from the clocks that ran
+    /// before all members restarted.
     pub origin_ns: i64,
-    /// How long it has run since.
+    /// How long the clock has been running.
     pub age: Duration,
 }
 
@@ -66,20 +67,20 @@ impl Default for ClusterClock {
 }
 
 impl ClusterClock {
-    /// Begins with what the wall clock shows.
+    /// Creates the clocks, starting from this member's wall clock.
     pub fn new(now: Instant, wall_ns: i64) -> Self {
         let monotonic = (now, MonotonicReading { origin_ns: wall_ns, age: Duration::ZERO });
         Self(RwLock::new(State { time_of_day: Reading(now, wall_ns), monotonic, v2: None }))
     }
 
-    /// The time of day, ns since 1970.
+    /// Returns the time of day, in ns since 1970.
     pub fn now_ns(&self, now: Instant) -> i64 {
         self.0.read().time_of_day.at(now)
     }
 
-    /// Takes the median of the wall clocks: this member's, and those of the members that it is connected to. A member that hears
-    /// no majority of the `voters` keeps the time that it had, since its own clock may be the wrong one.
-    pub fn follow(&self, now: Instant, wall_ns: i64, others_ns: Vec<i64>, voters: usize) {
+    /// Sets the time of day to the median of the wall clocks of this member and its connected peers. Without the clocks of a
+    /// majority of the `voters`, the time is not adjusted, because this member's own clock may be the wrong one.
+    pub fn sync_time_of_day(&self, now: Instant, wall_ns: i64, others_ns: Vec<i64>, voters: usize) {
         let mut clocks = others_ns;
         clocks.push(wall_ns);
         if clocks.len() <= voters / 2 {
@@ -87,7 +88,8 @@ impl ClusterClock {
         }
         clocks.sort_unstable();
 
-        // Of two in the middle, the nearer one: one of two members must not lead the other astray.
+        // With an even number of clocks, take the middle one that is nearer to the current time. Otherwise, in a cluster of
+        // two, one wrong clock could move the time of both members.
         let mut state = self.0.write();
         let present = state.time_of_day.at(now);
         let [low, high] = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
@@ -96,17 +98,17 @@ impl ClusterClock {
         state.time_of_day = Reading(now, median);
     }
 
-    /// The monotonic clock.
+    /// Returns the current reading of the monotonic clock.
     pub fn monotonic_reading(&self, now: Instant) -> MonotonicReading {
         self.0.read().monotonic_at(now)
     }
 
-    /// Takes a peer's monotonic clock if that is the older one. A reading ages on its way, so of two clocks that began together each
-    /// would look the older to its owner: there the lower origin wins.
-    pub fn follow_monotonic(&self, now: Instant, reading: MonotonicReading) {
+    /// Adopts a peer's monotonic clock if it is older than this member's. A reading is outdated when it arrives, so if two
+    /// clocks started together, each member would see its own as the older one. In that case the lower origin wins.
+    pub fn sync_monotonic(&self, now: Instant, reading: MonotonicReading) {
         let mut state = self.0.write();
         let own = state.monotonic_at(now);
-        if own.age.abs_diff(reading.age) <= BEGUN_TOGETHER {
+        if own.age.abs_diff(reading.age) <= START_TOLERANCE {
             let (origin_ns, age) = (own.origin_ns.min(reading.origin_ns), own.age.max(reading.age));
             state.monotonic = (now, MonotonicReading { origin_ns, age });
         } else if reading.age > own.age {
@@ -114,14 +116,14 @@ impl ClusterClock {
         }
     }
 
-    /// The v2 clock, ns since 1970; the time of day until the log has a reading.
+    /// Returns the time on the v2 clock, in ns since 1970. That is the time of day until the log has a v2 timestamp.
     pub fn v2_ns(&self, now: Instant) -> i64 {
         let state = self.0.read();
         state.v2.unwrap_or(state.time_of_day).at(now)
     }
 
-    /// The store has applied a reading of the v2 clock.
-    pub fn follow_v2(&self, now: Instant, time_ns: i64) {
+    /// Sets the v2 clock to a timestamp that the store has just applied.
+    pub fn set_v2_time(&self, now: Instant, time_ns: i64) {
         self.0.write().v2 = Some(Reading(now, time_ns));
     }
 }
@@ -148,7 +150,7 @@ mod tests {
             for (others, voters, wanted) in cases {
                 let now = Instant::now();
                 let clock = ClusterClock::new(now, BEGUN);
-                clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect(), voters);
+                clock.sync_time_of_day(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect(), voters);
                 assert_eq!(clock.now_ns(now), BEGUN + wanted, "{step} {others:?}");
                 assert_eq!(clock.monotonic_reading(now), MonotonicReading { origin_ns: BEGUN, age: Duration::ZERO });
             }
@@ -162,7 +164,7 @@ mod tests {
             .map(|(start_ms, ahead)| ClusterClock::new(begun + Duration::from_millis(start_ms), BEGUN + ahead));
         let (sent, arrived) = (begun + Duration::from_secs(1), begun + Duration::from_millis(1_300));
         for reading in clocks.each_ref().map(|clock| clock.monotonic_reading(sent)) {
-            clocks.iter().for_each(|clock| clock.follow_monotonic(arrived, reading));
+            clocks.iter().for_each(|clock| clock.sync_monotonic(arrived, reading));
         }
         assert_eq!(clocks.map(|clock| clock.monotonic_reading(arrived).origin_ns), [BEGUN; 3]);
     }
@@ -174,8 +176,8 @@ mod tests {
             let begun = Instant::now();
             let now = begun + Duration::from_secs(10);
             let (first, second) = (ClusterClock::new(begun, BEGUN), ClusterClock::new(now, BEGUN + correction));
-            first.follow_monotonic(now, second.monotonic_reading(now));
-            second.follow_monotonic(now, first.monotonic_reading(now));
+            first.sync_monotonic(now, second.monotonic_reading(now));
+            second.sync_monotonic(now, first.monotonic_reading(now));
             let oldest = MonotonicReading { origin_ns: BEGUN, age: Duration::from_secs(10) };
             assert_eq!([first.monotonic_reading(now), second.monotonic_reading(now)], [oldest; 2]);
         }

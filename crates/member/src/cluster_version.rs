@@ -15,18 +15,18 @@ use quorate_store::meta::downgrade::{MinorVersion, next_version};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often the leader looks whether the version is to change, as in etcd.
-const LOOK_INTERVAL: Duration = Duration::from_secs(4);
-/// How long a member may take to tell its version.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before something that failed is tried again.
+/// How often the leader checks whether the cluster version must change, as in etcd.
+const POLL_INTERVAL: Duration = Duration::from_secs(4);
+/// Timeout of a request for a member's version.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two attempts to set the initial version.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Names the version when nobody has, then follows; for ever.
+/// Sets the initial cluster version if there is none, and then keeps the version up to date. Runs forever.
 pub(crate) async fn run(handle: MemberHandle, transport: Transport) {
-    name_first(&handle).await;
+    set_initial_version(&handle).await;
     loop {
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         if let Some(wanted) = wanted_version(&handle, &transport).await {
             let (from, to) = (major_minor(&handle.reader().cluster().version()), major_minor(&wanted.to_string()));
             tracing::info!(from, to, "updating cluster version using v3 API");
@@ -39,7 +39,7 @@ pub(crate) async fn run(handle: MemberHandle, transport: Transport) {
     }
 }
 
-/// Ends a downgrade when all members have the version that it leads to; for ever. `interval`: `--downgrade-check-time`.
+/// Ends a downgrade when all members run its target version. Checks every `interval` (`--downgrade-check-time`), forever.
 pub(crate) async fn run_downgrade_check(handle: MemberHandle, transport: Transport, interval: Duration) {
     loop {
         sleep(interval).await;
@@ -60,16 +60,17 @@ pub(crate) async fn run_downgrade_check(handle: MemberHandle, transport: Transpo
     }
 }
 
-/// The first leader names the version that the cluster speaks.
-async fn name_first(handle: &MemberHandle) {
+/// Returns when the cluster has a version. If it has none and this member leads, proposes one.
+async fn set_initial_version(handle: &MemberHandle) {
     let mut status = handle.subscribe_status();
     while handle.reader().cluster().version().is_empty() {
         if status.wait_for(|status| status.leader != 0).await.is_err() {
             return;
         }
-        // The newest part of the log may name one: a leader that was killed learns only with its first entry what is committed.
-        let is_unnamed = async || handle.read_barrier().await.is_ok() && handle.reader().cluster().version().is_empty();
-        if handle.is_leader() && is_unnamed().await {
+        // Check again after a read barrier, because the end of the log may set a version. A leader that was killed learns what
+        // is committed only with the first entry of its new term.
+        let is_unset = async || handle.read_barrier().await.is_ok() && handle.reader().cluster().version().is_empty();
+        if handle.is_leader() && is_unset().await {
             let set = ClusterVersionSet { version: version::STORAGE.to_owned() };
             if handle.propose(None, Operation::ClusterVersionSet(set)).await.is_ok() {
                 tracing::info!("cluster-version" = version::STORAGE, "set initial cluster version");
@@ -80,7 +81,7 @@ async fn name_first(handle: &MemberHandle) {
     }
 }
 
-/// What the cluster's version is to become, by the leader's judgement.
+/// Returns the new cluster version, if this member leads and the version must change.
 async fn wanted_version(handle: &MemberHandle, transport: &Transport) -> Option<MinorVersion> {
     if !handle.is_leader() {
         return None;
@@ -107,35 +108,35 @@ async fn wanted_version(handle: &MemberHandle, transport: &Transport) -> Option<
     next
 }
 
-/// Every member's own version; `None` when one of them does not tell it.
+/// Returns the version of every member, or `None` if the version of any member is unknown.
 async fn member_versions(handle: &MemberHandle, transport: &Transport) -> Option<Vec<MinorVersion>> {
     let own_id = handle.identity().member_id;
     let mut versions = Vec::new();
     for member in handle.reader().cluster().members() {
         versions.push(match member.id == own_id {
             true => MinorVersion::parse(version::reported())?,
-            false => ask_version(&member, transport).await?,
+            false => fetch_version(&member, transport).await?,
         });
     }
     Some(versions)
 }
 
-async fn ask_version(member: &Member, transport: &Transport) -> Option<MinorVersion> {
+async fn fetch_version(member: &Member, transport: &Transport) -> Option<MinorVersion> {
     for url in &member.peer_ur_ls {
         let Ok(address) = parse_url(url) else { continue };
-        let answer = fetch(&address, "/version", &transport.config().dialer, ANSWER_TIMEOUT).await;
-        if let Some(version) = answer.ok().and_then(told_version) {
+        let response = fetch(&address, "/version", &transport.config().dialer, VERSION_TIMEOUT).await;
+        if let Some(version) = response.ok().and_then(parse_version) {
             return Some(version);
         }
     }
-    let version = transport.fetch_reversed(member.id, "/version", ANSWER_TIMEOUT).await.and_then(told_version);
+    let version = transport.fetch_reversed(member.id, "/version", VERSION_TIMEOUT).await.and_then(parse_version);
     if version.is_none() {
         tracing::warn!("remote-member-id" = format!("{:x}", member.id), "failed to get version");
     }
     version
 }
 
-fn told_version(answer: Fetched) -> Option<MinorVersion> {
-    let versions: serde_json::Value = serde_json::from_slice(&answer.body).ok()?;
+fn parse_version(response: Fetched) -> Option<MinorVersion> {
+    let versions: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
     MinorVersion::parse(versions.get("etcdserver")?.as_str()?)
 }

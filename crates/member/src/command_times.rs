@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Events within this time of a mark's start are merged into that mark.
-const GRAIN: Duration = Duration::from_millis(2);
+const RESOLUTION: Duration = Duration::from_millis(2);
 /// The most marks kept for each stage. They cover more time than a call may take.
 const MARKS_MAX: usize = 5_000;
 
@@ -41,7 +41,7 @@ pub struct Stages {
 fn mark(marks: &Mutex<VecDeque<Mark>>, last_id: u64, began: Instant, ended: Instant) {
     let mut marks = marks.lock();
     if let Some(last) = marks.back_mut() {
-        if ended.saturating_duration_since(last.began) < GRAIN {
+        if ended.saturating_duration_since(last.began) < RESOLUTION {
             last.last_id = last.last_id.max(last_id);
             last.ended = ended;
             return;
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_command_shows_where_it_was() {
+    fn a_command_reports_its_time_per_stage() {
         let (command_times, start) = (CommandTimes::default(), Instant::now());
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
         let spent = |milliseconds| Some(Duration::from_millis(milliseconds));
@@ -107,7 +107,7 @@ mod tests {
     fn marks_are_bounded() {
         let (command_times, start) = (CommandTimes::default(), Instant::now());
         for id in 0..2 * MARKS_MAX as u64 {
-            command_times.taken(id, start + GRAIN * u32::try_from(id).expect("small"));
+            command_times.taken(id, start + RESOLUTION * u32::try_from(id).expect("small"));
         }
         assert_eq!(command_times.taken.lock().len(), MARKS_MAX);
     }

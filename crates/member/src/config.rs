@@ -12,8 +12,8 @@ use quorate_store::store::Store;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The largest message between members, in bytes. It holds one entry or several small ones. It follows no flag, because a member
-/// must take the largest request that any other member may accept.
+/// The largest message between members, in bytes. It holds one entry or several small ones. It depends on no flag, because a
+/// member must receive the largest request that any other member may accept.
 pub(crate) const FRAME_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;
 /// The most bytes of commands in one Raft entry, unless a single command is larger.
 const ENTRY_BYTES_MAX: usize = 2 << 20;

@@ -1,9 +1,9 @@
 //! Raises the cluster's feature level when every member has published it, and explains why a level is not reached.
 //!
-//! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new one.
-//! The levels themselves are [`quorate_store::meta::feature_level`]'s.
+//! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new
+//! one. [`quorate_store::meta::feature_level`] defines the levels.
 
-use crate::board::CallError;
+use crate::call_error::CallError;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_proto::etcdserverpb::Member;
@@ -15,15 +15,15 @@ use tokio::time::sleep;
 
 /// The levels that a leader proposes, highest first. A lower one would lack the timeline's id, which the same command sets.
 const RAISED_LEVELS: [FeatureLevel; 2] = [FeatureLevel::NEWEST, FeatureLevel::V0_4];
-/// How often the members are looked at while the level is low.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the members' levels are checked while the cluster's level is too low.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
-/// How long a starting member keeps its clients waiting for a level that nothing holds back, and how often it looks.
+/// How long a starting member makes its clients wait for a level that all members support, and how often it checks.
 const IMMINENT_WAIT: Duration = Duration::from_millis(500);
-const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const IMMINENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whether the cluster has the newest level, and its timeline an id.
+/// Returns whether the cluster has the newest level and its timeline has an id.
 fn is_settled(handle: &MemberHandle) -> bool {
     handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().timeline().id != 0
 }
@@ -53,7 +53,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             RAISED_LEVELS.into_iter().find(is_understood).filter(|&level| level > current || !has_id)
         };
 
-        // The table of members is complete only behind a read barrier.
+        // The member table is known to be up to date only after a read barrier.
         if next_level().is_some()
             && handle.read_barrier().await.is_ok()
             && let Some(level) = next_level()
@@ -64,11 +64,11 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
                 return;
             }
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The other members that are not known to understand a level.
+/// Returns the other members that are not known to understand a level.
 fn members_below(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
     let mut members = handle.reader().cluster().members();
     members.retain(|member| {
@@ -82,13 +82,13 @@ pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLev
     let deadline = Instant::now() + handle.call_timeout();
     while handle.reader().cluster().feature_level() < level {
         let below = members_below(handle, peers, level);
-        let is_hopeless =
+        let is_blocked =
             below.iter().any(|member| peers.release(member.id).is_some() || !member.client_ur_ls.is_empty());
-        if is_hopeless || Instant::now() >= deadline {
-            let obstacles = below.iter().map(|member| describe(member, peers));
-            return Err(CallError::LevelTooLow { needed: level, obstacles: obstacles.collect() });
+        if is_blocked || Instant::now() >= deadline {
+            let blockers = below.iter().map(|member| describe(member, peers));
+            return Err(CallError::LevelTooLow { needed: level, blockers: blockers.collect() });
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -98,7 +98,7 @@ pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLev
 pub async fn await_imminent(handle: &MemberHandle, peers: &Transport) {
     let (level, started) = (FeatureLevel::NEWEST, Instant::now());
     while !is_settled(handle) && members_below(handle, peers, level).is_empty() && started.elapsed() < IMMINENT_WAIT {
-        sleep(IMMINENT_LOOK_INTERVAL).await;
+        sleep(IMMINENT_POLL_INTERVAL).await;
     }
 }
 

@@ -5,11 +5,13 @@
 //! Commands, reads and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of
 //! gRPC or HTTP.
 
-use crate::board::{CallError, Clock, StatusBoard};
+use crate::call_error::CallError;
+use crate::clock::Clock;
 use crate::cluster_clock::ClusterClock;
 use crate::command_times::Stages;
 use crate::mailbox::Mailbox;
 use crate::permit::WritePermit;
+use crate::shared_status::SharedStatus;
 use crate::tasks::queue::Sender;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::waiting::{Progress, Waiting};
@@ -110,7 +112,7 @@ pub struct MemberHandle {
 
 struct Inner {
     parts: HandleParts,
-    gathered: PerThread<Gathered>,
+    batches: PerThread<ThreadBatches>,
     /// When [`MemberHandle::write_barrier`] last replicated its no-op command successfully. The lock is held while that
     /// command is in flight, so that concurrent callers do not each send one.
     write_probed: tokio::sync::Mutex<Option<Instant>>,
@@ -119,8 +121,8 @@ struct Inner {
 
 /// Requests that one client thread has collected and not yet posted to the node's mailbox.
 #[derive(Default)]
-struct Gathered {
-    /// Commands that calls on this thread have submitted since [`MemberHandle::run_gathering`] last posted a batch.
+struct ThreadBatches {
+    /// Commands that calls on this thread have submitted since [`MemberHandle::run_batching`] last posted a batch.
     commands: Mutex<Vec<Command>>,
     wake: Notify,
     /// Lease renewals and TTL queries.
@@ -147,20 +149,20 @@ pub enum Urgency {
 
 /// A guard that a caller holds while it waits for the outcome of its command. If the caller disconnects or times out
 /// first, dropping the guard unregisters the caller and tells the node to stop trying to replicate the command.
-struct Awaited<'a> {
+struct PendingProposal<'a> {
     handle: &'a HandleParts,
     id: u64,
     answer: oneshot::Receiver<Result<Reply, CallError>>,
-    is_answered: bool,
+    is_completed: bool,
     /// Records tracing spans for the command. It is `None` if the call is not traced.
     followed: Option<Box<FollowedCommand>>,
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for PendingProposal<'_> {
     fn drop(&mut self) {
-        if !self.is_answered {
+        if !self.is_completed {
             self.handle.waiting.abandon_command(self.id);
-            self.handle.mailbox.give_up(self.id);
+            self.handle.mailbox.abandon(self.id);
             self.handle.metrics.counts.proposals_failed.increment();
         }
     }
@@ -176,7 +178,7 @@ pub struct HandleParts {
     /// The task queue of the apply thread, which owns the store.
     pub apply: Sender<ApplyTask>,
     pub waiting: Arc<Waiting>,
-    pub status: StatusBoard,
+    pub status: SharedStatus,
     pub clock: Clock,
     pub cluster_clock: Arc<ClusterClock>,
     pub election_timeout_ms: u64,
@@ -187,9 +189,9 @@ pub struct HandleParts {
 
 impl MemberHandle {
     pub fn new(parts: HandleParts) -> Self {
-        let gathered = PerThread::new(parts.client_threads);
+        let batches = PerThread::new(parts.client_threads);
         let call_ms = call_ms(parts.election_timeout_ms);
-        Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
+        Self { inner: Arc::new(Inner { parts, batches, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
     /// Sends this client thread's queued commands and reads to the node, in batches. Runs forever on each client thread.
@@ -197,13 +199,13 @@ impl MemberHandle {
     /// The first call of a batch wakes this task. Before this task runs, Tokio runs the tasks that were woken
     /// earlier, and these may add more calls. So a burst of calls costs only one lock of the node's mailbox and one
     /// wake-up of the node.
-    pub async fn run_gathering(self) {
+    pub async fn run_batching(self) {
         let HandleParts { mailbox, waiting, .. } = &self.inner.parts;
         let mut commands = Vec::new();
         loop {
-            let gathered = self.inner.gathered.own();
-            gathered.wake.notified().await;
-            std::mem::swap(&mut *gathered.commands.lock(), &mut commands);
+            let batches = self.inner.batches.own();
+            batches.wake.notified().await;
+            std::mem::swap(&mut *batches.commands.lock(), &mut commands);
             mailbox.post_calls(commands.drain(..), waiting.close_read_group());
         }
     }
@@ -213,16 +215,16 @@ impl MemberHandle {
     /// Each batch costs a round of messages between the members. So requests are collected until `RENEWAL_INTERVAL` has
     /// passed since the previous batch. A batch is sent earlier if it reaches `RENEWAL_BATCH` requests, or if it holds
     /// a request with [`Urgency::Awaited`].
-    pub async fn run_lease_gathering(self) {
-        let gathered = self.inner.gathered.own();
+    pub async fn run_lease_batching(self) {
+        let batches = self.inner.batches.own();
         let mut next_batch = tokio::time::Instant::now();
         loop {
-            gathered.wake_leases.notified().await;
-            while !gathered.leases.lock().is_urgent && tokio::time::Instant::now() < next_batch {
-                let _ = tokio::time::timeout_at(next_batch, gathered.wake_leases.notified()).await;
+            batches.wake_leases.notified().await;
+            while !batches.leases.lock().is_urgent && tokio::time::Instant::now() < next_batch {
+                let _ = tokio::time::timeout_at(next_batch, batches.wake_leases.notified()).await;
             }
 
-            let requests = std::mem::take(&mut *gathered.leases.lock()).requests;
+            let requests = std::mem::take(&mut *batches.leases.lock()).requests;
             if !requests.is_empty() {
                 self.inner.parts.mailbox.post(Input::AskLeases(requests));
                 next_batch = tokio::time::Instant::now() + RENEWAL_INTERVAL;
@@ -244,10 +246,10 @@ impl MemberHandle {
         loop {
             let now_ms = self.now_ms();
             let next_ms = waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
-            let are_fates_open = waiting.release_lost(now_ms, self.progress());
+            let has_abandoned = waiting.release_lost(now_ms, self.progress());
 
             tokio::time::sleep(Duration::from_millis(EXPIRY_INTERVAL_MS)).await;
-            if !are_fates_open {
+            if !has_abandoned {
                 let pause = Duration::from_millis(next_ms.saturating_sub(self.now_ms()));
                 let _ = tokio::time::timeout(pause, waiting.abandonment()).await;
             }
@@ -353,29 +355,29 @@ impl MemberHandle {
 
     /// Like [`Self::propose`], but on behalf of a client. The command owns `permit` until its fate is known.
     ///
-    /// If `noted` is given, this method stores the command's id in it at once, before the future is polled. Pass that
-    /// id to [`Self::stages`] to get the command's timing.
+    /// If `command_id` is given, this method stores the command's id in it at once, before the future is polled. Pass that id
+    /// to [`Self::stages`] to get the command's timing.
     pub fn propose_noted<'a>(
         &'a self,
         permit: Option<WritePermit>,
-        noted: Option<&AtomicU64>,
+        command_id: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
         // Submit the command outside the `async` block. The future then does not hold the command, and stays small.
-        let mut submitted = self.submit(permit, noted, command);
+        let mut submitted = self.submit(permit, command_id, command);
         async move {
             // Match by reference, because moving the value would make the future larger.
             let outcome = match &mut submitted {
-                Ok(awaited) => {
-                    let outcome = (&mut awaited.answer).await.unwrap_or(Err(CallError::TimedOut));
-                    awaited.is_answered = !matches!(outcome, Err(CallError::TimedOut));
-                    drop(awaited.followed.take());
+                Ok(pending) => {
+                    let outcome = (&mut pending.answer).await.unwrap_or(Err(CallError::TimedOut));
+                    pending.is_completed = !matches!(outcome, Err(CallError::TimedOut));
+                    drop(pending.followed.take());
                     outcome
                 }
                 Err(error) => Err(error.clone()),
             };
 
-            // Count a refused command as failed. `Awaited::drop` counts the commands that timed out or were abandoned.
+            // Count a refused command as failed. `PendingProposal::drop` counts the commands that timed out or were abandoned.
             if matches!(outcome, Err(CallError::Refused(_))) {
                 self.inner.parts.metrics.counts.proposals_failed.increment();
             }
@@ -388,9 +390,9 @@ impl MemberHandle {
     fn submit(
         &self,
         permit: Option<WritePermit>,
-        noted: Option<&AtomicU64>,
+        command_id: Option<&AtomicU64>,
         mut command: Command,
-    ) -> Result<Awaited<'_>, CallError> {
+    ) -> Result<PendingProposal<'_>, CallError> {
         let parts = &self.inner.parts;
         if self.is_displaced() {
             return Err(CallError::Displaced);
@@ -398,7 +400,7 @@ impl MemberHandle {
         let operation = command.operation.as_ref().expect("a member proposes only what it knows");
         let needed = FeatureLevel::of(operation);
         if needed > parts.reader.cluster().feature_level() {
-            return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
+            return Err(CallError::LevelTooLow { needed, blockers: Box::default() });
         }
 
         // Below feature level 3, some members may run an older release that ignores `allowance` (the command's cost
@@ -409,25 +411,25 @@ impl MemberHandle {
             command.author.clear();
         }
 
-        let (id, answer) = parts.waiting.enter_command(permit, self.deadline_ms())?;
+        let (id, answer) = parts.waiting.register_command(permit, self.deadline_ms())?;
         command.id = id;
-        if let Some(noted) = noted {
-            noted.store(id, Ordering::Relaxed);
+        if let Some(command_id) = command_id {
+            command_id.store(id, Ordering::Relaxed);
         }
         let followed = parts.waiting.followed().follow(id);
 
-        // Add the command to this thread's batch, which the task `run_gathering` posts to the node. Only the first
+        // Add the command to this thread's batch, which the task `run_batching` posts to the node. Only the first
         // command of a batch has to wake that task.
-        let gathered = self.inner.gathered.own();
+        let batches = self.inner.batches.own();
         let is_first = {
-            let mut commands = gathered.commands.lock();
+            let mut commands = batches.commands.lock();
             commands.push(command);
             commands.len() == 1
         };
         if is_first {
-            gathered.wake.notify_one();
+            batches.wake.notify_one();
         }
-        Ok(Awaited { handle: parts, id, answer, is_answered: false, followed })
+        Ok(PendingProposal { handle: parts, id, answer, is_completed: false, followed })
     }
 
     /// Returns how long the command `id` took in each stage: waiting for the node, being replicated, and being applied.
@@ -444,7 +446,7 @@ impl MemberHandle {
         }
 
         let _stage = spans::stage(spans::READ_BARRIER);
-        let confirmed = match self.ask_to_read() {
+        let confirmed = match self.request_read_index() {
             Ok(answer) => answer.await.unwrap_or(Err(CallError::TimedOut)),
             Err(error) => Err(error),
         };
@@ -463,10 +465,10 @@ impl MemberHandle {
     }
 
     /// Registers a read in this thread's batch, whose reads share one request for a read index.
-    fn ask_to_read(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
-        let (is_first, answer) = self.inner.parts.waiting.enter_read(self.deadline_ms())?;
+    fn request_read_index(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
+        let (is_first, answer) = self.inner.parts.waiting.register_read(self.deadline_ms())?;
         if is_first {
-            self.inner.gathered.own().wake.notify_one();
+            self.inner.batches.own().wake.notify_one();
         }
         Ok(answer)
     }
@@ -488,30 +490,30 @@ impl MemberHandle {
 
     /// Asks the leader for the remaining time of a lease, in ms. Returns `None` if the lease does not exist.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
-        self.ask_lease(id, false, Urgency::Awaited).await
+        self.request_lease(id, false, Urgency::Awaited).await
     }
 
     /// Renews a lease without writing a log entry. The cluster must be at [`FeatureLevel::V0_3`] or above. Returns the
     /// lease's TTL in ms, or `None` if the lease does not exist.
     pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
-        self.ask_lease(id, true, urgency).await
+        self.request_lease(id, true, urgency).await
     }
 
-    async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
-        let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
+    async fn request_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
+        let (ticket, answer) = self.inner.parts.waiting.register_lease(self.deadline_ms())?;
 
-        // Add the request to this thread's batch, which the task `run_lease_gathering` posts to the node. Wake that
+        // Add the request to this thread's batch, which the task `run_lease_batching` posts to the node. Wake that
         // task only if this request starts a new batch, or if it makes the batch urgent (due to be sent at once).
-        let gathered = self.inner.gathered.own();
+        let batches = self.inner.batches.own();
         let needs_wake = {
-            let mut batch = gathered.leases.lock();
+            let mut batch = batches.leases.lock();
             batch.requests.push(LeaseRequest { ticket, id, renews });
             let was_urgent = batch.is_urgent;
             batch.is_urgent |= urgency == Urgency::Awaited || batch.requests.len() >= RENEWAL_BATCH;
             batch.requests.len() == 1 || batch.is_urgent != was_urgent
         };
         if needs_wake {
-            gathered.wake_leases.notify_one();
+            batches.wake_leases.notify_one();
         }
 
         answer.await.unwrap_or(Err(CallError::TimedOut))
@@ -519,7 +521,7 @@ impl MemberHandle {
 
     /// Returns a point-in-time view of the store, which can be read while more entries are applied.
     pub async fn point_in_time(&self) -> Result<PointInTime, CallError> {
-        self.ask_store(StoreWork::PointInTime).await
+        self.run_on_store(StoreWork::PointInTime).await
     }
 
     /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is
@@ -528,15 +530,15 @@ impl MemberHandle {
         if self.is_displaced() {
             return Err(CallError::Displaced);
         }
-        self.ask_store(StoreWork::Defragment).await
+        self.run_on_store(StoreWork::Defragment).await
     }
 
     /// Queues work for the apply thread, after the entries that already wait there, and returns its result.
-    async fn ask_store<T>(&self, work: fn(oneshot::Sender<T>) -> StoreWork) -> Result<T, CallError> {
-        let (answer, answered) = oneshot::channel();
+    async fn run_on_store<T>(&self, work: fn(oneshot::Sender<T>) -> StoreWork) -> Result<T, CallError> {
+        let (answer, receiver) = oneshot::channel();
         let busy = |_| CallError::Refused(Refusal::TooManyRequests);
         self.inner.parts.apply.try_send(ApplyTask::InTurn(work(answer))).map_err(busy)?;
-        answered.await.map_err(|_| CallError::TimedOut)
+        receiver.await.map_err(|_| CallError::TimedOut)
     }
 
     /// Waits until this member has removed all versions that the compaction at `revision` made unreachable. This

@@ -18,60 +18,63 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest time between a reader's finding a corrupt record and the apply thread's learning of it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Damage that lasts is examined again, because a compaction may have dropped the records, or more may be corrupt. The pause is
-/// `PAUSE_FACTOR` times as long as the examination, within these limits.
+/// How often [`watch`] checks whether a reader has found a corrupt record.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Unrepaired damage is examined repeatedly, because a compaction may have dropped the records, or more may be corrupt. The
+/// pause is `PAUSE_FACTOR` times as long as the examination, within these limits.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
-/// One step of a scrub.
+/// The bytes that one step of a scrub reads.
 const STEP_BYTES: u64 = 1 << 20;
-/// Between two passes, and before the first one: a start has better to do.
+/// The pause before each pass of the scrub. It also keeps the first pass from competing with startup.
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 
-/// Looks into what readers find corrupt, for as long as the member runs: single records are asked of other members, anything
-/// else is the store's owner's matter. It ends if the disk is displaced, because a repair could overwrite someone else's files.
+/// Handles the corruption that readers find, for as long as the member runs. Single records are requested from other members,
+/// and all other damage is reported to the apply thread. Returns if the disk is displaced, because a repair could overwrite
+/// someone else's files.
 pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
-    let mut told = false;
-    let mut next_look: Option<Instant> = None;
+    let mut is_reported = false;
+    let mut next_examination: Option<Instant> = None;
     loop {
-        beat::next(LOOK_INTERVAL).await;
+        beat::next(POLL_INTERVAL).await;
         if disk.is_displaced() {
             return;
         }
         let Some(reason) = reader.repair().doubt() else {
-            // It is whole again, or another store.
-            (told, next_look) = (false, None);
+            // The store is intact, or has been repaired or replaced.
+            (is_reported, next_examination) = (false, None);
             continue;
         };
         if reader.health().is_quarantined() {
-            told = told || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
+            is_reported = is_reported || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
             continue;
         }
-        if next_look.is_some_and(|at| Instant::now() < at) {
+        if next_examination.is_some_and(|at| Instant::now() < at) {
             continue;
         }
         let (examining, began) = (reader.clone(), Instant::now());
         let Ok(examined) = tokio::task::spawn_blocking(move || examining.repair().examine()).await else { continue };
         match examined {
             Examined::Whole => {
-                if next_look.is_none() {
+                if next_examination.is_none() {
                     tracing::warn!(
                         reason,
                         "a data file is damaged, but all records in use can be read: they move to a new file; look at \
                          this member's disk"
                     );
                 }
-                // The store now counts as whole, so no later look would send this again.
+                // Retry until the task is queued. The store already counts as intact, so no later poll would send it.
                 while apply.try_send(ApplyTask::RecordsRepaired).is_err() {
-                    beat::next(LOOK_INTERVAL).await;
+                    beat::next(POLL_INTERVAL).await;
                 }
             }
-            // A member without others has no one to ask.
-            _ if !reader.repair().awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),
+            // A single-node cluster has no member that could supply the records.
+            _ if !reader.repair().awaits_repair() => {
+                is_reported = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok()
+            }
             Examined::Wanted(records) => {
-                if next_look.is_none() {
+                if next_examination.is_none() {
                     tracing::error!(
                         reason,
                         records,
@@ -83,11 +86,11 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
             }
             Examined::TooMany => drop(apply.try_send(ApplyTask::FoundBroken(reason))),
         }
-        next_look = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
+        next_examination = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
-/// Reads all records again and again, `bytes_per_second` at the most. A scrub also repairs, so it ends if the disk is displaced.
+/// Reads all records repeatedly, at no more than `bytes_per_second`. A scrub also repairs, so it ends if the disk is displaced.
 pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
@@ -95,7 +98,7 @@ pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc
             continue;
         }
         let started = Instant::now();
-        match pass(&reader, &*disk, &metrics, bytes_per_second).await {
+        match scrub_once(&reader, &*disk, &metrics, bytes_per_second).await {
             _ if disk.is_displaced() => return,
             Ok(bytes) => {
                 metrics.scrub.passes.increment();
@@ -110,8 +113,14 @@ pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc
     }
 }
 
-/// One pass; answers how much it read. Reading the disk is not for the network thread.
-async fn pass(reader: &StoreReader, disk: &dyn Disk, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
+/// Runs one pass of the scrub, and returns the number of bytes read. The reads run in the blocking pool, so that they do not
+/// delay the network thread.
+async fn scrub_once(
+    reader: &StoreReader,
+    disk: &dyn Disk,
+    metrics: &Metrics,
+    bytes_per_second: u64,
+) -> Result<u64, Error> {
     let mut scrub = reader.health().scrub();
     let (mut total, mut outcome) = (0, Ok(()));
     while !disk.is_displaced() {
@@ -121,7 +130,7 @@ async fn pass(reader: &StoreReader, disk: &dyn Disk, metrics: &Metrics, bytes_pe
         let (bytes, has_ended) = match step {
             Ok(Scrubbed::Bytes(bytes)) => (bytes, false),
             Ok(Scrubbed::Ended(bytes)) => (bytes, true),
-            // Damage may last, and must not hide that of later files.
+            // Continue, because damage that stays unrepaired must not hide damage in later files.
             Err(error) => {
                 outcome = Err(error);
                 continue;
@@ -139,7 +148,7 @@ async fn pass(reader: &StoreReader, disk: &dyn Disk, metrics: &Metrics, bytes_pe
 
 /// Returns whether this is a single-node cluster that raised CORRUPT before it stopped. It forgot which record is corrupt, and
 /// would clear the alarm unless it reads them all.
-pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
+pub(crate) fn is_single_node_with_corrupt_alarm(reader: &StoreReader) -> bool {
     matches!(&reader.cluster().members()[..], [only] if reader.health().has_corrupt_alarm(only.id))
 }
 
@@ -154,8 +163,8 @@ pub(crate) fn check_at_start(reader: &StoreReader) {
     }
 }
 
-/// Repairs what the start has found corrupt from the member's own log, if it has no other member to ask.
-pub(crate) fn repair_alone(reader: &StoreReader, log: &Recovered) {
+/// In a cluster with a single voter, repairs the corrupt records that were found at startup from the member's own log.
+pub(crate) fn repair_from_own_log(reader: &StoreReader, log: &Recovered) {
     if reader.cluster().members().iter().filter(|member| !member.is_learner).count() == 1
         && !reader.health().is_quarantined()
         && let records @ 1.. = reader.repair().repair_from_log(&log.batches())

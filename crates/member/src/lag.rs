@@ -36,7 +36,7 @@ impl Lag {
         self.0.lock().confirmed.map(|(began, _)| began)
     }
 
-    /// Measures for ever. It is started on replicas only.
+    /// Measures the lag forever. Only replicas run this task.
     pub(crate) async fn measure(self: Arc<Self>, handle: MemberHandle) {
         loop {
             let began = Instant::now();

@@ -4,7 +4,8 @@
 //! through a [`MemberHandle`]. This crate does not know which requests there are, or how they look on the wire.
 
 mod backup_health;
-mod board;
+mod call_error;
+mod clock;
 mod cluster_clock;
 mod cluster_version;
 mod command_times;
@@ -23,6 +24,7 @@ pub mod peer;
 mod permit;
 mod quota_watch;
 mod running;
+mod shared_status;
 pub mod shutdown;
 mod tasks;
 mod threads;
@@ -30,7 +32,7 @@ mod time_marks;
 mod time_of_day;
 mod waiting;
 
-pub use board::CallError;
+pub use call_error::CallError;
 pub use command_times::Stages;
 pub use config::{FOUNDING_TERM, MemberConfig, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};

@@ -1,7 +1,6 @@
-//! The node thread's inbox. It collects all input for the node's next turn, that is, the next iteration of its event
-//! loop.
+//! The node thread's inbox. It collects all input for the next iteration of the node's event loop.
 //!
-//! Posting takes one short lock, and wakes the node thread only if it sleeps. Each turn takes the whole content at
+//! Posting takes one short lock, and wakes the node thread only if it sleeps. Each iteration takes the whole content at
 //! once.
 //!
 //! The mailbox has no overall limit, because each source is bounded:
@@ -18,31 +17,31 @@ use tokio::time::{Instant, timeout_at};
 /// Maximum total size of the peer messages that wait for the node, in bytes.
 pub(crate) const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum capacity, in elements, that each vector in a [`Turn`] keeps when it is cleared for reuse.
+/// Maximum capacity, in elements, that each vector in a [`InputBatch`] keeps when it is cleared for reuse.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
-/// The input for one turn of the node, that is, one iteration of its event loop.
+/// The input for one iteration of the node's event loop.
 #[derive(Default)]
-pub struct Turn {
+pub struct InputBatch {
     /// All inputs except commands, in order of arrival.
     pub inputs: Vec<Input>,
     /// Callers' commands, in the order of arrival.
     pub commands: Vec<Command>,
     /// Ids of commands whose callers have stopped waiting. The commands may already be in the node.
-    pub given_up: Vec<u64>,
-    /// Whether the node thread must exit after this turn.
+    pub abandoned: Vec<u64>,
+    /// Whether the node thread must exit after this iteration.
     pub is_stopped: bool,
 }
 
-impl Turn {
-    /// Empties the vectors for reuse in the next turn, and frees excess capacity.
+impl InputBatch {
+    /// Empties the vectors for reuse in the next iteration, and frees excess capacity.
     pub fn clear(&mut self) {
         self.inputs.clear();
         self.commands.clear();
-        self.given_up.clear();
+        self.abandoned.clear();
         self.inputs.shrink_to(KEPT_CAPACITY_MAX);
         self.commands.shrink_to(KEPT_CAPACITY_MAX);
-        self.given_up.shrink_to(KEPT_CAPACITY_MAX);
+        self.abandoned.shrink_to(KEPT_CAPACITY_MAX);
     }
 }
 
@@ -50,16 +49,16 @@ impl Turn {
 struct State {
     inputs: Vec<Input>,
     commands: Vec<Command>,
-    given_up: Vec<u64>,
+    abandoned: Vec<u64>,
     peer_bytes: usize,
     is_asleep: bool,
-    /// Whether the node thread must run a turn even without input.
+    /// Whether the node thread must run an iteration even without input.
     is_due: bool,
     is_stopped: bool,
     awaits_applied: bool,
 }
 
-/// The node's inbox. Any thread may post to it, and only the thread that runs the node's turn takes from it.
+/// The node's inbox. Any thread may post to it, and only the thread that runs the node's iteration takes from it.
 #[derive(Default)]
 pub struct Mailbox {
     state: Mutex<State>,
@@ -98,7 +97,7 @@ impl Mailbox {
         }
     }
 
-    /// Ends the node thread's sleep, so that it runs a turn.
+    /// Ends the node thread's sleep, so that it runs an iteration.
     pub fn wake(&self) {
         self.with(|state| state.is_due = true);
     }
@@ -113,19 +112,19 @@ impl Mailbox {
 
     /// Records that the caller of a command has stopped waiting, so that the node stops trying to replicate the
     /// command. That is not urgent, so this method does not wake the node thread.
-    pub fn give_up(&self, id: u64) {
-        self.state.lock().given_up.push(id);
+    pub fn abandon(&self, id: u64) {
+        self.state.lock().abandoned.push(id);
     }
 
     /// Returns whether a peer message of size `bytes` may be posted. If not, the task that reads the peer's connection
     /// must pause and try again, which puts backpressure on the peer. If the mailbox holds no peer message, a message
     /// of any size is accepted.
-    pub fn has_room_for_peer(&self, bytes: usize) -> bool {
+    pub fn has_peer_capacity(&self, bytes: usize) -> bool {
         let state = self.state.lock();
         state.peer_bytes == 0 || state.peer_bytes + bytes <= PEER_BYTES_MAX
     }
 
-    /// Posts a peer message of size `bytes`. The caller must have checked [`Self::has_room_for_peer`].
+    /// Posts a peer message of size `bytes`. The caller must have checked [`Self::has_peer_capacity`].
     pub fn post_peer(&self, from: u64, message: PeerMessage, bytes: usize) {
         self.with(|state| {
             state.peer_bytes += bytes;
@@ -140,30 +139,30 @@ impl Mailbox {
 
     /// Waits until there is input or `deadline` passes. It may also return earlier. Only the node thread may call this.
     pub async fn wait(&self, deadline: Instant) {
-        if self.falls_asleep() {
-            // The turn that follows finds out whether the time has passed.
+        if self.try_sleep() {
+            // The iteration that follows finds out whether the time has passed.
             let _ = timeout_at(deadline, self.wake.notified()).await;
             self.state.lock().is_asleep = false;
         }
     }
 
     /// Marks the node thread as asleep unless the node has work, so that the next post wakes it.
-    fn falls_asleep(&self) -> bool {
+    fn try_sleep(&self) -> bool {
         let mut state = self.state.lock();
         let has_input = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
         state.is_asleep = !std::mem::take(&mut state.is_due) && !has_input;
         state.is_asleep
     }
 
-    /// Moves all input into `turn`, which must be empty.
-    pub fn take(&self, turn: &mut Turn) {
-        debug_assert!(turn.inputs.is_empty() && turn.commands.is_empty(), "the previous turn was not cleared");
+    /// Moves all input into `batch`, which must be empty.
+    pub fn take(&self, batch: &mut InputBatch) {
+        debug_assert!(batch.inputs.is_empty() && batch.commands.is_empty(), "the previous turn was not cleared");
         let mut state = self.state.lock();
-        std::mem::swap(&mut state.inputs, &mut turn.inputs);
-        std::mem::swap(&mut state.commands, &mut turn.commands);
-        std::mem::swap(&mut state.given_up, &mut turn.given_up);
+        std::mem::swap(&mut state.inputs, &mut batch.inputs);
+        std::mem::swap(&mut state.commands, &mut batch.commands);
+        std::mem::swap(&mut state.abandoned, &mut batch.abandoned);
         state.peer_bytes = 0;
-        turn.is_stopped = state.is_stopped;
+        batch.is_stopped = state.is_stopped;
     }
 
     /// Changes the state under the lock, and wakes the node thread if it sleeps.
@@ -188,35 +187,35 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("runtime").block_on(task)
     }
 
-    fn next_turn(mailbox: &Mailbox, patience: Duration) -> Turn {
-        let mut turn = Turn::default();
-        run(mailbox.wait(Instant::now() + patience));
-        mailbox.take(&mut turn);
-        turn
+    fn next_batch(mailbox: &Mailbox, timeout: Duration) -> InputBatch {
+        let mut batch = InputBatch::default();
+        run(mailbox.wait(Instant::now() + timeout));
+        mailbox.take(&mut batch);
+        batch
     }
 
     #[test]
     fn a_deadline_ends_the_wait() {
         let mailbox = Mailbox::default();
-        let turn = next_turn(&mailbox, Duration::from_millis(2));
-        assert!(turn.inputs.is_empty() && !turn.is_stopped && !mailbox.state.lock().is_asleep);
+        let batch = next_batch(&mailbox, Duration::from_millis(2));
+        assert!(batch.inputs.is_empty() && !batch.is_stopped && !mailbox.state.lock().is_asleep);
     }
 
     #[test]
-    fn abandoned_commands_come_with_the_next_turn_without_a_wake_up() {
+    fn abandoned_commands_come_with_the_next_batch_without_a_wake_up() {
         let mailbox = Mailbox::default();
-        mailbox.give_up(1);
-        assert!(mailbox.falls_asleep(), "nothing to do");
-        mailbox.give_up(2);
+        mailbox.abandon(1);
+        assert!(mailbox.try_sleep(), "nothing to do");
+        mailbox.abandon(2);
         assert!(mailbox.state.lock().is_asleep);
-        assert_eq!(next_turn(&mailbox, Duration::from_millis(2)).given_up, [1, 2]);
+        assert_eq!(next_batch(&mailbox, Duration::from_millis(2)).abandoned, [1, 2]);
     }
 
-    /// The disk thread may run a turn that begins to wait for the store while the node thread sleeps.
+    /// The disk thread may run an iteration that begins to wait for the store while the node thread sleeps.
     #[test]
     fn progress_that_came_just_before_it_was_awaited_wakes_the_node() {
         let mailbox = Mailbox::default();
-        assert!(mailbox.falls_asleep());
+        assert!(mailbox.try_sleep());
         mailbox.post_quietly(Input::Applied { index: 1, leases: Vec::new() });
         assert!(mailbox.state.lock().is_asleep);
 
@@ -228,7 +227,7 @@ mod tests {
     fn a_wake_up_before_the_sleep_is_not_lost() {
         let mailbox = Mailbox::default();
         mailbox.wake();
-        assert_eq!([mailbox.falls_asleep(), mailbox.falls_asleep()], [false, true]);
+        assert_eq!([mailbox.try_sleep(), mailbox.try_sleep()], [false, true]);
     }
 
     fn command(id: u64) -> Command {
@@ -236,18 +235,18 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_takes_everything_in_order() {
+    fn a_batch_takes_all_input_in_order() {
         let mailbox = Mailbox::default();
         mailbox.post_calls([command(1)], Some(7));
         mailbox.post_calls([command(2), command(3)], None);
         mailbox.post(Input::Tick);
-        let mut turn = Turn::default();
-        mailbox.take(&mut turn);
-        assert_eq!(turn.commands.iter().map(|command| command.id).collect::<Vec<_>>(), [1, 2, 3]);
-        assert!(matches!(turn.inputs[..], [Input::Read { ticket: 7 }, Input::Tick]));
-        turn.clear();
-        mailbox.take(&mut turn);
-        assert!(turn.inputs.is_empty() && turn.commands.is_empty() && !turn.is_stopped);
+        let mut batch = InputBatch::default();
+        mailbox.take(&mut batch);
+        assert_eq!(batch.commands.iter().map(|command| command.id).collect::<Vec<_>>(), [1, 2, 3]);
+        assert!(matches!(batch.inputs[..], [Input::Read { ticket: 7 }, Input::Tick]));
+        batch.clear();
+        mailbox.take(&mut batch);
+        assert!(batch.inputs.is_empty() && batch.commands.is_empty() && !batch.is_stopped);
     }
 
     #[test]
@@ -257,7 +256,7 @@ mod tests {
             let mailbox = mailbox.clone();
             move || {
                 let begin = Instant::now();
-                (next_turn(&mailbox, Duration::from_secs(60)).commands.len(), begin.elapsed())
+                (next_batch(&mailbox, Duration::from_secs(60)).commands.len(), begin.elapsed())
             }
         });
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -274,19 +273,19 @@ mod tests {
     #[test]
     fn peers_are_slowed_down_beyond_the_bound() {
         let mailbox = Mailbox::default();
-        assert!(mailbox.has_room_for_peer(PEER_BYTES_MAX + 1), "one message always fits");
+        assert!(mailbox.has_peer_capacity(PEER_BYTES_MAX + 1), "one message always fits");
         mailbox.post_peer(2, PeerMessage::default(), PEER_BYTES_MAX);
-        assert!(!mailbox.has_room_for_peer(1));
-        let mut turn = Turn::default();
-        mailbox.take(&mut turn);
-        assert_eq!(turn.inputs.len(), 1);
-        assert!(mailbox.has_room_for_peer(1));
+        assert!(!mailbox.has_peer_capacity(1));
+        let mut batch = InputBatch::default();
+        mailbox.take(&mut batch);
+        assert_eq!(batch.inputs.len(), 1);
+        assert!(mailbox.has_peer_capacity(1));
     }
 
     #[test]
     fn a_stop_ends_the_wait() {
         let mailbox = Mailbox::default();
         mailbox.stop();
-        assert!(next_turn(&mailbox, Duration::from_secs(60)).is_stopped);
+        assert!(next_batch(&mailbox, Duration::from_secs(60)).is_stopped);
     }
 }

@@ -1,41 +1,41 @@
 //! Logs changes of the membership, and makes the process exit when its member has been removed.
 //!
-//! The member table belongs to the store, and the connections to `peer`.
+//! The store owns the member table, and the module `peer` owns the connections.
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_recovery_rules::fencing::FencingDecision;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// etcd's words for a member that is out for good.
+/// etcd's error text for a member that was removed.
 pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
-/// What a member is told that comes a second time.
-pub(crate) const DOUBLED: &str = "another process runs as this member";
+/// The error text for a second process that connects as the same member.
+pub(crate) const DUPLICATE_PROCESS: &str = "another process runs as this member";
 
-/// The answer to a member whose cluster has been replaced by a recovery.
+/// The error text for a member whose cluster has been replaced by a recovery.
 pub(crate) const SUPERSEDED: &str = "history mismatch: `quorate recover` has replaced the cluster of this member";
 
-/// The same, if no member of that cluster took part in the recovery.
-pub(crate) const RECOVERED_BESIDE: &str =
+/// Like [`SUPERSEDED`], if no member of the replaced cluster took part in the recovery.
+pub(crate) const SUPERSEDED_UNCONFIRMED: &str =
     "history mismatch: this address serves a cluster that was recovered from this member's backup";
 
 /// The notice that this member was removed, or that its whole cluster was replaced.
 #[derive(Default)]
 pub struct Removal {
-    /// The members that have said so. Each has durably applied the removal.
+    /// The peers that have reported this member's removal. Each has durably applied the removal.
     confirmed_by: watch::Sender<BTreeSet<u64>>,
     /// The strongest fencing decision on this member's timeline so far.
     fencing_decision: watch::Sender<FencingDecision>,
 }
 
 impl Removal {
-    /// A peer says that this member was removed.
-    pub fn post(&self, peer: u64) {
+    /// Records a peer's report that this member was removed.
+    pub fn confirm(&self, peer: u64) {
         self.confirmed_by.send_if_modified(|peers| peers.insert(peer));
     }
 
-    /// Returns when any peer has said so.
+    /// Returns when any peer has reported this member's removal.
     pub async fn posted(&self) {
         // The sender lives as long as `self`.
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
@@ -51,12 +51,12 @@ impl Removal {
         *self.fencing_decision.borrow()
     }
 
-    /// Returns when the member may serve no longer.
+    /// Returns when a fencing decision forbids this member to serve.
     pub async fn superseded(&self) {
         let _ = self.fencing_decision.subscribe().wait_for(|decision| *decision >= FencingDecision::Wait).await;
     }
 
-    /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.
+    /// Returns when a quorum of these voters has reported the removal. They can then elect a leader without this member's vote.
     pub async fn confirmed_by_quorum(&self, voters: &[u64]) {
         let is_quorum =
             |peers: &BTreeSet<u64>| 2 * voters.iter().filter(|id| peers.contains(id)).count() > voters.len();
@@ -64,13 +64,13 @@ impl Removal {
     }
 }
 
-/// Tells how a member's process ends that was removed, in etcd's words.
+/// Logs etcd's messages for a member that exits because it was removed.
 pub(crate) fn log_own_removal() {
     tracing::warn!(error = REMOVED, "server error");
     tracing::warn!("data-dir used by this member must be removed");
 }
 
-/// Logs what a change did to the table.
+/// Logs the differences between two member tables.
 pub(crate) fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after: &[Member]) {
     let (cluster_id, own_id) = (format!("{cluster_id:x}"), format!("{own_id:x}"));
     let find = |table: &[Member], id: u64| table.iter().find(|member| member.id == id).cloned();

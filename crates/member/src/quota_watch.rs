@@ -1,9 +1,9 @@
 //! Warns before the store reaches its quota, and clears the NOSPACE alarm once there is space again.
 //!
-//! [`quorate_store::meta::quota`] defines the stages, and `request/space` raises the alarm. Only alarms that the quota
-//! raised are cleared: an alarm that an operator raised stays until it is disarmed. A member that is down or lags cannot
-//! see that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it
-//! has caught up.
+//! [`quorate_store::meta::quota`] defines the stages, and `api-core/space.rs` raises the alarm. Only alarms that the quota
+//! raised are cleared: an alarm that an operator raised stays until it is disarmed. A member that is down or lags cannot see
+//! that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it has caught
+//! up.
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
@@ -15,26 +15,26 @@ use quorate_store::auth::cluster_caller;
 use quorate_store::meta::quota::SHORTAGE;
 use std::time::Duration;
 
-/// How often the store's size is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the store's size is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks for as long as the member runs.
+/// Checks the store's size for as long as the member runs.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let mut is_warned = false;
     loop {
-        beat::next(LOOK_INTERVAL).await;
+        beat::next(POLL_INTERVAL).await;
         let quota = handle.limits().quota;
         let live_bytes = handle.reader().space().live_bytes();
         if quota.is_warned(live_bytes) != is_warned {
             is_warned = !is_warned;
-            log_level(is_warned, live_bytes, quota.bytes);
+            log_usage(is_warned, live_bytes, quota.bytes);
         }
         if handle.limits().sticky_nospace || !quota.has_room(live_bytes) || handle.reader().health().is_quarantined() {
             continue;
         }
-        for AlarmMember { member_id, alarm } in over(&handle, &peers) {
+        for AlarmMember { member_id, alarm } in clearable_alarms(&handle, &peers) {
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
-            // If it could not be taken back, the next look tries again.
+            // If this proposal fails, the next poll tries again.
             if handle.propose(Some(cluster_caller()), Operation::Alarm(request)).await.is_ok() {
                 tracing::info!(
                     "alarmed-member-id" = format!("{member_id:x}"),
@@ -47,8 +47,8 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     }
 }
 
-/// The alarms that this member may take back when its own store has room.
-fn over(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
+/// Returns the alarms that this member may clear when its own store is far enough below the quota.
+fn clearable_alarms(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
     let own_id = handle.identity().member_id;
     let leads = handle.is_leader();
     let mut alarms = handle.reader().health().own_alarms();
@@ -60,7 +60,7 @@ fn over(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
     alarms
 }
 
-fn log_level(is_warned: bool, live_bytes: u64, quota_bytes: u64) {
+fn log_usage(is_warned: bool, live_bytes: u64, quota_bytes: u64) {
     if is_warned {
         tracing::warn!(
             "current-db-size-in-use-bytes" = live_bytes,

@@ -7,16 +7,16 @@ use quorate_proto::quoratepb::command::Operation;
 use std::time::{Duration, Instant};
 
 const NS_PER_S: i64 = 1_000_000_000;
-/// A mark vouches for the second that follows its stamp. So it comes shortly before that second begins, ns.
+/// A time mark covers the second that follows its timestamp, so it is proposed this many ns before that second begins.
 const LEAD_NS: i64 = 30_000_000;
 
 /// How long a leader that stops waits for its last mark.
 const LAST_MARK_WAIT: Duration = Duration::from_millis(100);
 
-/// Notes the time for as long as the member runs.
+/// Proposes time marks for as long as the member runs.
 pub(crate) async fn run(handle: MemberHandle) {
     let now_ns = || handle.cluster_clock().now_ns(Instant::now());
-    let mut noted_digest = handle.reader().boundary().digest;
+    let mut marked_digest = handle.reader().boundary().digest;
     loop {
         if !handle.is_leader() {
             beat::next(Duration::from_secs(1)).await;
@@ -28,21 +28,22 @@ pub(crate) async fn run(handle: MemberHandle) {
         // Users, leases and v2 keys change without a revision, and a backup must know their times, too.
         let (reader, applied) = (handle.reader(), handle.reader().boundary());
         let has_changed = applied.revision > reader.times().marked_revision()
-            || applied.digest != noted_digest && reader.backup().running().is_some();
+            || applied.digest != marked_digest && reader.backup().running().is_some();
         if has_changed && handle.is_leader() {
-            noted_digest = if note(&handle).await { applied.digest } else { noted_digest };
+            marked_digest = if propose_mark(&handle).await { applied.digest } else { marked_digest };
         }
     }
 }
 
-/// Notes the time of a leader's last revisions. Otherwise they would get the time at which the next leader begins.
-pub(crate) async fn note_last(handle: &MemberHandle) {
+/// Proposes a time mark for the last revisions of a leader that stops. Otherwise they would get the time at which the next
+/// leader begins.
+pub(crate) async fn propose_last_mark(handle: &MemberHandle) {
     if handle.is_leader() && handle.reader().revision() > handle.reader().times().marked_revision() {
-        let _ = tokio::time::timeout(LAST_MARK_WAIT, note(handle)).await;
+        let _ = tokio::time::timeout(LAST_MARK_WAIT, propose_mark(handle)).await;
     }
 }
 
-async fn note(handle: &MemberHandle) -> bool {
+async fn propose_mark(handle: &MemberHandle) -> bool {
     let mark = TimeMark { unix_s: handle.cluster_clock().now_ns(Instant::now()) / NS_PER_S, ..TimeMark::default() };
     handle.propose(None, Operation::TimeMark(mark)).await.is_ok()
 }

@@ -7,10 +7,10 @@ use quorate_consensus::api::Input;
 use quorate_net::beat;
 use std::time::{Duration, Instant};
 
-/// How often the clocks and the v2 tree are looked at (etcd's interval for the latter).
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the clocks and the next v2 deadline are checked. etcd checks v2 deadlines at the same interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs for ever.
+/// Updates the cluster's time of day and reports it to the node, forever.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let config = peers.config();
     loop {
@@ -19,8 +19,8 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         let members = handle.reader().cluster().members();
         let voters = members.iter().filter(|member| !member.is_learner).count();
         // Replicas may be many and far away, and must not outvote the voters' clocks.
-        let asked = members.iter().filter(|member| !member.is_replica).map(|member| member.id);
-        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now, asked), voters);
+        let sources = members.iter().filter(|member| !member.is_replica).map(|member| member.id);
+        config.cluster_clock.sync_time_of_day(now, wall_ns(), peers.clocks_ns(now, sources), voters);
 
         // Without deadlines nothing is urgent, and an idle node is not woken for it.
         let input = Input::TimeOfDay { unix_ns: config.cluster_clock.now_ns(now), at_ms, v2_deadline_ns };
@@ -31,6 +31,6 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         }
 
         config.metrics.look(handle.status().leader);
-        beat::next(LOOK_INTERVAL).await;
+        beat::next(POLL_INTERVAL).await;
     }
 }

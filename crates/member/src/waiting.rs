@@ -9,7 +9,7 @@
 //! in two ways. The thread is woken once per batch, not once per caller. And all callers of a batch produce their
 //! replies before any connection writes to its socket, so one write carries many replies.
 
-use crate::board::CallError;
+use crate::call_error::CallError;
 use crate::command_times::CommandTimes;
 use crate::permit::WritePermit;
 use parking_lot::Mutex;
@@ -56,18 +56,18 @@ impl Hasher for CountingHasher {
 }
 
 type Map<V> = HashMap<u64, V, BuildHasherDefault<CountingHasher>>;
-type CommandAnswer = Result<Reply, CallError>;
-type ReadAnswer = Result<(), CallError>;
-type LeaseAnswer = Result<Option<u64>, CallError>;
+type CommandResult = Result<Reply, CallError>;
+type ReadResult = Result<(), CallError>;
+type LeaseResult = Result<Option<u64>, CallError>;
 
 /// The channel to a waiting caller.
-struct Awaiting<A> {
+struct ReplyChannel<A> {
     sender: oneshot::Sender<A>,
     /// Index of the client thread on which the caller runs.
     thread: usize,
 }
 
-impl<A> Awaiting<A> {
+impl<A> ReplyChannel<A> {
     /// Creates the channel for a caller on the current thread.
     fn new() -> (Self, oneshot::Receiver<A>) {
         let (sender, receiver) = oneshot::channel();
@@ -77,7 +77,7 @@ impl<A> Awaiting<A> {
 
 /// A caller that waits for the outcome of a command.
 struct Waiter {
-    answer: Awaiting<CommandAnswer>,
+    answer: ReplyChannel<CommandResult>,
     permit: Option<WritePermit>,
     deadline_ms: u64,
 }
@@ -86,13 +86,14 @@ struct Waiter {
 struct Abandoned {
     _permit: WritePermit,
     deadline_ms: u64,
-    /// The node did not send the command in any later term. `None` until the first look.
+    /// The term in which the command was first checked, or `None` until then. The node did not send the command in any later
+    /// term.
     term: Option<u64>,
-    /// The end of the log at the first look after the deadline.
+    /// The last log index at the first check after the deadline.
     last_index: Option<u64>,
 }
 
-/// How far this member's log and store are.
+/// The progress of this member's log and store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     pub has_leader: bool,
@@ -115,14 +116,14 @@ impl Abandoned {
 #[derive(Default)]
 struct Commands {
     waiters: Map<Waiter>,
-    /// The windows of writes bound this table, because each of its commands has a permit.
+    /// The limit on writes in progress bounds this table, because each of its commands holds a permit.
     abandoned: Map<Abandoned>,
     is_stopped: bool,
 }
 
 impl Commands {
-    /// Takes a command's caller out, and keeps its permit.
-    fn abandon(&mut self, id: u64) -> Option<Awaiting<CommandAnswer>> {
+    /// Removes and returns a command's caller. The command's permit moves to `abandoned`.
+    fn abandon(&mut self, id: u64) -> Option<ReplyChannel<CommandResult>> {
         let Waiter { answer, permit, deadline_ms } = self.waiters.remove(&id)?;
         self.abandoned
             .extend(permit.map(|_permit| (id, Abandoned { _permit, deadline_ms, term: None, last_index: None })));
@@ -132,13 +133,13 @@ impl Commands {
 
 /// Linearizable reads that share one request for a read index. A number, the ticket, identifies that request.
 struct ReadGroup {
-    answers: Vec<Awaiting<ReadAnswer>>,
+    answers: Vec<ReplyChannel<ReadResult>>,
     deadline_ms: u64,
 }
 
 /// A caller that waits for the reply to a lease request.
 struct LeaseWaiter {
-    answer: Awaiting<LeaseAnswer>,
+    answer: ReplyChannel<LeaseResult>,
     deadline_ms: u64,
 }
 
@@ -157,19 +158,19 @@ struct Reads {
 
 /// An answer on its way to its caller.
 enum Delivery {
-    /// The permit ends on the caller's thread, where the next writes probably wait.
-    Command(Waiter, CommandAnswer),
-    Read(Awaiting<ReadAnswer>, ReadAnswer),
-    Lease(Awaiting<LeaseAnswer>, LeaseAnswer),
+    /// The permit is released on the caller's thread, where the next writes probably wait.
+    Command(Waiter, CommandResult),
+    Read(ReplyChannel<ReadResult>, ReadResult),
+    Lease(ReplyChannel<LeaseResult>, LeaseResult),
 }
 
 impl Delivery {
     /// Returns the index of the caller's client thread.
     fn thread(&self) -> usize {
         match self {
-            Self::Command(Waiter { answer: Awaiting { thread, .. }, .. }, _)
-            | Self::Read(Awaiting { thread, .. }, _)
-            | Self::Lease(Awaiting { thread, .. }, _) => *thread,
+            Self::Command(Waiter { answer: ReplyChannel { thread, .. }, .. }, _)
+            | Self::Read(ReplyChannel { thread, .. }, _)
+            | Self::Lease(ReplyChannel { thread, .. }, _) => *thread,
         }
     }
 }
@@ -227,12 +228,12 @@ impl Waiting {
     }
 
     /// Registers a command. Returns its id and the receiver for its outcome.
-    pub fn enter_command(
+    pub fn register_command(
         &self,
         permit: Option<WritePermit>,
         deadline_ms: u64,
-    ) -> Result<(u64, oneshot::Receiver<CommandAnswer>), CallError> {
-        let (answer, receiver) = Awaiting::new();
+    ) -> Result<(u64, oneshot::Receiver<CommandResult>), CallError> {
+        let (answer, receiver) = ReplyChannel::new();
         let mut commands = self.commands.lock();
         if commands.is_stopped {
             return Err(CallError::Refused(Refusal::Stopped));
@@ -257,7 +258,7 @@ impl Waiting {
         self.abandonment.notified().await;
     }
 
-    /// Ends the permits of the abandoned commands that are lost. Returns whether the fate of others is still open.
+    /// Releases the permits of the abandoned commands that are lost. Returns whether any with an unknown outcome are left.
     pub fn release_lost(&self, now_ms: u64, progress: Progress) -> bool {
         let abandoned = &mut self.commands.lock().abandoned;
         abandoned.retain(|_, command| !command.is_lost(now_ms, progress));
@@ -275,7 +276,7 @@ impl Waiting {
     }
 
     /// Queues the outcomes of commands for delivery. The table of commands is locked only once for all of them.
-    pub fn answer_commands(&self, answers: impl IntoIterator<Item = (u64, CommandAnswer)>) {
+    pub fn complete_commands(&self, answers: impl IntoIterator<Item = (u64, CommandResult)>) {
         let mut ready = Vec::new();
         {
             let mut commands = self.commands.lock();
@@ -286,12 +287,12 @@ impl Waiting {
                 }
             }
         }
-        self.hand_over(ready);
+        self.queue_deliveries(ready);
     }
 
     /// Appends each result to the queue of its caller's client thread. If that queue was empty, also wakes the thread's
     /// [`Self::run_delivery`] task.
-    fn hand_over(&self, mut ready: Vec<Delivery>) {
+    fn queue_deliveries(&self, mut ready: Vec<Delivery>) {
         for (thread, deliveries) in self.deliveries.iter().enumerate() {
             let needs_wake = {
                 let mut waiting = deliveries.ready.lock();
@@ -329,10 +330,10 @@ impl Waiting {
 
     /// Registers a linearizable read in this thread's open group. Returns whether the read has opened the group, and a
     /// receiver that resolves when the read may run.
-    pub fn enter_read(&self, deadline_ms: u64) -> Result<(bool, oneshot::Receiver<ReadAnswer>), CallError> {
-        let (answer, receiver) = Awaiting::new();
+    pub fn register_read(&self, deadline_ms: u64) -> Result<(bool, oneshot::Receiver<ReadResult>), CallError> {
+        let (answer, receiver) = ReplyChannel::new();
         let mut reads = self.reads.own().lock();
-        reads.ensure_room()?;
+        reads.check_capacity()?;
         reads.grouped += 1;
 
         if let Some(ticket) = reads.open {
@@ -361,32 +362,32 @@ impl Waiting {
 
     /// Queues `answer` for delivery to all reads that wait for the given read-index requests. Each ticket is the id of
     /// one request, which several reads can share.
-    pub fn answer_reads(&self, tickets: &[u64], answer: ReadAnswer) {
+    pub fn complete_reads(&self, tickets: &[u64], answer: ReadResult) {
         let mut ready = Vec::new();
         for &ticket in tickets {
             self.reads_of(ticket).lock().take_group(ticket, &mut ready);
         }
-        self.hand_over(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
+        self.queue_deliveries(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
     }
 
     /// Registers a lease renewal or TTL query. Returns its ticket (a request id) and the receiver for the reply.
-    pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseAnswer>), CallError> {
-        let (answer, receiver) = Awaiting::new();
+    pub fn register_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseResult>), CallError> {
+        let (answer, receiver) = ReplyChannel::new();
         let mut reads = self.reads.own().lock();
-        reads.ensure_room()?;
+        reads.check_capacity()?;
         let ticket = reads.new_ticket();
         reads.leases.insert(ticket, LeaseWaiter { answer, deadline_ms });
         Ok((ticket, receiver))
     }
 
     /// Queues the replies to lease requests for delivery. Each reply comes with the request id (ticket) that
-    /// [`Self::enter_lease`] returned.
-    pub fn answer_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseAnswer)>) {
+    /// [`Self::register_lease`] returned.
+    pub fn complete_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseResult)>) {
         let deliver = |(ticket, answer)| {
             let waiter = self.reads_of(ticket).lock().leases.remove(&ticket)?;
             Some(Delivery::Lease(waiter.answer, answer))
         };
-        self.hand_over(answers.into_iter().filter_map(deliver).collect());
+        self.queue_deliveries(answers.into_iter().filter_map(deliver).collect());
     }
 
     /// Removes all callers whose deadline has passed, and fails them with a timeout. Returns the earliest deadline of
@@ -426,7 +427,7 @@ impl Waiting {
             for ticket in tickets {
                 reads.take_group(ticket, &mut late);
             }
-            // Removing a lease waiter closes its channel, which `MemberHandle::ask_lease` reports as a timeout.
+            // Removing a lease waiter closes its channel, which `MemberHandle::request_lease` reports as a timeout.
             reads.leases.retain(|_, waiter| !is_late(waiter.deadline_ms));
         }
         for caller in late {
@@ -449,7 +450,7 @@ impl Waiting {
 
         for reads in self.reads.iter() {
             let tickets: Vec<u64> = reads.lock().groups.keys().copied().collect();
-            self.answer_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
+            self.complete_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
             reads.lock().leases.clear();
         }
     }
@@ -461,7 +462,7 @@ impl Reads {
         self.grouped + self.leases.len()
     }
 
-    fn ensure_room(&self) -> Result<(), CallError> {
+    fn check_capacity(&self) -> Result<(), CallError> {
         if self.waiting() < READS_MAX { Ok(()) } else { Err(CallError::Refused(Refusal::TooManyRequests)) }
     }
 
@@ -471,7 +472,7 @@ impl Reads {
     }
 
     /// Removes the reads that share the read-index request with the id `ticket`, and appends their callers to `into`.
-    fn take_group(&mut self, ticket: u64, into: &mut Vec<Awaiting<ReadAnswer>>) {
+    fn take_group(&mut self, ticket: u64, into: &mut Vec<ReplyChannel<ReadResult>>) {
         if self.open == Some(ticket) {
             self.open = None;
         }

@@ -1,13 +1,13 @@
 //! The peer port. It answers a few HTTP requests of tools, and accepts the connections of other members.
 
-use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::frame::{FrameError, FrameReader};
-use super::lane::Receiving;
+use super::handlers::{Handlers, Services};
 use super::link::{Incoming, Link};
-use super::questions::{Questions, Services};
 use super::rejection::Rejection;
 use super::release::Release;
-use super::snapshot::Compared;
+use super::responses::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
+use super::snapshot::Deduplication;
+use super::stream::StreamReader;
 use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
@@ -36,24 +36,25 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Connections to the peer port at the most, but for those that members upgraded; for a newcomer the oldest makes room.
+/// Maximum number of connections to the peer port, not counting upgraded ones. At the limit, a new connection closes the
+/// oldest.
 pub(super) const CONNECTIONS_MAX: usize = 256;
-/// How long such a connection may stay, for one request after the other.
+/// Maximum lifetime of a connection that is not upgraded, however many requests it carries.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Longest wait for a request's head.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before a message is offered again to a node that has too much to do.
+/// Pause between two attempts to post a message while the node's mailbox is full.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// Pause after a failed accept (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The paths that tell nothing of the data. Every other path is for members, and so is any path that is added later.
+/// The paths that reveal no stored data. Every other path, including any that is added later, is for members only.
 const PUBLIC_PATHS: [&str; 5] = ["/members", "/version", "/raft", "/raft/probing", "/downgrade/enabled"];
 
 /// Serves a peer listener. Runs until it is aborted.
 pub(super) async fn serve(listener: Listener, transport: Transport, services: Services) {
-    let questions = Arc::new(Questions::new(services));
-    let newcomers = Arc::new(Handshakes::with_bounds(CONNECTIONS_MAX, CONNECTION_TIMEOUT));
+    let handlers = Arc::new(Handlers::new(services));
+    let limiter = Arc::new(Handshakes::with_bounds(CONNECTIONS_MAX, CONNECTION_TIMEOUT));
     loop {
         let (connection, remote) = match listener.socket.accept().await {
             Ok(accepted) => accepted,
@@ -66,37 +67,35 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
         if settle(&connection).is_err() {
             continue;
         }
-        let (transport, questions) = (transport.clone(), questions.clone());
-        let (security, newcomers) = (listener.security.clone(), newcomers.clone());
+        let (transport, handlers) = (transport.clone(), handlers.clone());
+        let (security, limiter) = (listener.security.clone(), limiter.clone());
         tokio::spawn(async move {
             let Some(accepted) = security.accept(connection, remote).await else { return };
             let caller = transport.config().trust.caller(&accepted.stream);
-            let (caller, transport, questions) = (&caller, &transport, &*questions);
+            let (caller, transport, handlers) = (&caller, &transport, &*handlers);
             let service = service_fn(move |request: Request<Body>| async move {
-                Ok::<_, Infallible>(presented(respond(request, caller, transport, questions).await, transport))
+                Ok::<_, Infallible>(with_identity_headers(
+                    respond(request, caller, transport, handlers).await,
+                    transport,
+                ))
             });
             let serving = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIMEOUT)
                 .serve_connection(TokioIo::new(accepted.stream), service)
                 .with_upgrades();
-            // A client's broken request is its own matter.
-            let _ = newcomers.run(serving).await;
+            // An error here concerns only this client, so it is ignored.
+            let _ = limiter.run(serving).await;
         });
     }
 }
 
-/// Answers a request of a connection that this member has accepted, if its caller may ask it.
-async fn respond(
-    request: Request<Body>,
-    caller: &Caller,
-    transport: &Transport,
-    questions: &Questions,
-) -> PeerResponse {
+/// Authorizes and serves a request on a connection that this member has accepted.
+async fn respond(request: Request<Body>, caller: &Caller, transport: &Transport, handlers: &Handlers) -> PeerResponse {
     let (config, path) = (transport.config(), request.uri().path());
     if [JOIN_PATH, RECOVERY_PATH].contains(&path) {
-        // Its claim is in its body.
-        return questions.answer_newcomer(request, caller, transport).await;
+        // These requests carry their credentials in the body, so their handler authorizes them.
+        return handlers.handle_join_or_recovery(request, caller, transport).await;
     }
 
     let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
@@ -114,9 +113,9 @@ async fn respond(
         _ => Claim::Member(sender),
     };
     match config.trust.permit(caller, claim, &config.reader.cluster().members()) {
-        Ok(()) if Questions::are_at(path) => questions.answer(request, transport).await,
-        Ok(()) => answer_to(request, transport, Origin::Peer),
-        // The table no longer lists the host of a removed member, which must still learn that it is to end.
+        Ok(()) if Handlers::handles(path) => handlers.handle(request, transport).await,
+        Ok(()) => route_request(request, transport, Origin::Peer),
+        // The member table does not list the host of a removed member, but that member must still learn that it has to exit.
         Err(_) if config.reader.cluster().is_removed(from) => reject(Rejection::Removed, request.headers(), transport),
         Err(reason) => {
             log_refusal("refused a caller of the peer port that is no member", reason, request.headers(), transport);
@@ -125,43 +124,44 @@ async fn respond(
     }
 }
 
-/// Who opened the connection over which a request comes.
+/// The side that opened the connection on which a request arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Whoever sends the request.
+    /// The sender of the request opened it.
     Peer,
-    /// This member, for the peer of this id.
+    /// This member opened it as a reverse connection for the peer with this id.
     Reverse { peer: u64 },
 }
 
-/// Answers a request of a connection that this member has opened for `peer`. It has checked that peer's certificate at its URL.
-pub(super) fn answer_reversed(request: Request<Body>, transport: &Transport, peer: u64) -> PeerResponse {
-    presented(answer_to(request, transport, Origin::Reverse { peer }), transport)
+/// Serves a request on a reverse connection that this member has opened for `peer`. The peer's certificate was checked when
+/// this member connected to the peer's URL.
+pub(super) fn respond_reversed(request: Request<Body>, transport: &Transport, peer: u64) -> PeerResponse {
+    with_identity_headers(route_request(request, transport, Origin::Reverse { peer }), transport)
 }
 
-/// With the headers that say who answers.
-fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
-    let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
-    let answer =
-        with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.cluster().feature_level().0.to_string());
-    let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
-    let answer = with_header(answer, FINGERPRINT_HEADER, &format!("{:x}", transport.fingerprint()));
+/// Adds the headers that identify this member and its cluster to a response.
+fn with_identity_headers(response: PeerResponse, transport: &Transport) -> PeerResponse {
+    let response = with_header(response, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
+    let response =
+        with_header(response, CLUSTER_LEVEL_HEADER, &transport.config().reader.cluster().feature_level().0.to_string());
+    let response = with_header(response, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
+    let response = with_header(response, FINGERPRINT_HEADER, &format!("{:x}", transport.fingerprint()));
 
     let config = transport.config();
-    let answer = with_header(answer, PROCESS_HEADER, &format!("{:x}", config.process));
+    let response = with_header(response, PROCESS_HEADER, &format!("{:x}", config.process));
     let vouched = [
         (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
         (KEY_HEADER, config.keyring.as_ref().map(|keyring| keyring.public_key())),
         (LISTED_HEADER, config.trust.vouched_urls(&config.reader.cluster().members())),
     ];
-    let answer = vouched.into_iter().fold(answer, |answer, (name, value)| match value {
-        Some(value) => with_header(answer, name, &value),
-        None => answer,
+    let response = vouched.into_iter().fold(response, |response, (name, value)| match value {
+        Some(value) => with_header(response, name, &value),
+        None => response,
     });
-    with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
+    with_header(response, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
-fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> PeerResponse {
+fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) -> PeerResponse {
     let reader = &transport.config().reader;
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/members") => {
@@ -174,10 +174,10 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> P
         (&Method::POST, CONTROL_PATH) => upgrade(request, transport, origin, Purpose::Control),
         (&Method::POST, SNAPSHOT_PATH) => upgrade(request, transport, origin, Purpose::Snapshot),
         (&Method::POST, REVERSE_PATH) => upgrade(request, transport, origin, Purpose::Reverse),
-        // A member of etcd's is told why it is not heard.
+        // Tell an etcd member why its messages are refused.
         (&Method::POST, "/raft") => text(StatusCode::PRECONDITION_FAILED, "incompatible version\n"),
         (_, "/raft") => with_header(method_not_allowed(), ALLOW, "POST"),
-        // What etcd's members ask each other, and health checks ask both.
+        // etcd's members probe each other at this path, and health checks use it too.
         (_, "/raft/probing") => {
             let now = Timestamp::of(SystemTime::now()).for_line();
             json(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
@@ -191,28 +191,28 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> P
 
 #[derive(Clone, Copy)]
 enum Purpose {
-    /// The sender's messages.
+    /// The main connection for the sender's messages.
     Messages,
-    /// Those of them that must not wait behind the log.
+    /// The connection for messages that must not queue up behind log entries.
     Control,
-    /// One snapshot.
+    /// The transfer of one snapshot.
     Snapshot,
-    /// Whatever this member wants of the sender.
+    /// A reverse connection, on which this member sends its own requests to the sender.
     Reverse,
 }
 
 fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, purpose: Purpose) -> PeerResponse {
     let config = transport.config();
-    let from = match check(request.headers(), transport, origin) {
+    let from = match validate_upgrade(request.headers(), transport, origin) {
         Ok(from) => from,
         Err(rejection) => return reject(rejection, request.headers(), transport),
     };
     let process = process_of(request.headers());
     let receipts = release_of(request.headers()).receipts();
-    let says = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
-    let compared = match purpose {
-        Purpose::Messages | Purpose::Control | Purpose::Reverse => Compared::Nothing,
-        Purpose::Snapshot => Compared::as_both_can(says),
+    let has_header = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
+    let deduplication = match purpose {
+        Purpose::Messages | Purpose::Control | Purpose::Reverse => Deduplication::Nothing,
+        Purpose::Snapshot => Deduplication::negotiate(has_header),
     };
     let upgraded = hyper::upgrade::on(&mut request);
     let transport_of_task = transport.clone();
@@ -233,26 +233,28 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
                     Origin::Reverse { .. } => Incoming::Reverse,
                 };
                 let number = link.incoming_opened(incoming);
-                receive_messages(Receiving::new(stream, receipts), frames, &link, &transport_of_task).await;
+                receive_messages(StreamReader::new(stream, receipts), frames, &link, &transport_of_task).await;
                 link.incoming_lost(number);
             }
             Purpose::Control => {
                 let _open = link.control_opened();
-                receive_messages(Receiving::new(stream, receipts), frames, &link, &transport_of_task).await;
+                receive_messages(StreamReader::new(stream, receipts), frames, &link, &transport_of_task).await;
             }
-            Purpose::Snapshot => snapshot::receive(stream, frames, &link, compared, transport_of_task.config()).await,
-            Purpose::Reverse => link.offers().hold(stream, &parts.read_buf, || link.look()).await,
+            Purpose::Snapshot => {
+                snapshot::receive(stream, frames, &link, deduplication, transport_of_task.config()).await
+            }
+            Purpose::Reverse => link.offers().hold(stream, &parts.read_buf, || link.trigger_recheck()).await,
         }
     });
     match purpose {
-        Purpose::Messages => transport.replace_receiving(from, process, Task(task.abort_handle())),
-        Purpose::Control => transport.replace_controlling(from, Task(task.abort_handle())),
+        Purpose::Messages => transport.replace_main_reader(from, process, Task(task.abort_handle())),
+        Purpose::Control => transport.replace_control_reader(from, Task(task.abort_handle())),
         Purpose::Reverse => transport.replace_offer(from, Task(task.abort_handle())),
         Purpose::Snapshot => {}
     }
-    let answer = with_header(text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new()), CONNECTION, "Upgrade");
-    let answer = with_header(answer, UPGRADE, PROTOCOL);
-    compared.headers().iter().fold(answer, |answer, header| with_header(answer, *header, RUNS_DIGEST))
+    let response = with_header(text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new()), CONNECTION, "Upgrade");
+    let response = with_header(response, UPGRADE, PROTOCOL);
+    deduplication.headers().iter().fold(response, |response, header| with_header(response, *header, RUNS_DIGEST))
 }
 
 fn reject(rejection: Rejection, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {
@@ -272,7 +274,7 @@ fn hex_header(headers: &http::HeaderMap, name: &str) -> Option<u64> {
     u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }
 
-/// The sender's process; 0: an older release does not tell.
+/// Returns the id of the sender's process, or 0 for an older release that sends none.
 fn process_of(headers: &http::HeaderMap) -> u64 {
     hex_header(headers, PROCESS_HEADER).unwrap_or(0)
 }
@@ -281,7 +283,7 @@ fn release_of(headers: &http::HeaderMap) -> Release {
     Release::of(|name| headers.get(name).and_then(|value| value.to_str().ok()))
 }
 
-/// The sender's timeline. Older releases name none.
+/// Returns the sender's timeline. Older releases send none, and get the default.
 fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     let read = |text: &str| {
         let (id, index) = text.split_once('/')?;
@@ -290,8 +292,8 @@ fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     headers.get(TIMELINE_HEADER).and_then(|value| read(value.to_str().ok()?)).unwrap_or_default()
 }
 
-/// Who sends, if everything about it is right.
-fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, Rejection> {
+/// Validates an upgrade request, and registers its sender with the transport. Returns the sender's member id.
+fn validate_upgrade(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, Rejection> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let id = |name: &str| hex_header(headers, name);
     if header("upgrade") != Some(PROTOCOL) {
@@ -315,7 +317,8 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
         Some(Certainty::Unconfirmed) => return Err(Rejection::SupersededUnconfirmed),
         None => {}
     }
-    // The advice on fingerprints is for members that have not run together yet.
+    // If the fingerprints differ too and either timeline has no id yet, report the fingerprints instead (below). That error's
+    // advice is meant for members that have not run together yet.
     if !own.may_equal(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
         return Err(Rejection::TimelineMismatch);
     }
@@ -328,17 +331,17 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if release_of(headers).level < transport.config().reader.cluster().feature_level() {
         return Err(Rejection::ReleaseTooOld);
     }
-    if transport.is_doubled(from, process_of(headers)) {
+    if transport.is_duplicate_process(from, process_of(headers)) {
         return Err(Rejection::DuplicateProcess);
     }
-    if !transport.greet(from, header(URLS_HEADER).unwrap_or("")) {
+    if !transport.register_peer(from, header(URLS_HEADER).unwrap_or("")) {
         return Err(Rejection::UnknownMember);
     }
     transport.note_timeline(from, timeline);
     Ok(from)
 }
 
-async fn receive_messages(mut stream: Receiving, mut frames: FrameReader, link: &Link, transport: &Transport) {
+async fn receive_messages(mut stream: StreamReader, mut frames: FrameReader, link: &Link, transport: &Transport) {
     let from = link.peer();
     match receive_until_end(&mut stream, &mut frames, from, transport, link).await {
         Ok(()) | Err(FrameError::Io(_)) => {}
@@ -354,7 +357,7 @@ async fn receive_messages(mut stream: Receiving, mut frames: FrameReader, link: 
 }
 
 async fn receive_until_end(
-    stream: &mut Receiving,
+    stream: &mut StreamReader,
     frames: &mut FrameReader,
     from: u64,
     transport: &Transport,
@@ -366,10 +369,11 @@ async fn receive_until_end(
         let message = wire::peer_message(payload)?;
         match message.kind {
             Some(peer_message::Kind::Probe(probe)) => {
-                link.probed(probe);
+                link.handle_probe(probe);
                 continue;
             }
-            // An empty message only asks for a receipt. It must not pass for a word of the peer's node.
+            // An empty message only asks for a receipt. The node must not get it, because it would count as a message from the
+            // peer's node.
             None => continue,
             Some(_) => {}
         }
@@ -377,8 +381,8 @@ async fn receive_until_end(
             transport.config().metrics.appends_received.count(bytes);
         }
         let mailbox = &transport.config().mailbox;
-        // Not reading on is what slows the sender down.
-        while !mailbox.has_room_for_peer(bytes) {
+        // Stop reading while the mailbox is full. That puts backpressure on the sender.
+        while !mailbox.has_peer_capacity(bytes) {
             tokio::time::sleep(FULL_PAUSE).await;
         }
         mailbox.post_peer(from, message, bytes);

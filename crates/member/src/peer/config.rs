@@ -7,7 +7,7 @@ use crate::mailbox::Mailbox;
 use crate::membership::Removal;
 use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
-use crate::tasks::snapshots::SnapshotRoom;
+use crate::tasks::snapshots::SnapshotSlots;
 use quorate_net::tls::TlsDialer;
 use quorate_store::meta::timeline::TimelineId;
 use quorate_store::reader::StoreReader;
@@ -23,11 +23,11 @@ pub struct PeerConfig {
     pub member_id: u64,
     /// The timeline that this member's store and log showed when it started.
     pub first_timeline: TimelineId,
-    /// A number that no other process has.
+    /// A random id of this process.
     pub process: u64,
-    /// Where the operator says that this member is reached; may be empty.
+    /// This member's peer URLs according to its flags. The list may be empty.
     pub given_urls: Vec<String>,
-    /// Frames longer than this are refused, bytes.
+    /// Maximum length of an incoming frame, in bytes.
     pub frame_bytes_max: usize,
     /// Where messages for the node are posted.
     pub mailbox: Arc<Mailbox>,
@@ -36,7 +36,7 @@ pub struct PeerConfig {
     /// The queue of the apply thread.
     pub apply: Sender<ApplyTask>,
     /// Snapshots that are sent or received.
-    pub snapshots: Arc<SnapshotRoom>,
+    pub snapshots: Arc<SnapshotSlots>,
     /// Where traffic is counted.
     pub metrics: Arc<Metrics>,
     /// TLS for connections to peers.
@@ -45,11 +45,11 @@ pub struct PeerConfig {
     pub trust: Arc<Trust>,
     /// The keys by which members recognize each other. A member without TLS on its peer port has none.
     pub(crate) keyring: Option<Arc<Keyring>>,
-    /// Where connections between members are read and written: the node's own thread, so that a message wakes no other.
+    /// The runtime for the connections between members. It is the node's own thread, so that a message wakes no other thread.
     pub runtime: Handle,
-    /// Where snapshots are streamed, so that they keep the node from nothing.
+    /// The runtime for snapshots and other slow work that must not delay the node.
     pub bulk_runtime: Handle,
-    /// Where it is posted that others know this member as removed.
+    /// Receives the peers' reports that this member was removed or superseded.
     pub removal: Arc<Removal>,
     /// The clocks that members compare.
     pub cluster_clock: Arc<ClusterClock>,

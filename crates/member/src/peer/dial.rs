@@ -6,7 +6,7 @@ use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, FINGERPRINT_HEADER, FROM_HEADER, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER,
     PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SIGNATURE_HEADER, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
-use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
+use crate::membership::{DUPLICATE_PROCESS, REMOVED, SUPERSEDED, SUPERSEDED_UNCONFIRMED};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::client::connect::{ConnectError, classify, host_name, open};
@@ -24,36 +24,37 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Longest wait for the answer to the upgrade request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of the answer's head at the most.
-const ANSWER_BYTES_MAX: usize = 4096;
-/// What is known of a peer that checks more than TLS does: its list of revocations, and where certificates come from.
-const ENDED: &str = "the peer ended the connection as soon as hands were shaken; its log says why";
+/// Timeout for the response to the upgrade request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of the response's head, in bytes.
+const RESPONSE_BYTES_MAX: usize = 4096;
+/// The error if a peer closes the connection right after the TLS handshake. A peer does that if the certificate fails the
+/// checks that follow the handshake: the revocation list, and the address from which the certificate comes.
+const CLOSED_AFTER_HANDSHAKE: &str = "the peer ended the connection as soon as hands were shaken; its log says why";
 
-/// Why there is no connection.
+/// The reason why a connection to a peer could not be opened or upgraded.
 #[derive(Debug, Error)]
 pub(super) enum DialError {
     /// The network or TLS failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The other side answered, but does not want us.
+    /// The peer has refused the upgrade.
     #[error("{status}: {body}")]
     Rejected {
         /// The status line.
         status: String,
-        /// Its words.
+        /// The body of the response, which gives the reason.
         body: String,
     },
-    /// The other side knows that this member was removed.
+    /// The peer reports that this member was removed.
     #[error("{REMOVED}")]
     Removed,
-    /// The other side says that a recovery has replaced this member's cluster.
-    #[error("{}", if *.0 == Certainty::Certain { SUPERSEDED } else { RECOVERED_BESIDE })]
+    /// The peer reports that a recovery has replaced this member's cluster.
+    #[error("{}", if *.0 == Certainty::Certain { SUPERSEDED } else { SUPERSEDED_UNCONFIRMED })]
     Replaced(Certainty),
-    /// The other side hears from another process that is this member.
-    #[error("{DOUBLED}")]
-    Doubled,
+    /// The peer is connected to another process that runs as this member.
+    #[error("{DUPLICATE_PROCESS}")]
+    DuplicateProcess,
 }
 
 impl From<io::Error> for DialError {
@@ -63,9 +64,9 @@ impl From<io::Error> for DialError {
 }
 
 impl DialError {
-    /// Whether the member itself said it, so that no other way to it is any better.
+    /// Returns whether the refusal certainly comes from the peer itself, so that a reverse connection would be refused too.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::Removed | Self::Replaced(_) | Self::Doubled)
+        matches!(self, Self::Removed | Self::Replaced(_) | Self::DuplicateProcess)
     }
 
     /// Returns whether the peer rejected the connection because it belongs to another cluster.
@@ -80,33 +81,34 @@ pub struct Route {
     pub cluster_id: u64,
     pub from: u64,
     pub to: u64,
-    /// This process.
+    /// The id of this process.
     pub process: u64,
     /// The fingerprint of this member's store. A link outlives the first entry, which gives a new cluster its fingerprint.
     pub fingerprint: Arc<AtomicU64>,
-    /// The same for its timeline, which gets its id later.
+    /// This member's timeline. It is shared for the same reason: a new timeline gets its id after the link was created.
     pub timeline: Arc<Mutex<TimelineId>>,
     pub own_urls: OwnUrls,
     /// Shows that this member knows the cluster's token.
     pub proof: String,
-    pub references: References,
+    pub references: Attestations,
     pub(super) keyring: Option<Arc<Keyring>>,
 }
 
-/// The latest reference of each member, by id. It comes from an answer at the member's peer URL, where TLS proves the host.
-pub(super) type References = Arc<Mutex<BTreeMap<u64, Reference>>>;
+/// The latest attestation of each member, by id. It comes from a response at the member's peer URL, where TLS proves the host.
+pub(super) type Attestations = Arc<Mutex<BTreeMap<u64, Attestation>>>;
 
-/// Those for whom a member vouches. It says so in refusals, too, or neither of two members could begin.
+/// The certificate and the hosts for which a member vouches. Refusals carry an attestation too. Otherwise two members that do
+/// not trust each other yet could never connect.
 #[derive(Debug, Default)]
-pub struct Reference {
+pub struct Attestation {
     /// The digest of its `--peer-client-cert-file`, which need not name its host.
     pub(super) certificate: Option<String>,
     /// The peer URLs of its member table, which may be newer than this member's.
     pub(super) urls: Vec<String>,
 }
 
-/// Where this member is reached, as it tells those that do not know it yet: what its entry in the table says, and what its
-/// operator did.
+/// The peer URLs that this member advertises to members that may not know it yet: those in its entry in the member table, and
+/// those from its flags.
 #[derive(Clone, Debug, Default)]
 pub struct OwnUrls {
     given: Vec<String>,
@@ -120,39 +122,39 @@ impl OwnUrls {
         own
     }
 
-    /// The member's entry in the table is another one.
+    /// Updates the URLs that come from the member table.
     pub fn set(&self, table: &[String]) {
-        let more = self.given.iter().filter(|url| !table.contains(url));
-        *self.all.lock() = table.iter().chain(more).map(String::as_str).collect::<Vec<_>>().join(",");
+        let others = self.given.iter().filter(|url| !table.contains(url));
+        *self.all.lock() = table.iter().chain(others).map(String::as_str).collect::<Vec<_>>().join(",");
     }
 }
 
-/// An upgraded connection on which the peer may speak first.
+/// An upgraded connection. The peer may already have sent data on it.
 #[derive(Debug)]
 pub(super) struct Upgraded {
     pub(super) stream: Stream,
-    /// The answer's head.
+    /// The head of the response.
     pub(super) head: String,
-    /// What came behind it already.
-    pub(super) begun: Vec<u8>,
+    /// The bytes after the head that were already read.
+    pub(super) buffered: Vec<u8>,
 }
 
-/// A connection that the peer upgraded for frames. `more`: further lines of the request's head, each with its end.
+/// Connects to a peer and upgrades the connection. `extra_headers` holds further header lines, each ending in CRLF.
 pub(super) async fn dial(
     addresses: &[Address],
     path: &str,
-    more: &str,
+    extra_headers: &str,
     route: &Route,
     dialer: &TlsDialer,
 ) -> Result<Upgraded, DialError> {
     let (stream, address) = open(addresses, dialer).await?;
     let Some(keyring) = route.keyring.clone().filter(|_| address.is_encrypted()) else {
-        return upgrade(stream, Some(address), path, more, route).await;
+        return upgrade(stream, Some(address), path, extra_headers, route).await;
     };
 
     let signature = dialer.certificate().map(|own| keyring.sign(route.from, &own)).unwrap_or_default();
-    let more = format!("{SIGNATURE_HEADER}: {signature}\r\n{more}");
-    let upgraded = upgrade(stream, Some(address), path, &more, route).await?;
+    let extra_headers = format!("{SIGNATURE_HEADER}: {signature}\r\n{extra_headers}");
+    let upgraded = upgrade(stream, Some(address), path, &extra_headers, route).await?;
 
     // TLS has proven the host, and only the member `route.to` of this cluster upgrades the connection. A refusal may come from
     // another member that has taken over the address.
@@ -162,12 +164,12 @@ pub(super) async fn dial(
     Ok(upgraded)
 }
 
-/// Asks for the upgrade over an open connection. `address`: none for a connection that the peer opened.
+/// Sends the upgrade request on an open connection. `address` is `None` for a reverse connection, which the peer opened.
 pub(super) async fn upgrade(
     mut stream: Stream,
     address: Option<&Address>,
     path: &str,
-    more: &str,
+    extra_headers: &str,
     route: &Route,
 ) -> Result<Upgraded, DialError> {
     let host = address.map_or("localhost", host_name);
@@ -177,7 +179,7 @@ pub(super) async fn upgrade(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {FINGERPRINT_HEADER}: {:x}\r\n{TIMELINE_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
+         {FINGERPRINT_HEADER}: {:x}\r\n{TIMELINE_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{extra_headers}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
@@ -188,7 +190,7 @@ pub(super) async fn upgrade(
         route.fingerprint.load(Relaxed),
         if is_encrypted { route.proof.as_str() } else { "" },
     );
-    let answer = async {
+    let exchange = async {
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut head = Vec::new();
@@ -196,14 +198,16 @@ pub(super) async fn upgrade(
             if let Some(end) = head.windows(4).position(|window| window == b"\r\n\r\n") {
                 break end;
             }
-            if head.len() >= ANSWER_BYTES_MAX {
+            if head.len() >= RESPONSE_BYTES_MAX {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "an answer without end").into());
             }
-            let mut piece = [0; 512];
-            match stream.read(&mut piece).await.map_err(classify)? {
-                0 if is_encrypted && head.is_empty() => return Err(ConnectError::Handshake(ENDED.to_owned()).into()),
+            let mut chunk = [0; 512];
+            match stream.read(&mut chunk).await.map_err(classify)? {
+                0 if is_encrypted && head.is_empty() => {
+                    return Err(ConnectError::Handshake(CLOSED_AFTER_HANDSHAKE.to_owned()).into());
+                }
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                count => head.extend_from_slice(&piece[..count]),
+                count => head.extend_from_slice(&chunk[..count]),
             }
         };
         let text = String::from_utf8_lossy(&head[..end]);
@@ -213,7 +217,7 @@ pub(super) async fn upgrade(
             route
                 .references
                 .lock()
-                .insert(route.to, Reference { certificate, urls: urls.map(str::to_owned).collect() });
+                .insert(route.to, Attestation { certificate, urls: urls.map(str::to_owned).collect() });
         }
 
         let status = text.lines().next().unwrap_or_default();
@@ -223,19 +227,19 @@ pub(super) async fn upgrade(
             Some("410") => Err(DialError::Removed),
             Some("423") => Err(DialError::Replaced(Certainty::Certain)),
             Some("424") => Err(DialError::Replaced(Certainty::Unconfirmed)),
-            Some("409") => Err(DialError::Doubled),
+            Some("409") => Err(DialError::DuplicateProcess),
             _ => Err(DialError::Rejected {
                 status: status.to_owned(),
                 body: String::from_utf8_lossy(rest).trim().to_owned(),
             }),
         }
     };
-    let (head, begun) =
-        timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    Ok(Upgraded { stream, head, begun })
+    let (head, buffered) =
+        timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    Ok(Upgraded { stream, head, buffered })
 }
 
-/// Finds a header in the head of an answer.
+/// Finds a header in the head of a response.
 pub(super) fn header_in<'a>(head: &'a str, wanted: &str) -> Option<&'a str> {
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
     headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())

@@ -10,7 +10,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_recovery_rules::peer_error::PeerError;
 use std::time::Duration;
 
-/// POSTs a message to a member. Returns the reply at the first URL that gives one, or what went wrong at the last.
+/// POSTs a message to a member. Returns the reply from the first URL that gives one, or the error from the last URL.
 pub async fn post<Reply: Message + Default>(
     urls: &[String],
     path: &str,
@@ -22,21 +22,21 @@ pub async fn post<Reply: Message + Default>(
     for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
         let request = Request::post(path).body(Full::from(message.clone())).expect("a path of this program");
         failure = match ask(&address, request, dialer, timeout).await {
-            Ok(answer) if answer.status == StatusCode::OK => match Reply::decode(answer.body) {
+            Ok(response) if response.status == StatusCode::OK => match Reply::decode(response.body) {
                 Ok(reply) => return Ok(reply),
                 Err(_) => PeerError::Undecodable,
             },
-            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                PeerError::Forbidden(String::from_utf8_lossy(&answer.body).trim().to_owned())
+            Ok(response) if response.status == StatusCode::FORBIDDEN => {
+                PeerError::Forbidden(String::from_utf8_lossy(&response.body).trim().to_owned())
             }
-            Ok(answer) => PeerError::UnexpectedStatus(answer.status.to_string()),
+            Ok(response) => PeerError::UnexpectedStatus(response.status.to_string()),
             Err(error) => PeerError::Unreachable(error.to_string()),
         };
     }
     Err(failure)
 }
 
-/// GETs a path of a member over a connection that it opened for this one, as soon as there is one.
+/// Waits for a reverse connection from a peer, and sends a GET request on it.
 pub(super) async fn fetch_reversed(link: &Link, path: &str, timeout: Duration) -> Result<Fetched, FetchError> {
     let request = Request::get(path).header(http::header::HOST, "localhost").body(Full::default());
     let request = request.expect("a path of this program");

@@ -69,48 +69,52 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Creates a reader. `begun` holds the bytes that were already read from the connection.
-    pub(super) fn new(begun: &[u8], length_max: usize) -> Self {
-        Self { buffer: BytesMut::from(begun), length_max }
+    /// Creates a reader. `buffered` holds the bytes that were already read from the connection.
+    pub(super) fn new(buffered: &[u8], length_max: usize) -> Self {
+        Self { buffer: BytesMut::from(buffered), length_max }
     }
 
     /// Returns the next frame's payload, or `None` if the connection ended between frames. Cancel-safe.
     pub(super) async fn next(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Bytes>, FrameError> {
-        let Some(Header { length, checksum }) = self.arrive(from, 0).await? else { return Ok(None) };
+        let Some(Header { length, checksum }) = self.buffer_frame(from, 0).await? else { return Ok(None) };
         // Copy the payload. Log entries that are decoded from it live long, and must not keep the read buffer alive.
         let payload = Bytes::copy_from_slice(&self.buffer[..length]);
         self.buffer.advance(length);
         if crc32c::crc32c(&payload) == checksum { Ok(Some(payload)) } else { Err(FrameError::Checksum) }
     }
 
-    /// Like [`Self::next`], but neither verifies nor copies the payload. This is for pieces of a snapshot, which have
+    /// Like [`Self::next`], but neither verifies nor copies the payload. This is for chunks of a snapshot, which have
     /// checksums of their own and are dropped soon. `length_max` is the largest expected payload, for which space is
     /// reserved at once.
-    pub(super) async fn next_piece(
+    pub(super) async fn next_chunk(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         length_max: usize,
     ) -> Result<Option<Bytes>, FrameError> {
-        let Some(Header { length, .. }) = self.arrive(from, length_max).await? else { return Ok(None) };
+        let Some(Header { length, .. }) = self.buffer_frame(from, length_max).await? else { return Ok(None) };
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
-    /// Reads until the buffer holds a whole frame, then removes and returns the frame's header. `room` is the expected
+    /// Reads until the buffer holds a whole frame, then removes and returns the frame's header. `expected_bytes` is the expected
     /// size of the payload, or 0 to read in steps of [`READ_BYTES`].
-    async fn arrive(&mut self, from: &mut (impl AsyncRead + Unpin), room: usize) -> Result<Option<Header>, FrameError> {
+    async fn buffer_frame(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        expected_bytes: usize,
+    ) -> Result<Option<Header>, FrameError> {
         loop {
             if let Some(header) = self.take_header()? {
                 return Ok(Some(header));
             }
 
-            let read = if room == 0 {
+            let read = if expected_bytes == 0 {
                 self.buffer.reserve(READ_BYTES);
                 from.read_buf(&mut self.buffer).await?
             } else {
                 // Read no further than the next frame's header. Any bytes of the next payload would have to be moved
                 // when space is reserved for that payload.
                 let header = self.buffer.first_chunk::<HEADER_BYTES>();
-                let length = header.map_or(room, |header| (&header[..]).get_u32() as usize);
+                let length = header.map_or(expected_bytes, |header| (&header[..]).get_u32() as usize);
                 let missing = 2 * HEADER_BYTES + length - self.buffer.len();
                 self.buffer.reserve(missing);
                 from.read_buf(&mut (&mut self.buffer).limit(missing)).await?
@@ -167,9 +171,9 @@ mod tests {
     fn frames_survive_any_cut() {
         let payloads = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from(vec![7; 200_000])];
         let all: Vec<u8> = payloads.iter().flat_map(|payload| frame(payload)).collect();
-        for piece in [1, 7, 4096, all.len()] {
+        for chunk in [1, 7, 4096, all.len()] {
             let frames = run(async {
-                let (mut sender, mut receiver) = tokio::io::duplex(piece);
+                let (mut sender, mut receiver) = tokio::io::duplex(chunk);
                 let mut reader = FrameReader::new(&all[..3], 1 << 20);
                 let write = async {
                     sender.write_all(&all[3..]).await.expect("write");
@@ -184,7 +188,7 @@ mod tests {
                 };
                 tokio::join!(write, read).1
             });
-            assert_eq!(frames, payloads, "pieces of {piece}");
+            assert_eq!(frames, payloads, "pieces of {chunk}");
         }
     }
 
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_length_is_refused_before_room_is_made() {
+    fn an_oversized_length_is_refused_before_allocation() {
         let mut reader = FrameReader::new(&[], 1000);
         let bytes = [0xff; HEADER_BYTES];
         let result = run(async { reader.next(&mut &bytes[..]).await });

@@ -85,12 +85,12 @@ fn messages() -> Vec<PeerMessage> {
     .to_vec()
 }
 
-/// All frames of a stream that begins with `begun` bytes read before, and why it ends.
-fn read(bytes: &[u8], begun: usize) -> (Vec<Bytes>, Option<FrameError>) {
+/// All frames of a stream that begins with `buffered` bytes read before, and why it ends.
+fn read(bytes: &[u8], buffered: usize) -> (Vec<Bytes>, Option<FrameError>) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
     runtime.block_on(async {
-        let mut reader = FrameReader::new(&bytes[..begun], LENGTH_MAX);
-        let mut from = &bytes[begun..];
+        let mut reader = FrameReader::new(&bytes[..buffered], LENGTH_MAX);
+        let mut from = &bytes[buffered..];
         let mut frames = Vec::new();
         loop {
             match reader.next(&mut from).await {
@@ -119,8 +119,8 @@ fn damaged_frames_never_pass_for_others() {
     for seed in 0..5_000 {
         let mut mutator = Mutator::new(seed);
         let damaged = mutator.mutate(&stream, &stream);
-        let begun = mutator.random.below(damaged.len() as u64 + 1) as usize;
-        let (frames, error) = read(&damaged, begun);
+        let buffered = mutator.random.below(damaged.len() as u64 + 1) as usize;
+        let (frames, error) = read(&damaged, buffered);
         for frame in &frames {
             // Eight zeros are the frame of no bytes, which means nothing to anybody.
             assert!(frame.is_empty() || payloads.contains(&&frame[..]), "seed {seed}: {frame:?} was never sent");

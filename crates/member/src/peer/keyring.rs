@@ -1,6 +1,6 @@
 //! The keys by which members recognize each other at a new address.
 //!
-//! Each member has a signing key that never leaves its data directory. It names the public half in every answer on its peer port,
+//! Each member has a signing key that never leaves its data directory. It names the public half in every response on its peer port,
 //! and its peers remember that half when they have reached the member at its peer URL, as SSH remembers a host key. A member
 //! signs the certificate with which it connects. So a peer can accept a certificate for a host that no member list names, and
 //! the signature is useless with any other certificate.
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The file in the directory `member`. docs/formats.md describes it.
 const FILE: &str = "peer-keys";
 const UNFINISHED_FILE: &str = "peer-keys.new";
-/// Room for a thousand members. Later lines are not read.
+/// Maximum number of bytes that are read from the file. That is enough for a thousand members.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// The label of the line with this member's private key.
 const OWN: &str = "own";

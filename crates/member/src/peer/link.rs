@@ -1,25 +1,25 @@
-//! The link to one peer. A task keeps two outgoing connections open: the main lane for log entries and other bulk data,
-//! and the control lane for small messages.
+//! The link to one peer. A task keeps two outgoing connections open: the main stream for log entries and other bulk data,
+//! and the control stream for small messages.
 //!
-//! Heartbeats, votes, reads and lease renewals use the control lane, so that large entries on a slow network do not
-//! delay them. They fall back to the main lane while the control lane is closed. A full queue drops the oldest messages
+//! Heartbeats, votes, reads and lease renewals use the control stream, so that large entries on a slow network do not
+//! delay them. They fall back to the main stream while the control stream is closed. A full queue drops the oldest messages
 //! that their senders will repeat.
 //!
 //! Forwarded commands that were never written are returned to the node as rejected, so that it can send them elsewhere
 //! at once. Commands that a broken connection may have delivered are never returned.
 
-use super::clock::{self, ClockWatch, DriftChange, Reading};
+use super::clock::{self, DriftChange, DriftMonitor, Reading};
 use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded, dial, header_in, upgrade};
-use super::lane::{Lane, Receipts};
 use super::offers::{DIRECT_TIMEOUT, Offers};
 use super::queue::{Queued, QueuedKind};
 use super::release::{Release, TOO_OLD};
-use super::reminder::Reminder;
+use super::stream::{Receipts, StreamWriter};
+use super::warning_limiter::WarningLimiter;
 use super::{CONTROL_PATH, PROCESS_HEADER, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, MonotonicReading};
 use crate::mailbox::Mailbox;
-use crate::membership::DOUBLED;
+use crate::membership::DUPLICATE_PROCESS;
 use crate::shutdown::die;
 use parking_lot::Mutex;
 use quorate_consensus::addresses::Addresses;
@@ -45,7 +45,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// This process exits when a peer has reported for this long that another process runs as this member. One peer's word is
 /// enough, because two processes with one vote could elect two leaders. The delay is needed because, after a power loss, this
 /// member's old connections can seem alive for some seconds.
-const DOUBLED_MAX: Duration = Duration::from_secs(10);
+const DUPLICATE_PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between the probes that measure the round-trip time to the peer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between probes until the peer has reported its clock.
@@ -74,7 +74,7 @@ struct State {
     /// The peer's process that answered on the latest main connection. Releases up to 0.4.0 do not name it.
     process: Option<u64>,
     /// When the last probe, probe reply or new connection arrived from the peer.
-    heard: Option<Instant>,
+    last_seen: Option<Instant>,
     /// The latest reading of the peer's wall clock.
     clock: Option<Reading>,
 }
@@ -84,7 +84,7 @@ struct State {
 pub enum Incoming {
     /// The peer has no connection to this member.
     #[default]
-    Nowhere,
+    Disconnected,
     /// Messages arrive over a connection that the peer opened.
     Direct,
     /// Messages arrive over a reverse connection, which this member opened for the peer.
@@ -116,19 +116,19 @@ pub struct Link {
     mailbox: Arc<Mailbox>,
     counters: Arc<PeerCounters>,
     state: Mutex<State>,
-    main: Lane,
-    control: Lane,
+    main: StreamWriter,
+    control: StreamWriter,
     cluster_clock: Arc<ClusterClock>,
     /// Wakes the link's task to check at once whether the peer accepts connections.
     recheck: Notify,
-    ways: watch::Sender<Connections>,
+    connections: watch::Sender<Connections>,
     /// Idle reverse connections that the peer opened for this member to use.
     offers: Offers,
     /// The origin of the timestamps in probes.
-    begun: Instant,
-    clock: Mutex<ClockWatch>,
+    started: Instant,
+    clock: Mutex<DriftMonitor>,
     /// Rate-limits the warning about dropped messages.
-    drop_warnings: Mutex<Reminder>,
+    drop_warnings: Mutex<WarningLimiter>,
 }
 
 impl Link {
@@ -143,17 +143,17 @@ impl Link {
         Self {
             peer,
             mailbox,
-            main: Lane::new(counters.clone()),
-            control: Lane::new(counters.clone()),
+            main: StreamWriter::new(counters.clone()),
+            control: StreamWriter::new(counters.clone()),
             cluster_clock,
             counters,
             state: Mutex::new(state),
             recheck: Notify::new(),
-            ways: watch::Sender::default(),
+            connections: watch::Sender::default(),
             offers: Offers::default(),
-            begun: Instant::now(),
+            started: Instant::now(),
             clock: Mutex::default(),
-            drop_warnings: Mutex::new(Reminder::new(Duration::ZERO, DROP_WARNING_INTERVAL)),
+            drop_warnings: Mutex::new(WarningLimiter::new(Duration::ZERO, DROP_WARNING_INTERVAL)),
         }
     }
 
@@ -163,8 +163,8 @@ impl Link {
     }
 
     /// Subscribes to the state of the connections to and from the peer.
-    pub(super) fn ways(&self) -> watch::Receiver<Connections> {
-        self.ways.subscribe()
+    pub(super) fn connections(&self) -> watch::Receiver<Connections> {
+        self.connections.subscribe()
     }
 
     /// Returns the idle reverse connections that the peer opened for this member to use.
@@ -181,8 +181,8 @@ impl Link {
     pub fn send(&self, message: &PeerMessage) -> usize {
         let queued = Queued::new(message);
         let bytes = queued.framed.len();
-        let lane = if !wire::is_bulk(message) && self.control.is_open() { &self.control } else { &self.main };
-        match lane.push(queued) {
+        let writer = if !wire::is_bulk(message) && self.control.is_open() { &self.control } else { &self.main };
+        match writer.push(queued) {
             Ok(0) => {}
             Ok(dropped) => {
                 self.counters.sent_failures.add(dropped);
@@ -193,12 +193,12 @@ impl Link {
                     );
                 }
             }
-            Err(refused) => self.give_back([refused]),
+            Err(refused) => self.reject_unsent([refused]),
         }
         bytes
     }
 
-    /// Starts to send the queued messages of both lanes. Never blocks.
+    /// Starts to send the queued messages of both streams. Never blocks.
     pub fn flush(&self) {
         self.main.flush();
         self.control.flush();
@@ -207,7 +207,7 @@ impl Link {
     /// Sends periodic probes to measure the round-trip time. Runs until the future is dropped.
     async fn measure(&self) {
         for number in 1u64.. {
-            let sent_microseconds = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let sent_microseconds = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.send_probe(PeerProbe { sent_microseconds, ..PeerProbe::default() });
             // Repeat the first probes quickly. The peer's reply is lost if the peer has not connected to this member
             // yet.
@@ -223,8 +223,8 @@ impl Link {
 
     /// Handles an incoming probe. A request from the peer gets a reply. A reply updates the round-trip time and the
     /// clock readings.
-    pub fn probed(&self, probe: PeerProbe) {
-        self.state.lock().heard = Some(Instant::now());
+    pub fn handle_probe(&self, probe: PeerProbe) {
+        self.state.lock().last_seen = Some(Instant::now());
         if !probe.is_answer {
             let monotonic = self.cluster_clock.monotonic_reading(Instant::now());
             self.send_probe(PeerProbe {
@@ -234,7 +234,7 @@ impl Link {
                 monotonic_age_microseconds: u64::try_from(monotonic.age.as_micros()).unwrap_or(u64::MAX),
                 ..probe
             });
-        } else if let Some(took) = self.begun.elapsed().checked_sub(Duration::from_micros(probe.sent_microseconds)) {
+        } else if let Some(took) = self.started.elapsed().checked_sub(Duration::from_micros(probe.sent_microseconds)) {
             self.counters.round_trip_seconds.observe(took.as_secs_f64());
             self.counters.round_trips.lock().observe(took);
             if probe.unix_microseconds != 0 {
@@ -243,7 +243,7 @@ impl Link {
             if probe.monotonic_origin_microseconds != 0 {
                 let origin_ns = probe.monotonic_origin_microseconds.saturating_mul(1_000);
                 let age = Duration::from_micros(probe.monotonic_age_microseconds);
-                self.cluster_clock.follow_monotonic(Instant::now(), MonotonicReading { origin_ns, age });
+                self.cluster_clock.sync_monotonic(Instant::now(), MonotonicReading { origin_ns, age });
             }
         }
     }
@@ -270,7 +270,7 @@ impl Link {
     }
 
     /// Counts unsent messages as failures, and returns the forwarded commands among them to the node as rejected.
-    fn give_back(&self, unsent: impl IntoIterator<Item = Queued>) {
+    fn reject_unsent(&self, unsent: impl IntoIterator<Item = Queued>) {
         for queued in unsent {
             self.counters.sent_failures.increment();
             if let QueuedKind::Forward(rejected) = queued.kind {
@@ -316,71 +316,71 @@ impl Link {
 
     /// Records the addresses that the peer itself reports. The peer may have moved while this member was down, so the
     /// member table may be outdated.
-    pub fn hear_addresses(&self, addresses: Vec<Address>) {
+    pub fn set_advertised_addresses(&self, addresses: Vec<Address>) {
         self.state.lock().addresses.hear(addresses);
     }
 
     /// Records a new incoming main connection from the peer. Returns its number, for [`Self::incoming_lost`].
     pub fn incoming_opened(&self, incoming: Incoming) -> u64 {
         let mut state = self.state.lock();
-        (state.was_connected, state.heard) = (true, Some(Instant::now()));
+        (state.was_connected, state.last_seen) = (true, Some(Instant::now()));
         drop(state);
 
         let mut opened = 0;
-        self.ways.send_modify(|ways| {
-            opened = ways.number + 1;
-            (ways.incoming, ways.number) = (incoming, opened);
+        self.connections.send_modify(|connections| {
+            opened = connections.number + 1;
+            (connections.incoming, connections.number) = (incoming, opened);
         });
-        self.look();
+        self.trigger_recheck();
         opened
     }
 
     /// Makes the link's task try to connect at once, without waiting for its backoff. This is called when a connection
     /// from the peer opens or closes.
-    pub(super) fn look(&self) {
+    pub(super) fn trigger_recheck(&self) {
         self.recheck.notify_one();
     }
 
-    /// Returns whether the peer was heard recently. A live connection carries regular probes, so a silent connection is
-    /// stale even if it is still open.
+    /// Returns whether a probe or a new connection has arrived from the peer recently. A live connection carries regular
+    /// probes, so a silent connection is stale even if it is still open.
     pub fn was_heard_lately(&self) -> bool {
-        self.state.lock().heard.is_some_and(|heard| heard.elapsed() < PROBE_INTERVAL * 3 / 2)
+        self.state.lock().last_seen.is_some_and(|last_seen| last_seen.elapsed() < PROBE_INTERVAL * 3 / 2)
     }
 
     /// Records that the incoming connection with this number has closed, and triggers a check whether the peer is still
     /// running.
     pub fn incoming_lost(&self, number: u64) {
-        self.ways.send_if_modified(|ways| {
-            let is_newest = ways.number == number;
+        self.connections.send_if_modified(|connections| {
+            let is_newest = connections.number == number;
             if is_newest {
-                ways.incoming = Incoming::Nowhere;
+                connections.incoming = Incoming::Disconnected;
             }
             is_newest
         });
-        self.look();
+        self.trigger_recheck();
     }
 
     /// Counts an incoming control connection as open until the returned guard is dropped.
     pub(super) fn control_opened(&self) -> impl Drop + use<'_> {
-        self.ways.send_modify(|ways| ways.controls += 1);
+        self.connections.send_modify(|connections| connections.controls += 1);
         scopeguard::guard((), |()| {
-            self.ways.send_modify(|ways| ways.controls -= 1);
-            self.look();
+            self.connections.send_modify(|connections| connections.controls -= 1);
+            self.trigger_recheck();
         })
     }
 
     /// Returns whether the peer is certainly alive, even if its address refuses connections. The peer counts as gone
     /// only when both of its connections have closed. Otherwise a last heartbeat on the remaining connection would make
     /// the node follow it again.
-    fn is_heard(&self) -> bool {
-        let Connections { incoming, controls, .. } = *self.ways.borrow();
-        (incoming != Incoming::Nowhere || controls > 0) && self.was_heard_lately()
+    fn is_alive(&self) -> bool {
+        let Connections { incoming, controls, .. } = *self.connections.borrow();
+        (incoming != Incoming::Disconnected || controls > 0) && self.was_heard_lately()
     }
 
-    /// Reports to the node that the peer's address refuses connections, unless the peer is still heard. Each
+    /// Reports to the node that the peer's address refuses connections, unless the peer is known to be alive. Each
     /// disappearance is reported only once.
     fn report_gone(&self) {
-        if self.is_heard() {
+        if self.is_alive() {
             return;
         }
         if std::mem::take(&mut self.state.lock().was_connected) {
@@ -389,18 +389,18 @@ impl Link {
         }
     }
 
-    /// Keeps the main lane connected, and reconnects with exponential backoff. Runs until the task is aborted.
+    /// Keeps the main stream connected, and reconnects with exponential backoff. Runs until the task is aborted.
     pub async fn run(self: Arc<Self>, route: Route, config: Arc<PeerConfig>) {
         let mut backoff = BACKOFF_MIN;
         let mut last_rejection = String::new();
-        let (mut doubled_since, mut has_connected) = (None, false);
-        let mut unreachable = Reminder::new(UNREACHABLE_DELAY, UNREACHABLE_INTERVAL);
+        let (mut duplicate_since, mut has_connected) = (None, false);
+        let mut unreachable = WarningLimiter::new(UNREACHABLE_DELAY, UNREACHABLE_INTERVAL);
         loop {
             let error = match self.dial_main(&route, &config).await {
                 Ok((stream, release)) => {
                     backoff = BACKOFF_MIN;
                     last_rejection.clear();
-                    (doubled_since, has_connected) = (None, true);
+                    (duplicate_since, has_connected) = (None, true);
                     unreachable.reset();
                     self.serve(stream, release, &route, &config.dialer).await;
                     continue;
@@ -420,13 +420,13 @@ impl Link {
 
             match error {
                 DialError::Connect(ConnectError::Refused) => self.report_gone(),
-                DialError::Removed => config.removal.post(self.peer),
-                DialError::Doubled => {
-                    if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
+                DialError::Removed => config.removal.confirm(self.peer),
+                DialError::DuplicateProcess => {
+                    if duplicate_since.get_or_insert_with(Instant::now).elapsed() > DUPLICATE_PROCESS_TIMEOUT {
                         die(
                             "another process runs as this member, from a copy of its data directory: only one of the two may. To have \
                              one more member, add it and start it with an empty data directory",
-                            &format!("member {:x} does not take this one's messages: {DOUBLED}", self.peer),
+                            &format!("member {:x} does not take this one's messages: {DUPLICATE_PROCESS}", self.peer),
                         );
                     }
                 }
@@ -456,7 +456,7 @@ impl Link {
             self.state.lock().failures += 1;
             // Queued messages would only go stale without a connection. Raft repeats its messages, and the node can
             // send returned commands elsewhere.
-            self.give_back(self.main.take_unsent());
+            self.reject_unsent(self.main.take_unsent());
 
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
@@ -467,16 +467,16 @@ impl Link {
     }
 
     /// Returns an upgraded connection to the peer. It dials the peer's addresses first, and falls back to a reverse
-    /// connection that the peer opened. See [`dial()`] for `more`.
+    /// connection that the peer opened. See [`dial()`] for `extra_headers`.
     pub(super) async fn dial(
         &self,
         path: &str,
-        more: &str,
+        extra_headers: &str,
         route: &Route,
         dialer: &TlsDialer,
     ) -> Result<Upgraded, DialError> {
         let addresses = self.addresses();
-        let mut direct = pin!(dial(&addresses, path, more, route, dialer));
+        let mut direct = pin!(dial(&addresses, path, extra_headers, route, dialer));
 
         // If the network drops packets, the direct attempt hangs for a long time. So after a short delay, accept a
         // reverse connection as well.
@@ -487,7 +487,7 @@ impl Link {
         let (error, stream) = tokio::select! {
             result = &mut direct => match result {
                 // The peer is alive, so it will soon offer a reverse connection.
-                Err(error) if !error.is_final() && self.is_heard() => match self.offered().await {
+                Err(error) if !error.is_final() && self.is_alive() => match self.offered().await {
                     Some(stream) => (Some(error), stream),
                     None => return Err(error),
                 },
@@ -496,7 +496,7 @@ impl Link {
             stream = fallback => (None, stream),
         };
 
-        match (upgrade(stream, None, path, more, route).await, error) {
+        match (upgrade(stream, None, path, extra_headers, route).await, error) {
             (Ok(upgraded), error) => {
                 tracing::info!(
                     "remote-peer-id" = format!("{:x}", self.peer),
@@ -513,15 +513,15 @@ impl Link {
 
     /// Waits for a reverse connection from the peer. Returns `None` if the peer disconnects or offers none in time.
     async fn offered(&self) -> Option<Stream> {
-        let mut ways = self.ways();
+        let mut connections = self.connections();
         tokio::select! {
             stream = self.offers.take() => Some(stream),
-            _ = ways.wait_for(|ways| ways.incoming == Incoming::Nowhere) => None,
+            _ = connections.wait_for(|connections| connections.incoming == Incoming::Disconnected) => None,
             () = sleep(DIRECT_TIMEOUT) => None,
         }
     }
 
-    /// Connects the main lane. Fails if the peer's release is too old for the cluster's feature level.
+    /// Connects the main stream. Fails if the peer's release is too old for the cluster's feature level.
     async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
         let Upgraded { stream, head, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
         let release = Release::of_head(&head);
@@ -535,7 +535,7 @@ impl Link {
         Ok((stream, release))
     }
 
-    /// Sends messages over a main connection until it breaks. Meanwhile it keeps the control lane connected and probes
+    /// Sends messages over a main connection until it breaks. Meanwhile it keeps the control stream connected and probes
     /// the peer.
     async fn serve(&self, stream: Stream, release: Release, route: &Route, dialer: &TlsDialer) {
         let receipts = release.receipts();
@@ -549,7 +549,7 @@ impl Link {
         tracing::info!("peer-id" = peer, "peer became active");
         tracing::info!("remote-peer-id" = peer, "established TCP streaming connection with remote peer");
         self.counters.active.set(1);
-        self.ways.send_modify(|ways| ways.is_connected = true);
+        self.connections.send_modify(|connections| connections.is_connected = true);
 
         let (error, unsent) = tokio::select! {
             lost = self.main.pump(stream, receipts) => lost,
@@ -557,12 +557,12 @@ impl Link {
             () = self.detect_exit() => unreachable!("it has no end"),
             () = self.measure() => unreachable!("it has no end"),
         };
-        self.give_back(unsent);
+        self.reject_unsent(unsent);
 
         let error = error.to_string();
         tracing::warn!("peer-id" = peer, error, "peer became inactive (message send to peer failed)");
         tracing::warn!("remote-peer-id" = peer, error, "lost TCP streaming connection with remote peer");
-        self.ways.send_modify(|ways| ways.is_connected = false);
+        self.connections.send_modify(|connections| connections.is_connected = false);
         {
             let mut state = self.state.lock();
             (state.active_since, state.release) = (None, None);
@@ -572,7 +572,7 @@ impl Link {
         self.mailbox.post(Input::PeerLost { peer: self.peer, refused: false });
     }
 
-    /// Keeps the control lane connected. Runs until the future is dropped.
+    /// Keeps the control stream connected. Runs until the future is dropped.
     async fn keep_control(&self, route: &Route, dialer: &TlsDialer) {
         loop {
             // Drop stale control messages. Their senders repeat them.
@@ -591,9 +591,9 @@ impl Link {
     async fn detect_exit(&self) {
         loop {
             self.recheck.notified().await;
-            // Skip the check if the peer is still heard, because a connection attempt is slow on a network that drops
+            // Skip the check if the peer is known to be alive, because a connection attempt is slow on a network that drops
             // packets.
-            if !self.is_heard()
+            if !self.is_alive()
                 && let Err(ConnectError::Refused) = connect(&self.addresses()).await
             {
                 self.report_gone();
@@ -604,7 +604,7 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lane::QUEUE_FRAMES_MAX;
+    use super::super::stream::QUEUE_FRAMES_MAX;
     use super::*;
     use quorate_proto::quoratepb::RaftMessage;
     use quorate_telemetry::logging::{LogFormat, capture::lines};

@@ -5,7 +5,6 @@
 //! corrupted, or that comes from a non-member or from another cluster.
 
 mod accept;
-mod answers;
 mod clock;
 mod config;
 mod dial;
@@ -13,28 +12,29 @@ mod fetch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
+mod handlers;
 mod keyring;
-mod lane;
 mod link;
 mod offers;
-mod questions;
 mod queue;
 mod rejection;
 mod release;
-mod reminder;
+mod responses;
 mod reverse;
 mod snapshot;
+mod stream;
 mod token;
 mod transport;
 mod trust;
+mod warning_limiter;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
+pub use handlers::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
 pub(crate) use keyring::Keyring;
-pub use questions::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
 use quorate_net::listen::Listener;
 pub use release::Release;
 pub use token::Token;

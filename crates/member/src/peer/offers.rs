@@ -6,25 +6,25 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, oneshot};
 
-/// How long a member may take to connect before the other way is tried as well.
+/// How long a direct connection attempt may take before a reverse connection is tried as well.
 pub(super) const DIRECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Says that whatever follows belongs to the member that takes the connection.
+/// The byte with which the opener of a reverse connection signals that the other side may now send requests on it.
 pub(super) const READY: u8 = 1;
 
-/// Where a peer's idle connection waits to be used.
+/// Holds a peer's idle reverse connection until this member needs it.
 #[derive(Default)]
 pub(super) struct Offers {
-    /// Asks the holder of the newest connection for it.
+    /// The channel on which `take` requests the newest connection from the task that runs `hold`.
     request: Mutex<Option<oneshot::Sender<oneshot::Sender<Stream>>>>,
     arrived: Notify,
 }
 
 impl Offers {
-    /// Keeps a connection until somebody takes it or the peer closes it.
-    pub(super) async fn hold(&self, mut stream: Stream, begun: &[u8], arrived: impl FnOnce()) {
-        let is_ready = match begun {
+    /// Holds a connection until [`Self::take`] takes it or the peer closes it. Calls `arrived` when the connection is ready.
+    pub(super) async fn hold(&self, mut stream: Stream, buffered: &[u8], arrived: impl FnOnce()) {
+        let is_ready = match buffered {
             [] => matches!(stream.read_u8().await, Ok(READY)),
-            _ => begun == [READY],
+            _ => buffered == [READY],
         };
         if !is_ready {
             return;
@@ -34,14 +34,14 @@ impl Offers {
         self.arrived.notify_one();
         arrived();
         tokio::select! {
-            // If the taker has given up, the connection ends.
+            // If the caller of `take` has given up, the connection is closed.
             Ok(taker) = requested => drop(taker.send(stream)),
-            // Nothing is to be said before it is used.
+            // The peer sends nothing on an idle connection, so any result of this read ends the connection.
             _ = stream.read_u8() => {}
         }
     }
 
-    /// The peer's idle connection, as soon as there is one.
+    /// Waits for the peer's idle connection, and takes it.
     pub(super) async fn take(&self) -> Stream {
         loop {
             let request = self.request.lock().take();

@@ -1,4 +1,4 @@
-//! The bounded queue of outgoing messages for one connection to a peer. The connection itself is in `lane`.
+//! The bounded queue of outgoing messages for one connection to a peer. The connection itself is in `writer`.
 //!
 //! Messages leave in order. When the queue is full, it drops the oldest messages that Raft or lease replication will
 //! repeat. It never drops forwarded commands to make room for another message. A partly written frame is either
@@ -59,7 +59,7 @@ pub(super) struct Queue {
     pub(super) frames: VecDeque<Queued>,
     pub(super) bytes: usize,
     /// Whether the first frame is partly written. Its rest cannot be dropped, or sent on another connection.
-    is_begun: bool,
+    is_partly_written: bool,
 }
 
 impl Queue {
@@ -70,7 +70,7 @@ impl Queue {
         while self.frames.len() >= frames_max
             || (!self.frames.is_empty() && self.bytes + queued.framed.len() > bytes_max)
         {
-            let mut whole = usize::from(self.is_begun)..self.frames.len();
+            let mut whole = usize::from(self.is_partly_written)..self.frames.len();
             let is_raft = |&position: &usize| matches!(self.frames[position].kind, QueuedKind::Raft);
             let Some(oldest) = whole.find(is_raft) else { return Err(queued) };
             let dropped = self.frames.remove(oldest).expect("a position in the queue");
@@ -93,8 +93,8 @@ impl Queue {
         while written > 0
             && let Some(first) = self.frames.front_mut()
         {
-            self.is_begun = written < first.framed.len();
-            if self.is_begun {
+            self.is_partly_written = written < first.framed.len();
+            if self.is_partly_written {
                 first.framed.advance(written);
                 return;
             }
@@ -104,8 +104,8 @@ impl Queue {
     }
 
     /// Removes a partly written frame, after its connection has closed. The receiver cannot have used it.
-    pub(super) fn take_begun(&mut self) -> Option<Queued> {
-        let begun = std::mem::take(&mut self.is_begun).then(|| self.frames.pop_front())??;
+    pub(super) fn take_partial(&mut self) -> Option<Queued> {
+        let begun = std::mem::take(&mut self.is_partly_written).then(|| self.frames.pop_front())??;
         self.bytes -= begun.framed.len();
         Some(begun)
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_was_begun_is_ended_first_or_never() {
+    fn a_partly_written_frame_is_completed_first_or_discarded() {
         let mut queue = Queue::default();
         for (bytes, is_raft) in [(4, true), (6, false), (8, true)] {
             assert!(queue.push(queued(bytes, is_raft), 4, 100).is_ok());
@@ -184,10 +184,10 @@ mod tests {
         assert_eq!((queue.bytes, queue.frames.len()), (11, 2));
         assert!(queue.push(queued(1, false), 2, 100).is_ok(), "a raft message goes, not the remainder");
         assert_eq!((queue.bytes, queue.frames.len()), (4, 2));
-        let broken = queue.take_begun().map(|queued| queued.kind);
+        let broken = queue.take_partial().map(|queued| queued.kind);
         assert!(matches!(broken, Some(QueuedKind::Forward(_))), "its commands cannot have arrived");
         assert_eq!((queue.bytes, queue.frames.len()), (1, 1));
-        assert!(queue.take_begun().is_none());
+        assert!(queue.take_partial().is_none());
         assert_eq!(queue.frames.len(), 1, "what never left stays");
         queue.advance(1);
         assert_eq!((queue.bytes, queue.frames.len()), (0, 0));

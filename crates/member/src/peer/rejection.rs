@@ -1,7 +1,7 @@
 //! The reasons why a member rejects a peer's connection.
 
 use super::release::TOO_OLD;
-use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
+use crate::membership::{DUPLICATE_PROCESS, REMOVED, SUPERSEDED, SUPERSEDED_UNCONFIRMED};
 use http::StatusCode;
 use thiserror::Error;
 
@@ -28,7 +28,7 @@ pub(super) enum Rejection {
     #[error("{SUPERSEDED}")]
     Superseded,
     /// This cluster was recovered from the sender's backup, but no member of the sender's cluster took part.
-    #[error("{RECOVERED_BESIDE}")]
+    #[error("{SUPERSEDED_UNCONFIRMED}")]
     SupersededUnconfirmed,
     /// The sender comes from another bootstrap, restore or recovery. Its ids may be the same, and Raft or a repair would
     /// overwrite its data.
@@ -53,7 +53,7 @@ pub(super) enum Rejection {
     #[error("{TOO_OLD}")]
     ReleaseTooOld,
     /// Another process is connected as the same member.
-    #[error("{DOUBLED}")]
+    #[error("{DUPLICATE_PROCESS}")]
     DuplicateProcess,
     /// The sender is not in the member table, and cannot get a provisional link.
     #[error("the sender is not a member of the cluster")]

@@ -1,11 +1,11 @@
 //! The release that a peer names when a connection begins.
 
 use super::dial::header_in;
-use super::lane::Receipts;
+use super::stream::Receipts;
 use super::{LEVEL_HEADER, VERSION_HEADER};
 use quorate_store::meta::feature_level::FeatureLevel;
 
-/// Characters of a version that are kept at the most.
+/// Maximum number of characters that are kept of a peer's version.
 const VERSION_CHARS_MAX: usize = 32;
 
 /// Why a member below the cluster's feature level is refused. Its log shows this text.
@@ -17,19 +17,19 @@ pub(super) const TOO_OLD: &str = "the member's release is too old for the featur
 pub struct Release {
     /// The highest feature level that it understands.
     pub level: FeatureLevel,
-    /// For example "0.2.0"; empty if it does not say.
+    /// The version, for example "0.2.0". It is empty if the peer sends none.
     pub version: String,
 }
 
 impl Release {
-    /// Reads the headers of a request or an answer.
+    /// Reads the headers of a request or a response.
     pub(super) fn of<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Self {
         let level = header(LEVEL_HEADER).and_then(|text| text.parse().ok()).map_or(FeatureLevel::BASE, FeatureLevel);
         let version = header(VERSION_HEADER).unwrap_or_default().chars().filter(char::is_ascii_graphic);
         Self { level, version: version.take(VERSION_CHARS_MAX).collect() }
     }
 
-    /// Reads the head of an answer.
+    /// Reads the head of a response.
     pub(super) fn of_head(head: &str) -> Self {
         Self::of(|wanted| header_in(head, wanted))
     }

@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Pause after an offer that failed; it doubles up to the other. Older releases take none.
+/// Pause after a failed offer. It doubles up to `RETRY_PAUSE_MAX`, because older releases refuse every offer.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long a connection may stay after its first request, unless that upgraded it.
@@ -28,15 +28,17 @@ const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens connections for a peer that does not connect to this member by itself. Runs until it is aborted.
 pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
-    let mut ways = link.ways();
+    let mut connections = link.connections();
     let mut pause = RETRY_PAUSE;
     let mut was_used = false;
     loop {
-        if ways.wait_for(Connections::needs_reverse).await.is_err() {
+        if connections.wait_for(Connections::needs_reverse).await.is_err() {
             return;
         }
-        // At first it may just be about to connect.
-        if !was_used && timeout(DIRECT_TIMEOUT, ways.wait_for(|ways| !ways.needs_reverse())).await.is_ok() {
+        // Before the first offer, give the peer time to connect by itself.
+        if !was_used
+            && timeout(DIRECT_TIMEOUT, connections.wait_for(|connections| !connections.needs_reverse())).await.is_ok()
+        {
             continue;
         }
         tokio::select! {
@@ -54,12 +56,13 @@ pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
                     }
                 }
             } => {}
-            _ = ways.wait_for(|ways| !ways.needs_reverse()) => (was_used, pause) = (false, RETRY_PAUSE),
+            _ = connections.wait_for(|connections| !connections.needs_reverse()) => (was_used, pause) = (false, RETRY_PAUSE),
         }
     }
 }
 
-/// Opens one connection and serves what comes over it. Returns with the first request, or when the peer closed it unused.
+/// Opens one reverse connection and serves its requests. Returns `true` when the first request arrives, or `false` if the peer
+/// closes the connection unused.
 async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError> {
     let (peer, dialer) = (link.peer(), &transport.config().dialer);
     let mut stream = dial(&link.addresses(), REVERSE_PATH, "", &transport.route(peer), dialer).await?.stream;
@@ -73,11 +76,11 @@ async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError
         let (transport, used) = (transport.clone(), used.clone());
         move |request| {
             used.notify_one();
-            let response = accept::answer_reversed(request, &transport, peer);
+            let response = accept::respond_reversed(request, &transport, peer);
             async move { Ok::<_, Infallible>(response) }
         }
     });
-    // The first request may take as long as it likes.
+    // The connection is idle until the peer needs it, so the first request has no timeout.
     let mut serving = Box::pin(
         hyper::server::conn::http1::Builder::new()
             .header_read_timeout(None)
@@ -90,7 +93,7 @@ async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError
             tokio::spawn(timeout(SERVING_TIMEOUT, serving));
             Ok(true)
         }
-        // Either the peer closed it, or all was done at once.
+        // Either the peer closed the connection unused, or its request was served completely within one poll.
         _ = &mut serving => Ok(used.notified().now_or_never().is_some()),
     }
 }

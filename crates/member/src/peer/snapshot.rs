@@ -1,4 +1,4 @@
-//! Transfers a snapshot between two members. The sender writes the Raft message, the store's stream in pieces, and an empty
+//! Transfers a snapshot between two members. The sender writes the Raft message, the store's stream in chunks, and an empty
 //! frame. The receiver answers with one byte when everything is durable.
 //!
 //! If both releases support it, the sender first offers its sealed segments, and the receiver lists the data that it already
@@ -34,28 +34,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
 
-/// Longest wait for the next piece from the other member.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for which the receiver may neither read nor send a sign of life.
+/// Longest wait for the next chunk from the other member.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time for which the receiver may neither read nor send a keepalive.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for an answer of the receiver.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pieces read ahead of the disk or the network at the most.
-const PIECES_AHEAD_MAX: usize = 16;
-/// Segments that are whole and wait for their sync at the most, besides the one that is being synced.
+/// Maximum number of chunks that are buffered between the disk and the network.
+const CHUNKS_AHEAD_MAX: usize = 16;
+/// Maximum number of complete segments that wait for their sync, besides the one that is being synced.
 const SEGMENTS_UNSETTLED_MAX: usize = 1;
-/// What is left of a thread that ended without an answer.
+/// The error if a helper thread ends without a result.
 const PANICKED: &str = "a thread panicked";
-const UNKNOWN_ANSWER: &str = "an unknown answer";
-/// What the receiver says in the end.
+const UNKNOWN_REPLY: &str = "an unknown answer";
+/// The byte with which the receiver confirms that the snapshot is durable.
 const DELIVERED: u8 = 1;
-/// The receiver's sign of life until then. A few bytes of the stream can stand for minutes of work, during which it reads nothing:
-/// it indexes the keys of each segment that was left out, and verifies each compressed one.
-const AT_WORK: u8 = 2;
-/// The time between two signs of life.
-const AT_WORK_INTERVAL: Duration = Duration::from_secs(5);
-/// Frames of what the receiver has are no longer than this, bytes.
-const OWN_BYTES_MAX: usize = 4 << 20;
+/// The receiver's keepalive byte. A few bytes of the stream can stand for minutes of work, during which the receiver reads
+/// nothing: it indexes the keys of each segment that was left out, and verifies each compressed one.
+const KEEPALIVE: u8 = 2;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum length of a frame in which the receiver lists the data that it has, in bytes.
+const KNOWN_FRAME_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Error)]
 pub(super) enum SnapshotError {
@@ -73,28 +72,28 @@ pub(super) enum SnapshotError {
     TooSlow(#[from] tokio::time::error::Elapsed),
 }
 
-/// What a sender leaves out, since the receiver tells that it has it.
+/// The kind of data that the sender leaves out if the receiver already has it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Compared {
-    /// Nothing: one of the two is of an older release.
+pub(super) enum Deduplication {
+    /// Everything is sent, because one of the two members runs an older release.
     Nothing,
-    /// Runs of records.
+    /// Runs of records are left out.
     Runs,
-    /// Those, and whole segments.
+    /// Runs of records and whole segments are left out.
     Segments,
 }
 
-impl Compared {
-    /// What both sides know; `says`: whether the other one said so with this header.
-    pub(super) fn as_both_can(says: impl Fn(&str) -> bool) -> Self {
-        match (says(RUNS_HEADER), says(SEGMENTS_HEADER)) {
+impl Deduplication {
+    /// Returns the best mode that both members support. `has_header` says whether the other member sent a given header.
+    pub(super) fn negotiate(has_header: impl Fn(&str) -> bool) -> Self {
+        match (has_header(RUNS_HEADER), has_header(SEGMENTS_HEADER)) {
             (false, _) => Self::Nothing,
             (true, false) => Self::Runs,
             (true, true) => Self::Segments,
         }
     }
 
-    /// What says so.
+    /// Returns the headers that announce support for this mode.
     pub(super) fn headers(self) -> &'static [&'static str] {
         match self {
             Self::Nothing => &[],
@@ -104,7 +103,7 @@ impl Compared {
     }
 }
 
-/// Sends a snapshot; answers how many bytes it had.
+/// Sends a snapshot, and returns the number of bytes sent.
 pub(super) async fn send(
     link: &Link,
     route: &Route,
@@ -113,31 +112,31 @@ pub(super) async fn send(
     built: Arc<BuiltSnapshot>,
 ) -> Result<u64, SnapshotError> {
     let line = |header: &str| format!("{header}: {RUNS_DIGEST}\r\n");
-    let asks: String = Compared::Segments.headers().iter().map(|header| line(header)).collect();
-    let Upgraded { mut stream, head, begun } = link.dial(SNAPSHOT_PATH, &asks, route, dialer).await?;
+    let extra_headers: String = Deduplication::Segments.headers().iter().map(|header| line(header)).collect();
+    let Upgraded { mut stream, head, buffered } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
     allow_pauses(&stream)?;
-    let compared = Compared::as_both_can(|header| {
+    let deduplication = Deduplication::negotiate(|header| {
         let expected = line(header);
         head.lines().any(|answered| answered.eq_ignore_ascii_case(expected.trim_end()))
     });
     stream.write_all(&frame_message(message)).await?;
-    if compared == Compared::Segments {
+    if deduplication == Deduplication::Segments {
         stream.write_all(&frame(&offer(&built.checkpoint))).await?;
     }
     stream.flush().await?;
-    let known = if compared == Compared::Nothing { None } else { hear_known(&mut stream, &begun).await? };
-    let (pieces, read) = mpsc::channel(PIECES_AHEAD_MAX);
+    let known = if deduplication == Deduplication::Nothing { None } else { read_known(&mut stream, &buffered).await? };
+    let (chunks, read) = mpsc::channel(CHUNKS_AHEAD_MAX);
     // The network thread must not wait for the disk. The reading thread exits when the channel is closed.
     let _reading = spawn_low_priority("snapshot-send", move || {
         let mut source = match built.source() {
             Ok(source) => source.without(known),
             Err(error) => {
-                let _ = pieces.blocking_send(Err(error));
+                let _ = chunks.blocking_send(Err(error));
                 return;
             }
         };
-        while let Some(piece) = next_piece(&mut source) {
-            if pieces.blocking_send(piece).is_err() {
+        while let Some(chunk) = next_chunk(&mut source) {
+            if chunks.blocking_send(chunk).is_err() {
                 return;
             }
         }
@@ -145,37 +144,37 @@ pub(super) async fn send(
     deliver(stream, read).await
 }
 
-/// Writes the pieces with their checksums, and waits until the receiver has made them durable. Returns the number of bytes.
+/// Writes the chunks with their checksums, and waits until the receiver has made them durable. Returns the number of bytes.
 async fn deliver(
     stream: impl AsyncRead + AsyncWrite,
-    mut pieces: mpsc::Receiver<Result<(Bytes, u32), DiskError>>,
+    mut chunks: mpsc::Receiver<Result<(Bytes, u32), DiskError>>,
 ) -> Result<u64, SnapshotError> {
     let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let mut bytes = 0;
-    while let Some(piece) = pieces.recv().await {
-        let (piece, checksum) = piece?;
-        bytes += piece.len() as u64;
+    while let Some(chunk) = chunks.recv().await {
+        let (chunk, checksum) = chunk?;
+        bytes += chunk.len() as u64;
         let writing = async {
-            // Two writes spare a copy of the piece.
-            outgoing.write_all(&header(&piece, checksum)).await?;
-            outgoing.write_all(&piece).await
+            // Two writes spare a copy of the chunk.
+            outgoing.write_all(&header(&chunk, checksum)).await?;
+            outgoing.write_all(&chunk).await
         };
-        while_at_work(&mut incoming, writing).await?;
+        write_while_alive(&mut incoming, writing).await?;
     }
-    while_at_work(&mut incoming, outgoing.write_all(&frame(&[]))).await?;
-    while_at_work(&mut incoming, outgoing.flush()).await?;
+    write_while_alive(&mut incoming, outgoing.write_all(&frame(&[]))).await?;
+    write_while_alive(&mut incoming, outgoing.flush()).await?;
 
     loop {
         match timeout(DURABLE_TIMEOUT, incoming.read_u8()).await?? {
             DELIVERED => return Ok(bytes),
-            AT_WORK => {}
-            _ => return Err(SnapshotError::Protocol(UNKNOWN_ANSWER)),
+            KEEPALIVE => {}
+            _ => return Err(SnapshotError::Protocol(UNKNOWN_REPLY)),
         }
     }
 }
 
-/// Waits for a write for as long as the receiver sends signs of life.
-async fn while_at_work(
+/// Waits for a write for as long as the receiver sends keepalives.
+async fn write_while_alive(
     receiver: &mut (impl AsyncRead + Unpin),
     writing: impl Future<Output = io::Result<()>>,
 ) -> Result<(), SnapshotError> {
@@ -186,59 +185,58 @@ async fn while_at_work(
             biased;
             written = &mut writing => return Ok(written?),
             sign = timeout(PAUSE_TIMEOUT, receiver.read_u8()) => {
-                if sign?? != AT_WORK {
-                    return Err(SnapshotError::Protocol(UNKNOWN_ANSWER));
+                if sign?? != KEEPALIVE {
+                    return Err(SnapshotError::Protocol(UNKNOWN_REPLY));
                 }
             }
         }
     }
 }
 
-/// Reads the list of what the receiver has.
-async fn hear_known(stream: &mut Stream, begun: &[u8]) -> Result<Option<Known>, SnapshotError> {
-    let mut frames = FrameReader::new(begun, OWN_BYTES_MAX);
+/// Reads the list of the data that the receiver already has.
+async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<Known>, SnapshotError> {
+    let mut frames = FrameReader::new(buffered, KNOWN_FRAME_BYTES_MAX);
     let mut known = Known::default();
     loop {
-        let Some(piece) = timeout(DURABLE_TIMEOUT, frames.next(stream)).await?? else {
+        let Some(chunk) = timeout(DURABLE_TIMEOUT, frames.next(stream)).await?? else {
             return Err(SnapshotError::Protocol("the receiver is gone"));
         };
-        if piece.is_empty() {
+        if chunk.is_empty() {
             return Ok(known.finish());
         }
-        known.take(&piece).map_err(|_| SnapshotError::Protocol("the receiver tells what it has in an unknown way"))?;
+        known.take(&chunk).map_err(|_| SnapshotError::Protocol("the receiver tells what it has in an unknown way"))?;
     }
 }
 
-/// With its checksum, which costs nothing here.
-fn next_piece(source: &mut SnapshotSource) -> Option<Result<(Bytes, u32), DiskError>> {
+/// Returns the next chunk of the snapshot and its checksum, which the source already knows.
+fn next_chunk(source: &mut SnapshotSource) -> Option<Result<(Bytes, u32), DiskError>> {
     loop {
         match source.next() {
             // An empty frame would end the stream.
-            Ok(Some(piece)) if piece.is_empty() => {}
-            Ok(piece) => return piece.map(|piece| Ok((piece, source.piece_checksum()))),
+            Ok(Some(chunk)) if chunk.is_empty() => {}
+            Ok(chunk) => return chunk.map(|chunk| Ok((chunk, source.piece_checksum()))),
             Err(error) => return Some(Err(error)),
         }
     }
 }
 
-/// Takes a snapshot, and tells the node when it is whole and durable.
-/// `compared`: what the sender leaves out when it is told that this member has it.
+/// Receives a snapshot, and reports it to the node when it is complete and durable.
 pub(super) async fn receive(
     mut stream: Stream,
     frames: FrameReader,
     link: &Link,
-    compared: Compared,
+    deduplication: Deduplication,
     config: &PeerConfig,
 ) {
     let from = link.peer();
     tracing::info!("remote-snapshot-sender-id" = format!("{from:x}"), "receiving database snapshot");
     let transfer = link.counters().snapshots_received.begin();
-    match receive_whole(&mut stream, frames, from, compared, config).await {
+    match receive_and_save(&mut stream, frames, from, deduplication, config).await {
         Ok(message) => {
             config.metrics.counts.snapshot_saved_seconds.observe(transfer.succeeded().as_secs_f64());
             tracing::info!("remote-peer-id" = format!("{from:x}"), "received and saved database snapshot");
             config.mailbox.post(Input::SnapshotArrived { message });
-            // The sender asks again if it does not hear this.
+            // If this confirmation is lost, the sender tries again.
             if stream.write_u8(DELIVERED).await.is_ok() {
                 let _ = stream.flush().await;
             }
@@ -251,15 +249,15 @@ pub(super) async fn receive(
     }
 }
 
-async fn receive_whole(
+async fn receive_and_save(
     stream: &mut Stream,
     mut frames: FrameReader,
     from: u64,
-    compared: Compared,
+    deduplication: Deduplication,
     config: &PeerConfig,
 ) -> Result<RaftMessage, SnapshotError> {
     let ended = || SnapshotError::Protocol("the stream ended early");
-    let first = timeout(PIECE_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?;
+    let first = timeout(CHUNK_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?;
     let message = wire::snapshot_message(first).map_err(FrameError::from)?;
     let Some(index) = message.snapshot.as_ref().map(|snapshot| snapshot.index) else {
         return Err(SnapshotError::Protocol("no snapshot in its message"));
@@ -267,9 +265,9 @@ async fn receive_whole(
     if message.from != from || message.to != config.member_id {
         return Err(SnapshotError::Protocol("a message between others"));
     }
-    let offered = match compared {
-        Compared::Nothing | Compared::Runs => Bytes::new(),
-        Compared::Segments => timeout(PIECE_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?,
+    let offered = match deduplication {
+        Deduplication::Nothing | Deduplication::Runs => Bytes::new(),
+        Deduplication::Segments => timeout(CHUNK_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?,
     };
     let Some(receiving) = config.snapshots.begin_receiving() else {
         return Err(SnapshotError::Protocol("another snapshot is arriving"));
@@ -280,31 +278,31 @@ async fn receive_whole(
         .try_send(ApplyTask::AtOnce(StoreWork::Receive(answer)))
         .map_err(|_| SnapshotError::Protocol("the store is busy"))?;
     let mut sink = sink.await.map_err(|_| SnapshotError::Protocol("the store is stopping"))??;
-    if compared != Compared::Nothing {
-        sink = list_own(stream, sink, offered).await?;
+    if deduplication != Deduplication::Nothing {
+        sink = send_known(stream, sink, offered).await?;
     }
-    let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
+    let (chunks, arrived) = mpsc::channel::<Bytes>(CHUNKS_AHEAD_MAX);
     let (metrics, progress) = (config.metrics.clone(), Arc::new(Notify::new()));
     let reported = progress.clone();
     // The thread may still run after a transfer has failed. It holds the guard, so that its files are not deleted under it.
-    let write = move || (write_whole(arrived, sink, &metrics, &reported), receiving);
+    let write = move || (write_snapshot(arrived, sink, &metrics, &reported), receiving);
     let writing = spawn_low_priority("snapshot-write", write)?;
 
     let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let transfer = async {
         loop {
-            // Those of other versions may be larger.
-            let piece = timeout(PIECE_TIMEOUT, frames.next_piece(&mut incoming, PIECE_BYTES_MAX)).await??;
-            let piece = piece.ok_or_else(ended)?;
-            let is_last = piece.is_empty();
-            if pieces.send(piece).await.is_err() || is_last {
+            // `PIECE_BYTES_MAX` only sizes the buffer. Other releases may send larger chunks.
+            let chunk = timeout(CHUNK_TIMEOUT, frames.next_chunk(&mut incoming, PIECE_BYTES_MAX)).await??;
+            let chunk = chunk.ok_or_else(ended)?;
+            let is_last = chunk.is_empty();
+            if chunks.send(chunk).await.is_err() || is_last {
                 return Ok::<_, SnapshotError>(writing.await);
             }
         }
     };
     let written = tokio::select! {
         written = transfer => written?,
-        Err(error) = show_life(&mut outgoing, &progress), if compared != Compared::Nothing => return Err(error.into()),
+        Err(error) = send_keepalives(&mut outgoing, &progress), if deduplication != Deduplication::Nothing => return Err(error.into()),
     };
 
     let (received, receiving) = written.map_err(|_| SnapshotError::Protocol(PANICKED))?;
@@ -317,20 +315,20 @@ async fn receive_whole(
     Ok(message)
 }
 
-/// Tells the sender at intervals that the receiver is at work, until the connection fails. A receiver whose disk hangs falls silent,
-/// so that the sender does not keep the snapshot's files for ever.
-async fn show_life(sender: &mut (impl AsyncWrite + Unpin), progress: &Notify) -> io::Result<Infallible> {
+/// Sends keepalives while the receiver makes progress, until the connection fails. A receiver whose disk hangs sends none, so
+/// that the sender does not keep the snapshot's files forever.
+async fn send_keepalives(sender: &mut (impl AsyncWrite + Unpin), progress: &Notify) -> io::Result<Infallible> {
     loop {
-        tokio::time::sleep(AT_WORK_INTERVAL).await;
+        tokio::time::sleep(KEEPALIVE_INTERVAL).await;
         progress.notified().await;
-        sender.write_u8(AT_WORK).await?;
+        sender.write_u8(KEEPALIVE).await?;
         sender.flush().await?;
     }
 }
 
-/// Writes what arrives; `None`: the stream broke off. A thread of its own syncs and verifies the segments that are whole, so
-/// that neither the disk nor the network waits for the other.
-fn write_whole(
+/// Writes the incoming chunks to disk. Returns `None` if the stream broke off. A separate thread syncs and verifies the
+/// complete segments, so that neither the disk nor the network waits for the other.
+fn write_snapshot(
     mut arrived: mpsc::Receiver<Bytes>,
     mut sink: SnapshotSink,
     metrics: &Metrics,
@@ -340,7 +338,7 @@ fn write_whole(
     let (written, settled, ended) = thread::scope(|scope| {
         let settling =
             scope.spawn(move || unsettled.into_iter().inspect(|_| progress.notify_one()).try_for_each(Arrived::settle));
-        let written = write_pieces(&mut arrived, &mut sink, whole, metrics, progress);
+        let written = write_chunks(&mut arrived, &mut sink, whole, metrics, progress);
         let ended = Instant::now();
         (written, settling.join().unwrap_or_else(|panic| resume_unwind(panic)), ended)
     });
@@ -355,19 +353,19 @@ fn write_whole(
 }
 
 /// Returns whether the stream came to its end. Stops early if the transfer has failed, or a segment could not be settled.
-fn write_pieces(
+fn write_chunks(
     arrived: &mut mpsc::Receiver<Bytes>,
     sink: &mut SnapshotSink,
     whole: SyncSender<Arrived>,
     metrics: &Metrics,
     progress: &Notify,
 ) -> Result<bool, DiskError> {
-    while let Some(piece) = arrived.blocking_recv().filter(|_| !arrived.is_closed()) {
-        if piece.is_empty() {
+    while let Some(chunk) = arrived.blocking_recv().filter(|_| !arrived.is_closed()) {
+        if chunk.is_empty() {
             return Ok(true);
         }
-        metrics.repair.snapshot_bytes.add(piece.len() as u64);
-        sink.write(&piece)?;
+        metrics.repair.snapshot_bytes.add(chunk.len() as u64);
+        sink.write(&chunk)?;
         progress.notify_one();
         if sink.take_arrived().into_iter().any(|segment| whole.send(segment).is_err()) {
             break;
@@ -376,15 +374,19 @@ fn write_pieces(
     Ok(false)
 }
 
-/// Reads what this member has, and tells the sender. `offered`: the sender's whole segments.
-async fn list_own(stream: &mut Stream, mut sink: SnapshotSink, offered: Bytes) -> Result<SnapshotSink, SnapshotError> {
-    let (pieces, mut read) = mpsc::channel::<Vec<u8>>(PIECES_AHEAD_MAX);
+/// Sends the list of the data that this member already has. `offered` lists the sender's sealed segments.
+async fn send_known(
+    stream: &mut Stream,
+    mut sink: SnapshotSink,
+    offered: Bytes,
+) -> Result<SnapshotSink, SnapshotError> {
+    let (chunks, mut read) = mpsc::channel::<Vec<u8>>(CHUNKS_AHEAD_MAX);
     let reading = spawn_low_priority("snapshot-own", move || {
-        sink.list_own(&offered, &mut |piece| pieces.blocking_send(piece).is_ok());
+        sink.list_own(&offered, &mut |chunk| chunks.blocking_send(chunk).is_ok());
         sink
     })?;
-    while let Some(piece) = read.recv().await {
-        timeout(PIECE_TIMEOUT, stream.write_all(&frame(&piece))).await??;
+    while let Some(chunk) = read.recv().await {
+        timeout(CHUNK_TIMEOUT, stream.write_all(&frame(&chunk))).await??;
         stream.flush().await?;
     }
     let sink = reading.await.map_err(|_| SnapshotError::Protocol(PANICKED))?;
@@ -399,15 +401,15 @@ mod tests {
     use tokio::io::duplex;
     use tokio::time::{Instant, sleep};
 
-    const PIECE: &[u8] = &[7; 4096];
+    const CHUNK: &[u8] = &[7; 4096];
     const WORK: Duration = Duration::from_secs(600);
 
-    /// Sends one piece to a receiver that reads nothing for `WORK`, and makes progress during the first part of that time.
+    /// Sends one chunk to a receiver that reads nothing for `WORK`, and makes progress during the first part of that time.
     async fn deliver_to_a_busy_receiver(progresses_for: Duration) -> (Result<u64, SnapshotError>, Duration) {
-        let (near, far) = duplex(PIECE.len() / 4);
-        let (pieces, read) = mpsc::channel(1);
-        pieces.send(Ok((PIECE.into(), crc32c::crc32c(PIECE)))).await.unwrap();
-        drop(pieces);
+        let (near, far) = duplex(CHUNK.len() / 4);
+        let (chunks, read) = mpsc::channel(1);
+        chunks.send(Ok((CHUNK.into(), crc32c::crc32c(CHUNK)))).await.unwrap();
+        drop(chunks);
 
         let began = Instant::now();
         tokio::spawn(async move {
@@ -418,11 +420,11 @@ mod tests {
                     progress.notify_one();
                 }
                 sleep(WORK - progresses_for).await;
-                incoming.read_exact(&mut vec![0; frame(PIECE).len() + frame(&[]).len()]).await.unwrap();
+                incoming.read_exact(&mut vec![0; frame(CHUNK).len() + frame(&[]).len()]).await.unwrap();
             };
             tokio::select! {
                 () = working => outgoing.write_u8(DELIVERED).await.unwrap(),
-                _ = show_life(&mut outgoing, &progress) => {}
+                _ = send_keepalives(&mut outgoing, &progress) => {}
             }
         });
         (deliver(near, read).await, began.elapsed())
@@ -431,7 +433,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_sender_waits_for_as_long_as_the_receiver_makes_progress() {
         let (delivered, took) = deliver_to_a_busy_receiver(WORK).await;
-        assert_eq!((delivered.unwrap(), took), (PIECE.len() as u64, WORK));
+        assert_eq!((delivered.unwrap(), took), (CHUNK.len() as u64, WORK));
     }
 
     #[tokio::test(start_paused = true)]

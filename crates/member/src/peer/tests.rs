@@ -1,4 +1,4 @@
-//! The transport over real sockets: two members that talk, strangers that are refused, garbage that ends a connection.
+//! Tests the transport over real sockets: messages between two members, refusal of non-members, and malformed input.
 
 use super::accept;
 use super::accept::serve;
@@ -6,8 +6,8 @@ use super::dial::{DialError, Route, dial};
 use super::frame::frame;
 use super::link::Link;
 use super::{PeerConfig, Promotion, STREAM_PATH, Transport, Trust};
-use crate::mailbox::{Mailbox, Turn};
-use crate::tasks::snapshots::SnapshotRoom;
+use crate::mailbox::{InputBatch, Mailbox};
+use crate::tasks::snapshots::SnapshotSlots;
 use quorate_consensus::api::Input;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
@@ -81,7 +81,7 @@ async fn peer_with(id: u64, tls: &TlsSettings) -> Peer {
     peer_given(id, tls, |_| Vec::new()).await
 }
 
-/// `given`: the URLs that the operator gives it, made of the one at which it listens.
+/// `given` derives the URLs in the member's flags from the URL at which it listens.
 async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<String>) -> Peer {
     let listener = listener("127.0.0.1:0", tls).await;
     let scheme = if tls.is_empty() { "http" } else { "https" };
@@ -104,7 +104,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
         mailbox: mailbox.clone(),
         reader: store.reader(),
         apply: crate::tasks::queue::bounded(1).0,
-        snapshots: Arc::new(SnapshotRoom::default()),
+        snapshots: Arc::new(SnapshotSlots::default()),
         metrics: Arc::new(Metrics::new()),
         dialer: Arc::new(TlsDialer::new(tls, Protocol::Http1).expect("TLS")),
         runtime: tokio::runtime::Handle::current(),
@@ -124,7 +124,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     Peer { id, url, mailbox, transport, serving }
 }
 
-/// Knows the learner 7, and only with a token.
+/// Returns a handler that promotes only the learner 7, and only for a request with a token.
 fn promotion() -> Promotion {
     Arc::new(|id, headers| {
         let outcome = match (id, headers.get("authorization")) {
@@ -145,17 +145,17 @@ fn run(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(test);
 }
 
-/// Collects what `wanted` makes of inputs until there are `count`.
+/// Applies `wanted` to the mailbox's inputs until it has returned `count` results.
 async fn collect<T>(mailbox: &Mailbox, count: usize, wanted: impl Fn(Input) -> Option<T>) -> Vec<T> {
     let deadline = Instant::now() + DEADLINE;
-    let mut turn = Turn::default();
+    let mut batch = InputBatch::default();
     let mut found = Vec::new();
     while found.len() < count {
         assert!(Instant::now() < deadline, "only {} of {count} came in time", found.len());
         tokio::time::sleep(Duration::from_millis(1)).await;
-        turn.clear();
-        mailbox.take(&mut turn);
-        found.extend(turn.inputs.drain(..).filter_map(&wanted));
+        batch.clear();
+        mailbox.take(&mut batch);
+        found.extend(batch.inputs.drain(..).filter_map(&wanted));
     }
     found
 }
@@ -179,9 +179,9 @@ async fn wait_until_connected(one: &Peer, two: &Peer) {
         let deadline = Instant::now() + DEADLINE;
         loop {
             from.say(to.id, &raft(5));
-            let mut turn = Turn::default();
-            to.mailbox.take(&mut turn);
-            if turn.inputs.into_iter().any(|input| term_from(input, from.id).is_some()) {
+            let mut batch = InputBatch::default();
+            to.mailbox.take(&mut batch);
+            if batch.inputs.into_iter().any(|input| term_from(input, from.id).is_some()) {
                 break;
             }
             assert!(Instant::now() < deadline, "{} does not reach {}", from.id, to.id);
@@ -214,7 +214,7 @@ fn messages_arrive_in_order_both_ways() {
 }
 
 #[test]
-fn who_connects_and_says_nothing_keeps_no_member_out() {
+fn idle_connections_do_not_block_members() {
     run(async {
         let (one, two) = pair().await;
         let address = two.url.strip_prefix("http://").expect("plain");
@@ -232,7 +232,7 @@ fn who_connects_and_says_nothing_keeps_no_member_out() {
 /// A copy of a member's directory is started at another address. If both processes were accepted in turns, writes through the real
 /// member would hang. The later process ends and says why.
 #[test]
-fn a_second_process_of_a_member_is_not_heard_while_the_first_one_is_there() {
+fn a_duplicate_process_is_refused_while_the_first_is_connected() {
     run(async {
         let (one, two) = pair().await;
         wait_until_connected(&one, &two).await;
@@ -242,7 +242,7 @@ fn a_second_process_of_a_member_is_not_heard_while_the_first_one_is_there() {
             let (addresses, route) = (vec![parse_url(&two.url).expect("a URL")], from.transport.route(2));
             async move { dial(&addresses, STREAM_PATH, "", &route, &plain()).await.map(drop) }
         };
-        assert!(matches!(attempt(&copy).await, Err(DialError::Doubled)));
+        assert!(matches!(attempt(&copy).await, Err(DialError::DuplicateProcess)));
         one.say(2, &raft(9));
         assert_eq!(collect(&two.mailbox, 1, |input| term_from(input, 1).filter(|term| *term == 9)).await, [9]);
         one.transport.stop();
@@ -264,16 +264,16 @@ fn the_process_at_the_listed_url_displaces_a_copy_that_came_first() {
         let (real, [copy, third]) = (one.transport.config().process, [u64::MAX, u64::MAX - 1]);
 
         let connection = tokio::spawn(std::future::pending::<()>());
-        two.transport.replace_receiving(1, copy, super::transport::Task(connection.abort_handle()));
-        assert!(two.transport.is_doubled(1, third));
-        assert!(!two.transport.is_doubled(1, real));
+        two.transport.replace_main_reader(1, copy, super::transport::Task(connection.abort_handle()));
+        assert!(two.transport.is_duplicate_process(1, third));
+        assert!(!two.transport.is_duplicate_process(1, real));
     });
 }
 
 /// The URL of the member is corrected in an entry that no member has applied yet. The member must announce the URL from its own
 /// flags as well as the one in the store: without its vote that entry may never commit.
 #[test]
-fn a_member_that_everybody_knows_by_a_wrong_url_says_where_it_is() {
+fn a_member_with_a_wrong_listed_url_advertises_its_own() {
     run(async {
         let one = peer(1).await;
         let two = peer_given(2, &TlsSettings::default(), |url| vec![url.to_owned()]).await;
@@ -293,7 +293,7 @@ async fn wait_until_measured(link: &Link) {
 }
 
 #[test]
-fn the_way_to_a_peer_and_back_is_measured() {
+fn the_round_trip_time_is_measured() {
     run(async {
         let (one, two) = pair().await;
         for (from, to) in [(&one, two.id), (&two, one.id)] {
@@ -311,13 +311,18 @@ fn clocks_of_peers_are_compared() {
         let ahead_seconds = || link.counters().clock_ahead_microseconds.get() as f64 / 1e6;
         wait_until_measured(&link).await;
         assert!(ahead_seconds().abs() < 1.0, "one clock is {} s ahead of itself", ahead_seconds());
-        link.probed(PeerProbe { sent_microseconds: 0, is_answer: true, unix_microseconds: 1, ..PeerProbe::default() });
+        link.handle_probe(PeerProbe {
+            sent_microseconds: 0,
+            is_answer: true,
+            unix_microseconds: 1,
+            ..PeerProbe::default()
+        });
         assert!(ahead_seconds() < -1e9, "a clock of 1970 is {} s ahead", ahead_seconds());
     });
 }
 
 #[test]
-fn a_peer_that_is_gone_is_told_once_and_found_again() {
+fn an_exited_peer_is_reported_once_and_reconnected() {
     run(async {
         let (one, two) = pair().await;
         wait_until_connected(&one, &two).await;
@@ -335,7 +340,7 @@ fn a_peer_that_is_gone_is_told_once_and_found_again() {
 }
 
 #[test]
-fn commands_that_never_left_come_back() {
+fn unsent_commands_are_rejected() {
     run(async {
         let (one, two) = pair().await;
         wait_until_connected(&one, &two).await;
@@ -359,7 +364,7 @@ fn commands_that_never_left_come_back() {
 }
 
 #[test]
-fn strangers_are_refused_with_the_reason() {
+fn non_members_are_refused_with_the_reason() {
     run(async {
         let (_one, two) = pair().await;
         let addresses = [parse_url(&two.url).expect("URL")];
@@ -384,7 +389,7 @@ fn strangers_are_refused_with_the_reason() {
 /// A forwarded command with so many transactions in each other.
 fn forwarded_txns(levels: usize) -> Vec<u8> {
     let tags = [0x12, 0x1a, 0x22].into_iter().chain([0x12, 0x22].into_iter().cycle().take(2 * levels - 2));
-    // Written from its end.
+    // Build the message back to front.
     let mut reversed = Vec::new();
     for tag in tags.collect::<Vec<u8>>().into_iter().rev() {
         let mut length = Vec::new();
@@ -404,7 +409,7 @@ fn garbage_ends_the_connection_and_nothing_else() {
         let route = Route { cluster_id: CLUSTER, from: 1, to: 2, ..Route::default() };
         let mut wrong_sum = frame(b"x").to_vec();
         wrong_sum[4] ^= 1;
-        // Skipped one in the other by a decoder that meets them: groups, which no member sends.
+        // Protobuf groups, which no member sends. A decoder skips nested groups recursively.
         let groups = frame(&vec![0x0b; 1 << 20]).to_vec();
         let nested = frame(&forwarded_txns(100_000)).to_vec();
         for garbage in [vec![0xff; 64], wrong_sum, frame(&[0xff; 9]).to_vec(), groups, nested] {
@@ -437,8 +442,11 @@ fn tools_read_members_and_version() {
         assert!(version.contains("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"not_decided\""), "{version}");
         assert!(request(&one.url, &get("/raft")).await.starts_with("HTTP/1.1 405"));
         assert!(request(&one.url, &get("/raft/nowhere")).await.starts_with("HTTP/1.1 404"));
-        let probed = request(&one.url, &get("/raft/probing")).await;
-        assert!(probed.starts_with("HTTP/1.1 200") && probed.contains("\r\n\r\n{\"OK\":true,\"Now\":\"20"), "{probed}");
+        let handle_probe = request(&one.url, &get("/raft/probing")).await;
+        assert!(
+            handle_probe.starts_with("HTTP/1.1 200") && handle_probe.contains("\r\n\r\n{\"OK\":true,\"Now\":\"20"),
+            "{handle_probe}"
+        );
         assert!(request(&one.url, &get("/downgrade/enabled")).await.ends_with("\r\n\r\nfalse"));
         let bare = format!("POST {STREAM_PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
         let refused = request(&one.url, &bare).await;
@@ -446,7 +454,7 @@ fn tools_read_members_and_version() {
     });
 }
 
-/// With the texts by which etcd's members tell one refusal from another.
+/// The responses must have the texts by which etcd's members distinguish refusals.
 #[test]
 fn tools_ask_for_hashes_and_promotions() {
     run(async {
@@ -526,7 +534,7 @@ fn members_talk_over_tls_both_ways() {
     });
 }
 
-/// What becomes of a connection from a member with `from` to one with `to`.
+/// Connects a member with the TLS settings `from` to a member with the settings `to`, and returns the result.
 async fn attempt(from: &TlsSettings, to: &TlsSettings) -> Result<(), String> {
     attempt_at(STREAM_PATH, from, to).await
 }

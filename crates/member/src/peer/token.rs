@@ -23,12 +23,13 @@ impl Token {
         Self { key: Key::new(HMAC_SHA256, text.as_bytes()), is_default: text == DEFAULT, is_empty: text.is_empty() }
     }
 
-    /// Returns whether the operator has chosen the token. Everybody knows the others.
+    /// Returns whether the operator has chosen the token. The default token and the empty one are no secrets.
     pub fn is_secret(&self) -> bool {
         !self.is_default && !self.is_empty
     }
 
-    /// Recognizes a cluster in its backup, also after its members have changed. The default has 0, as have backups of 0.2.0.
+    /// Returns a hash that identifies the cluster in its backup, even after its members have changed. The hash is 0 for the
+    /// default token, and in backups of release 0.2.0.
     pub fn hash(&self) -> u64 {
         let tag = hmac::sign(&self.key, b"backup");
         if self.is_default { 0 } else { u64::from_le_bytes(*tag.as_ref().first_chunk().expect("it has 32 bytes")) }

@@ -6,8 +6,8 @@ use super::dial::{OwnUrls, Route};
 use super::fetch::fetch_reversed;
 use super::link::Link;
 use super::release::Release;
-use super::reminder::Reminder;
 use super::snapshot;
+use super::warning_limiter::WarningLimiter;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_consensus::api::Input;
@@ -81,11 +81,11 @@ struct Inner {
     /// The timeline that this member names to its peers. It changes only under the lock of `peers`.
     timeline: Arc<Mutex<TimelineId>>,
     /// Whether a member with restored or imported data has connected.
-    has_met_data: AtomicBool,
+    has_seen_restored_peer: AtomicBool,
     /// Rate-limits the log messages about refused peers.
-    refusals: Mutex<Reminder>,
+    refusals: Mutex<WarningLimiter>,
     /// Held while records are read for another member.
-    lending: Arc<Semaphore>,
+    record_reads: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -118,9 +118,9 @@ impl Transport {
                 own_urls,
                 fingerprint,
                 timeline,
-                has_met_data: AtomicBool::new(false),
-                refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
-                lending: Arc::new(Semaphore::new(1)),
+                has_seen_restored_peer: AtomicBool::new(false),
+                refusals: Mutex::new(WarningLimiter::new(Duration::ZERO, REFUSAL_INTERVAL)),
+                record_reads: Arc::new(Semaphore::new(1)),
             }),
         }
     }
@@ -143,7 +143,7 @@ impl Transport {
     /// Returns whether a peer with this fingerprint may connect. The fingerprint 0 matches any fingerprint: a member that
     /// joined empty has no fingerprint until its first snapshot, and older releases send none.
     pub(super) fn accepts_fingerprint(&self, fingerprint: u64) -> bool {
-        self.inner.has_met_data.fetch_or(fingerprint > EMPTY_FINGERPRINT, Relaxed);
+        self.inner.has_seen_restored_peer.fetch_or(fingerprint > EMPTY_FINGERPRINT, Relaxed);
         // Compare with the store's fingerprint, which may be newer than `Inner::fingerprint`.
         let own = self.config().reader.cluster().fingerprint();
         fingerprint == own || fingerprint == 0 || own == 0
@@ -180,11 +180,11 @@ impl Transport {
         // A snapshot or the first entry gives this member a fingerprint. Peers that were accepted before that must reconnect,
         // so that their fingerprints are checked.
         let fingerprint = config.reader.cluster().fingerprint();
-        let may_differ = fingerprint != EMPTY_FINGERPRINT || self.inner.has_met_data.load(Relaxed);
+        let may_differ = fingerprint != EMPTY_FINGERPRINT || self.inner.has_seen_restored_peer.load(Relaxed);
         let timeline = self.timeline();
         *self.inner.timeline.lock() = timeline;
-        let has_stranger = peers.timelines.values().any(|other| !timeline.may_equal(*other));
-        if self.inner.fingerprint.swap(fingerprint, Relaxed) != fingerprint && may_differ || has_stranger {
+        let has_foreign_timeline = peers.timelines.values().any(|other| !timeline.may_equal(*other));
+        if self.inner.fingerprint.swap(fingerprint, Relaxed) != fingerprint && may_differ || has_foreign_timeline {
             peers.by_id.clear();
             peers.remotes.clear();
             peers.timelines.clear();
@@ -238,11 +238,11 @@ impl Transport {
 
     /// Records the peer URLs of a member that connects, and opens a link if the member is not in the table yet. Returns
     /// false if such a member has no valid URL, too many of them are connected, or the transport is stopped.
-    pub fn greet(&self, id: u64, urls: &str) -> bool {
+    pub fn register_peer(&self, id: u64, urls: &str) -> bool {
         let addresses: Vec<Address> = urls.split(',').filter_map(|url| parse_url(url).ok()).collect();
         let mut peers = self.inner.peers.lock();
         if let Some(peer) = peers.by_id.get(&id) {
-            peer.link.hear_addresses(addresses);
+            peer.link.set_advertised_addresses(addresses);
             return true;
         }
 
@@ -334,8 +334,8 @@ impl Transport {
 
     /// Reads the records that another member needs for a repair, and sends them. Only one request is served at a time.
     /// A request that arrives in the meantime is dropped, and its sender repeats it.
-    pub fn lend_records(&self, to: u64, request: RecordsRequest, reader: StoreReader) {
-        let Ok(permit) = self.inner.lending.clone().try_acquire_owned() else { return };
+    pub fn send_records(&self, to: u64, request: RecordsRequest, reader: StoreReader) {
+        let Ok(permit) = self.inner.record_reads.clone().try_acquire_owned() else { return };
         let transport = self.clone();
         self.inner.config.bulk_runtime.spawn_blocking(move || {
             let reply = reader.repair().lend(&request);
@@ -358,7 +358,7 @@ impl Transport {
 
     /// Registers `task` as the reader of the main connection of the member `from`, and closes that member's previous
     /// one.
-    pub(super) fn replace_receiving(&self, from: u64, process: u64, task: Task) {
+    pub(super) fn replace_main_reader(&self, from: u64, process: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.receiving = Some(Receiving { task, process });
         }
@@ -366,7 +366,7 @@ impl Transport {
 
     /// Registers `task` as the reader of the control connection of the member `from`, and closes that member's previous
     /// one.
-    pub(super) fn replace_controlling(&self, from: u64, task: Task) {
+    pub(super) fn replace_control_reader(&self, from: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.controlling = Some(task);
         }
@@ -383,7 +383,7 @@ impl Transport {
     /// Returns whether the member `from` is already connected from a different process, which means that a copy of its
     /// data directory is running. This member must accept messages from only one of them. It prefers the process that it
     /// reaches itself, because it tries the URLs of the member table first. Otherwise the first process stays.
-    pub fn is_doubled(&self, from: u64, process: u64) -> bool {
+    pub fn is_duplicate_process(&self, from: u64, process: u64) -> bool {
         let peers = self.inner.peers.lock();
         let Some(peer) = peers.by_id.get(&from) else { return false };
         let is_other = |known: &Receiving| known.process != process && known.process != 0 && process != 0;

@@ -10,7 +10,7 @@
 //! members that it knows, and a caller with the secret token. A member that has moved to a new host proves itself with its key
 //! (see `keyring`).
 
-use super::dial::References;
+use super::dial::Attestations;
 use super::keyring::{Key, is_signed};
 use super::token::Token;
 use quorate_go_compat::urls::parse as parse_url;
@@ -25,13 +25,13 @@ const NO_CERTIFICATE: &str = "a reverse connection needs a certificate";
 const NOT_A_MEMBER: &str = "the certificate may be a client's: one CA signs for both ports, and the certificate is not that of \
                             a known member's host. If the caller is a member, add its peer URL to --initial-cluster of the member \
                             that refuses it";
-const NOT_A_NEWCOMER: &str = "it refuses this member, whose certificate may be a client's, because one CA signs for both \
+const MAY_NOT_JOIN: &str = "it refuses this member, whose certificate may be a client's, because one CA signs for both \
                               ports. Give all members one secret --initial-cluster-token";
 
 const UNTRUSTED_OWN: &str = "the CAs of the peer port do not trust --peer-client-cert-file, so this member's next connection to \
                              a peer may fail: replace that certificate before any member restarts";
 
-/// Members read at most 4 KiB of an answer's head.
+/// Members read at most 4 KiB of a response's head.
 const VOUCHED_BYTES_MAX: usize = 2_048;
 
 /// The settings by which a member judges the callers of its peer port.
@@ -47,8 +47,8 @@ pub struct Trust {
     pub verifies_peers: bool,
     /// Whether other machines can reach a listener of the peer port that asks for no certificate.
     pub has_open_listener: bool,
-    /// Those for whom the other members vouch.
-    pub references: References,
+    /// The certificates and hosts for which the other members vouch.
+    pub references: Attestations,
 }
 
 /// The kind of certificate that a connection has shown.
@@ -59,7 +59,7 @@ pub enum Caller {
     /// A certificate that only members get: it has an allowed name, or a CA that the client port does not share.
     Member,
     /// A certificate of a CA that signs for clients, too.
-    Doubtful(Arc<Credential>),
+    SharedCa(Arc<Credential>),
 }
 
 /// The right that a request needs.
@@ -71,7 +71,7 @@ pub enum Claim<'a> {
     Member(Sender<'a>),
     /// The same, over a connection on which this member will send.
     Reverse(Sender<'a>),
-    /// To found or join a cluster.
+    /// To bootstrap or join a cluster.
     Place { sender: &'a Member, proof: &'a [u8] },
     /// To be known as a member with data at these peer URLs. That keeps an empty member from bootstrapping a cluster.
     Existence(&'a [String]),
@@ -122,9 +122,9 @@ impl Trust {
         };
         let is_good_for_clients = |client_tls: &Arc<TlsAcceptor>| client_tls.trusts(&credential);
 
-        let is_doubtful = !peer_tls.has_allowed_names()
+        let may_be_client = !peer_tls.has_allowed_names()
             && (self.shares_authority() || self.client_tls.as_ref().is_some_and(is_good_for_clients));
-        if is_doubtful { Caller::Doubtful(Arc::new(credential)) } else { Caller::Member }
+        if may_be_client { Caller::SharedCa(Arc::new(credential)) } else { Caller::Member }
     }
 
     /// Decides a request, and returns the reason for a refusal. `members` is the member table, as far as this member knows it.
@@ -137,16 +137,17 @@ impl Trust {
 
             // The operator leaves the peer port to the network, as etcd allows.
             (Caller::Unchecked, Claim::Member(_) | Claim::Existence(_)) => Ok(()),
-            // At the peer's URL this member would see a certificate before it sends anything.
+            // If this member verifies its peers, it would see a certificate at the peer's URL before it sends anything. A
+            // reverse connection must not bypass that check.
             (Caller::Unchecked, Claim::Reverse(_)) => require(!self.verifies_peers, NO_CERTIFICATE),
             (Caller::Unchecked, Claim::Place { sender, proof }) => {
                 require(self.token.is_proven(sender, proof), NO_TOKEN)
             }
 
-            (Caller::Doubtful(credential), Claim::Member(sender) | Claim::Reverse(sender)) => {
+            (Caller::SharedCa(credential), Claim::Member(sender) | Claim::Reverse(sender)) => {
                 let references = self.references.lock();
-                let mut known = listed().chain(references.values().flat_map(|reference| &reference.urls));
-                let named = references.get(&sender.id).and_then(|reference| reference.certificate.as_ref());
+                let mut known = listed().chain(references.values().flat_map(|attestation| &attestation.urls));
+                let named = references.get(&sender.id).and_then(|attestation| attestation.certificate.as_ref());
                 let is_known = named == Some(&credential.digest()) || known.any(|url| serves(credential, url));
 
                 let has_key = members.iter().any(|member| member.id == sender.id)
@@ -157,13 +158,14 @@ impl Trust {
                     NOT_A_MEMBER,
                 )
             }
-            (Caller::Doubtful(credential), Claim::Place { sender, proof }) => {
-                let is_own_place = |url: &String| listed().any(|known| known == url) && serves(credential, url);
+            (Caller::SharedCa(credential), Claim::Place { sender, proof }) => {
+                let is_own_listed_url = |url: &String| listed().any(|known| known == url) && serves(credential, url);
                 let has_token = self.token.is_secret() && self.token.is_proven(sender, proof);
-                require(has_token || sender.peer_ur_ls.iter().all(is_own_place), NOT_A_NEWCOMER)
+                require(has_token || sender.peer_ur_ls.iter().all(is_own_listed_url), MAY_NOT_JOIN)
             }
-            // An empty member has no table, and doubt must make it wait. It then asks at these URLs, where TLS proves the host.
-            (Caller::Doubtful(_), Claim::Existence(urls)) => {
+            // An empty member has no member table to check against, and in case of doubt it must wait rather than bootstrap. It
+            // then asks at these URLs, where TLS proves the host.
+            (Caller::SharedCa(_), Claim::Existence(urls)) => {
                 require(urls.iter().all(|url| parse_url(url).is_ok_and(|address| address.is_encrypted())), NOT_A_MEMBER)
             }
         }
@@ -186,7 +188,8 @@ impl Trust {
         (!has_allowed_names && self.shares_authority()).then_some(Exposure::SharedAuthority)
     }
 
-    /// Returns the peer URLs for which this member vouches. Without TLS, nobody would believe it.
+    /// Returns the peer URLs for which this member vouches. Returns `None` without TLS, because peers would ignore the list,
+    /// and if the list is too long.
     pub(super) fn vouched_urls(&self, members: &[Member]) -> Option<String> {
         let urls = members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str);
         let urls = urls.filter(|url| url.bytes().all(|byte| byte.is_ascii_graphic())).collect::<Vec<_>>().join(",");

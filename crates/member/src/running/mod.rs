@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// How long a leader that stops waits for its successor.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(600);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(600);
 /// How often a leader that stops checks whether another voter is still connected.
 const CONNECTED_INTERVAL: Duration = Duration::from_millis(10);
 /// The most election timeouts for which a removed member keeps voting.
@@ -50,7 +50,7 @@ impl LogHold {
     /// Keeps the entries from the index `from` on, up to a size of `bytes_max`.
     pub fn set(&self, from: u64, bytes_max: u64) {
         // The queue is closed only when the member stops.
-        let _ = self.0.send_at_once(DiskTask::Hold { from, bytes_max });
+        let _ = self.0.force_send(DiskTask::Hold { from, bytes_max });
     }
 }
 
@@ -70,7 +70,7 @@ impl RunningMember {
         &self.lag
     }
 
-    /// Returns the means to keep entries in the log.
+    /// Returns a handle with which the backup keeps entries in the write-ahead log.
     pub fn log_hold(&self) -> LogHold {
         LogHold(self.disk.clone())
     }
@@ -104,7 +104,7 @@ impl RunningMember {
     /// Writes the time of the last changes into the log, while this member may still lead.
     pub async fn begin_stop(&self) {
         self.version_task.abort();
-        time_marks::note_last(&self.handle).await;
+        time_marks::propose_last_mark(&self.handle).await;
     }
 
     /// Transfers the leadership if this member has it, and waits a short time for the successor.
@@ -119,11 +119,11 @@ impl RunningMember {
         tracing::info!("local-member-id" = member_id, "leadership transfer starting");
 
         let mut newest = self.handle.subscribe_status();
-        let handed_over = newest.wait_for(|status| status.leader != status.id && status.leader != 0);
+        let transferred = newest.wait_for(|status| status.leader != status.id && status.leader != 0);
         tokio::select! {
-            _ = handed_over => tracing::info!("local-member-id" = member_id, "leadership transfer finished"),
-            () = self.left_alone() => tracing::info!("no other voter is there to take the lead over"),
-            () = sleep(HAND_OVER_TIMEOUT) => {
+            _ = transferred => tracing::info!("local-member-id" = member_id, "leadership transfer finished"),
+            () = self.no_voter_connected() => tracing::info!("no other voter is there to take the lead over"),
+            () = sleep(LEADER_TRANSFER_TIMEOUT) => {
                 let error = "nobody took over in time";
                 tracing::warn!("local-member-id" = member_id, error, "leadership transfer failed");
             }
@@ -160,7 +160,7 @@ impl RunningMember {
     }
 
     /// Returns when this member is connected to no other voter, as happens when all members stop together.
-    async fn left_alone(&self) {
+    async fn no_voter_connected(&self) {
         let others = self.other_voters();
         while others.iter().any(|&id| self.peers.active_since(id).is_some()) {
             sleep(CONNECTED_INTERVAL).await;

@@ -1,22 +1,23 @@
 //! Starts a member: wires the node, disk and apply threads together, and spawns the background tasks.
 
 use super::RunningMember;
-use crate::board::{Clock, StatusBoard};
+use crate::clock::Clock;
 use crate::cluster_clock::ClusterClock;
 use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::lag::Lag;
 use crate::mailbox::Mailbox;
 use crate::peer::{Keyring, PeerConfig, Transport, Trust};
+use crate::shared_status::SharedStatus;
 use crate::tasks::queue::{self, Sender};
-use crate::tasks::snapshots::SnapshotRoom;
+use crate::tasks::snapshots::SnapshotSlots;
 use crate::tasks::{ApplyTask, TASKS_MAX};
 use crate::threads::apply::ApplyThread;
 use crate::threads::checkpoints::Checkpoints;
 use crate::threads::disk::DiskTask;
 use crate::threads::forecast::Forecast;
 use crate::threads::node::{NodeDriver, NodeParts};
-use crate::threads::pace::Pace;
+use crate::threads::pacer::Pacer;
 use crate::waiting::Waiting;
 use crate::{cluster_version, compactor, feature_level, integrity, quota_watch, threads, time_marks, time_of_day};
 use anyhow::Context;
@@ -49,10 +50,10 @@ struct Wiring<'a> {
     metrics: Arc<Metrics>,
     clock: Clock,
     cluster_clock: Arc<ClusterClock>,
-    status: StatusBoard,
+    status: SharedStatus,
     mailbox: Arc<Mailbox>,
     waiting: Arc<Waiting>,
-    snapshots: Arc<SnapshotRoom>,
+    snapshots: Arc<SnapshotSlots>,
     disk: Sender<DiskTask>,
     apply: Sender<ApplyTask>,
 }
@@ -86,7 +87,7 @@ impl RunningMember {
             metrics,
             clock: Clock::start(),
             cluster_clock: Arc::default(),
-            status: StatusBoard::new(NodeStatus { id: identity.member_id, ..NodeStatus::default() }),
+            status: SharedStatus::new(NodeStatus { id: identity.member_id, ..NodeStatus::default() }),
             mailbox: Arc::default(),
             waiting: Arc::new(Waiting::new(rand::random(), client_threads.count())),
             snapshots: Arc::default(),
@@ -94,7 +95,7 @@ impl RunningMember {
             apply,
         };
         if let Some(time_ns) = position.v2_time_ns {
-            wiring.cluster_clock.follow_v2(Instant::now(), time_ns);
+            wiring.cluster_clock.set_v2_time(Instant::now(), time_ns);
         }
 
         // The connections between members run on the node's thread, so that no message costs the wake-up of another thread.
@@ -103,17 +104,17 @@ impl RunningMember {
             .build()
             .context("cannot start the node's runtime")?;
         let peers = wiring.transport(first_timeline(&store, &recovered), dialer, trust, node_runtime.handle().clone());
-        if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
+        if config.initial_check || integrity::is_single_node_with_corrupt_alarm(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
-        integrity::repair_alone(&wiring.reader, &recovered);
+        integrity::repair_from_own_log(&wiring.reader, &recovered);
 
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
         let mut node = Node::new(node_config, recovered, position, wiring.clock.now_ms());
         if is_superseded {
             peers.config().removal.record_fencing_decision(decide(Evidence::Marker, LocalState::default()));
 
-            // A sole voter would lead, and expire leases, in its first turn.
+            // A sole voter would lead, and expire leases, in its first iteration.
             node.handle(wiring.clock.now_ms(), Input::Superseded);
             peers.stop();
         }
@@ -144,7 +145,7 @@ impl RunningMember {
     }
 }
 
-/// The timeline of a member that starts. Its id may be in the log only, and peers connect before that is applied.
+/// Returns the timeline of a starting member. Its id may be only in the log, and peers connect before that entry is applied.
 fn first_timeline(store: &Store, log: &Recovered) -> TimelineId {
     let (timeline, applied_index) = (store.reader().cluster().timeline(), store.reader().applied_index());
     let commit = log.hard_state.commit.max(applied_index);
@@ -250,9 +251,9 @@ impl Wiring<'_> {
             compaction: None,
             forecast: Forecast::default(),
             defragmenting: Vec::new(),
-            lacks_room: false,
-            pace: Pace::new(Instant::now()),
-            give_back_next: Instant::now(),
+            is_disk_full: false,
+            pacer: Pacer::new(Instant::now()),
+            next_memory_release: Instant::now(),
         };
 
         thread::spawn("apply", move || apply.run()).context("cannot start the apply thread")
@@ -278,8 +279,8 @@ impl Wiring<'_> {
     }
 
     fn spawn_tasks(&self, handle: &MemberHandle, peers: &Transport, client_threads: &ClientThreads) {
-        client_threads.spawn_on_each(|| handle.clone().run_gathering());
-        client_threads.spawn_on_each(|| handle.clone().run_lease_gathering());
+        client_threads.spawn_on_each(|| handle.clone().run_batching());
+        client_threads.spawn_on_each(|| handle.clone().run_lease_batching());
         client_threads.spawn_on_each(|| handle.clone().run_delivery());
 
         tokio::spawn(handle.clone().run_expiry());

@@ -44,11 +44,11 @@ pub struct SendError;
 
 /// The reason why no item was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TakeError {
+pub(crate) enum RecvError {
     /// The queue is empty, or stayed empty until the deadline.
     Empty,
     /// The queue is empty, and all senders are dropped.
-    Ended,
+    Disconnected,
 }
 
 /// Creates a queue with a capacity of `items_max` items.
@@ -68,7 +68,7 @@ impl<T> Sender<T> {
     }
 
     /// Appends an item even if the queue is full. The sender must limit the backlog by other means.
-    pub fn send_at_once(&self, item: T) -> Result<(), SendError> {
+    pub fn force_send(&self, item: T) -> Result<(), SendError> {
         self.put(self.0.state.lock(), item)
     }
 
@@ -123,21 +123,21 @@ impl<T> Drop for Receiver<T> {
 
 impl<T> Receiver<T> {
     /// Waits for an item.
-    pub(crate) fn recv(&self) -> Result<T, TakeError> {
+    pub(crate) fn recv(&self) -> Result<T, RecvError> {
         let mut state = self.0.state.lock();
         self.0.not_empty.wait_while(&mut state, State::awaits_item);
         self.pop(&mut state)
     }
 
     /// Waits for an item until `deadline`.
-    pub(crate) fn recv_until(&self, deadline: Instant) -> Result<T, TakeError> {
+    pub(crate) fn recv_until(&self, deadline: Instant) -> Result<T, RecvError> {
         let mut state = self.0.state.lock();
         self.0.not_empty.wait_while_until(&mut state, State::awaits_item, deadline);
         self.pop(&mut state)
     }
 
     /// Takes the next item without waiting.
-    pub(crate) fn try_recv(&self) -> Result<T, TakeError> {
+    pub(crate) fn try_recv(&self) -> Result<T, RecvError> {
         let mut state = self.0.state.lock();
         self.pop(&mut state)
     }
@@ -147,14 +147,14 @@ impl<T> Receiver<T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
 
-    fn pop(&self, state: &mut State<T>) -> Result<T, TakeError> {
+    fn pop(&self, state: &mut State<T>) -> Result<T, RecvError> {
         match state.items.pop_front() {
             Some(item) => {
                 self.0.not_full.notify_one();
                 Ok(item)
             }
-            None if state.senders == 0 => Err(TakeError::Ended),
-            None => Err(TakeError::Empty),
+            None if state.senders == 0 => Err(RecvError::Disconnected),
+            None => Err(RecvError::Empty),
         }
     }
 }
@@ -170,16 +170,16 @@ mod tests {
             sender.send(item).expect("room");
         }
         assert!(sender.try_send(4).is_err(), "full");
-        sender.send_at_once(4).expect("it waits for no room");
+        sender.force_send(4).expect("it waits for no room");
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-        assert_eq!(receiver.try_recv(), Err(TakeError::Empty));
-        assert_eq!(receiver.recv_until(Instant::now()), Err(TakeError::Empty));
+        assert_eq!(receiver.try_recv(), Err(RecvError::Empty));
+        assert_eq!(receiver.recv_until(Instant::now()), Err(RecvError::Empty));
 
         let other = sender.clone();
         drop(sender);
         other.send(5).expect("a sender is left");
         drop(other);
-        assert_eq!((receiver.recv(), receiver.recv()), (Ok(5), Err(TakeError::Ended)));
+        assert_eq!((receiver.recv(), receiver.recv()), (Ok(5), Err(RecvError::Disconnected)));
     }
 
     #[test]

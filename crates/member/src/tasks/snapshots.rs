@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Holds at most one outgoing and one incoming snapshot.
 #[derive(Default)]
-pub struct SnapshotRoom {
+pub struct SnapshotSlots {
     state: Mutex<State>,
 }
 
@@ -29,15 +29,15 @@ impl State {
 }
 
 /// The exclusive right to receive a snapshot. Dropping this guard releases the right.
-pub struct Receiving(Arc<SnapshotRoom>);
+pub struct ReceiveGuard(Arc<SnapshotSlots>);
 
-impl Drop for Receiving {
+impl Drop for ReceiveGuard {
     fn drop(&mut self) {
         self.0.state.lock().is_receiving = false;
     }
 }
 
-impl SnapshotRoom {
+impl SnapshotSlots {
     /// Stores a newly built snapshot in place of the previous one.
     pub fn keep_built(&self, built: BuiltSnapshot) {
         self.state.lock().built = Some(Arc::new(built));
@@ -56,24 +56,24 @@ impl SnapshotRoom {
 
     /// Claims the right to receive a snapshot. Returns `None` while another snapshot is arriving or waits to be
     /// installed, because a new transfer deletes the files of the previous transfer.
-    pub fn begin_receiving(self: &Arc<Self>) -> Option<Receiving> {
+    pub fn begin_receiving(self: &Arc<Self>) -> Option<ReceiveGuard> {
         let mut state = self.state.lock();
         if state.is_in_use() {
             return None;
         }
         (state.is_receiving, state.needs_clean_up) = (true, true);
-        Some(Receiving(self.clone()))
+        Some(ReceiveGuard(self.clone()))
     }
 
     /// Claims the same right in order to delete the files of a snapshot that was not installed. Returns `None` if there can be no
     /// such files, or if they are still in use.
-    pub(crate) fn begin_clean_up(self: &Arc<Self>) -> Option<Receiving> {
+    pub(crate) fn begin_clean_up(self: &Arc<Self>) -> Option<ReceiveGuard> {
         let mut state = self.state.lock();
         if !state.needs_clean_up || state.is_in_use() {
             return None;
         }
         (state.is_receiving, state.needs_clean_up) = (true, false);
-        Some(Receiving(self.clone()))
+        Some(ReceiveGuard(self.clone()))
     }
 
     /// Discards the received snapshot, because Raft did not accept it.
@@ -101,29 +101,29 @@ mod tests {
 
     #[test]
     fn the_files_of_a_snapshot_are_deleted_only_after_it_is_discarded() {
-        let (disk, room) = (MemoryDisk::new(), Arc::new(SnapshotRoom::default()));
+        let (disk, slots) = (MemoryDisk::new(), Arc::new(SnapshotSlots::default()));
         let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 4096 } };
         let store = Store::open(disk.handle(), "store", config, Bootstrap::default()).unwrap();
         let own_files = disk.paths();
-        assert!(room.begin_clean_up().is_none(), "nothing has arrived");
+        assert!(slots.begin_clean_up().is_none(), "nothing has arrived");
 
-        let receiving = room.begin_receiving().unwrap();
+        let receiving = slots.begin_receiving().unwrap();
         let (mut source, mut sink) = (store.snapshot().source().unwrap(), store.receive().unwrap());
         while let Some(piece) = source.next().unwrap() {
             sink.write(&piece).unwrap();
         }
-        assert!(room.begin_clean_up().is_none(), "the transfer goes on");
-        room.keep_arrived(sink.finish().unwrap());
+        assert!(slots.begin_clean_up().is_none(), "the transfer goes on");
+        slots.keep_arrived(sink.finish().unwrap());
         drop(receiving);
-        assert!(room.begin_clean_up().is_none(), "the snapshot may be installed");
+        assert!(slots.begin_clean_up().is_none(), "the snapshot may be installed");
         assert_ne!(disk.paths(), own_files);
 
-        room.discard_arrived();
-        let cleaning = room.begin_clean_up().unwrap();
-        assert!(room.begin_receiving().is_none(), "the clean-up would delete its files");
+        slots.discard_arrived();
+        let cleaning = slots.begin_clean_up().unwrap();
+        assert!(slots.begin_receiving().is_none(), "the clean-up would delete its files");
         store.delete_received().unwrap();
         drop(cleaning);
         assert_eq!(disk.paths(), own_files);
-        assert!(room.begin_clean_up().is_none(), "nothing is left");
+        assert!(slots.begin_clean_up().is_none(), "nothing is left");
     }
 }

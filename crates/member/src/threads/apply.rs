@@ -13,17 +13,17 @@
 //!
 //! Once the disk is displaced, the thread only applies the entries that it has and serves snapshots.
 
-use crate::board::CallError;
+use crate::call_error::CallError;
 use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
 use crate::peer::Transport;
 use crate::shutdown::{die, or_die, unless_displaced};
-use crate::tasks::queue::{Receiver, Sender, TakeError};
-use crate::tasks::snapshots::SnapshotRoom;
+use crate::tasks::queue::{Receiver, RecvError, Sender};
+use crate::tasks::snapshots::SnapshotSlots;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::threads::checkpoints::Checkpoints;
 use crate::threads::forecast::Forecast;
-use crate::threads::pace::Pace;
+use crate::threads::pacer::Pacer;
 use crate::waiting::Waiting;
 use quorate_consensus::api::{Input, Payload, SnapshotPoint};
 use quorate_consensus::apply::{ApplyLoop, Step, Task};
@@ -45,25 +45,25 @@ const CHECKPOINT_BYTES: u64 = 32 << 20;
 const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
 /// While compactions pile up, their work gets this many times the duration of each task, so writers slow down to its pace.
 const CATCH_UP_FACTOR: u32 = 3;
-/// The longest time for which that holds up the next task.
+/// The longest time for which that catch-up delays the next task.
 const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// Lower limit for `--snapshot-count`, the number of entries after which a checkpoint starts. etcd's tests set the flag
 /// to 1. Without this limit, every entry would then cost a useless fsync.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
 /// Idle time after which the apply thread checks whether the store has background work, such as compaction.
-const QUIET: Duration = Duration::from_millis(20);
+const IDLE_DELAY: Duration = Duration::from_millis(20);
 /// Pause between two portions of memory that are returned to the operating system after a compaction.
 ///
 /// In a virtual machine, returning all the memory at once would delay every call. The guest kernel reports freed memory
 /// to the host, and blocks for about a millisecond per megabyte while it does so.
-const GIVE_BACK_PAUSE: Duration = Duration::from_millis(100);
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 /// After a compaction, memory is returned to the operating system in portions of at least this size.
-const GIVE_BACK_BYTES_MIN: usize = 512 << 10;
+const MEMORY_RELEASE_BYTES_MIN: usize = 512 << 10;
 /// Sets how fast memory is returned to the operating system after a compaction. Each portion is the memory still to be
-/// returned divided by this number, but at least `GIVE_BACK_BYTES_MIN`.
-const GIVE_BACK_PIECES: usize = 1_800;
+/// returned divided by this number, but at least `MEMORY_RELEASE_BYTES_MIN`.
+const MEMORY_RELEASE_DIVISOR: usize = 1_800;
 /// Batch size for replies. Once this many are ready, the apply thread sends them before it applies more entries.
-const ANSWERS_MAX: usize = 512;
+const REPLIES_MAX: usize = 512;
 
 /// The state of the apply thread.
 pub(crate) struct ApplyThread {
@@ -72,7 +72,7 @@ pub(crate) struct ApplyThread {
     pub tasks: Receiver<ApplyTask>,
     pub mailbox: Arc<Mailbox>,
     pub waiting: Arc<Waiting>,
-    pub snapshots: Arc<SnapshotRoom>,
+    pub snapshots: Arc<SnapshotSlots>,
     pub peers: Transport,
     pub metrics: Arc<Metrics>,
     /// `--snapshot-count`.
@@ -90,17 +90,17 @@ pub(crate) struct ApplyThread {
     /// Measurements of the running compaction. `None` if no compaction runs, or if this process did not apply the
     /// command that started it.
     pub compaction: Option<CompactionRun>,
-    /// Tells which history is not worth compressing.
+    /// Predicts which history will soon be compacted, and so is not worth compressing.
     pub forecast: Forecast,
     /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
     /// Whether the last check found the disk too full to rewrite the store's files after a compaction. This flag keeps
     /// the warning about a full disk from being logged at every check.
-    pub lacks_room: bool,
+    pub is_disk_full: bool,
     /// Paces the steps of the store's background work, such as compaction.
-    pub pace: Pace,
-    /// Earliest time at which `give_back` may return more memory to the operating system.
-    pub give_back_next: Instant,
+    pub pacer: Pacer,
+    /// Earliest time at which `release_memory` may return more memory to the operating system.
+    pub next_memory_release: Instant,
 }
 
 /// Measurements of one compaction, from its command until it finishes.
@@ -112,43 +112,43 @@ pub(crate) struct CompactionRun {
 
 /// Whether the store has background work left, such as compaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Upkeep {
-    Nothing,
+enum Maintenance {
+    Idle,
     Unknown,
-    More,
+    Pending,
 }
 
 impl ApplyThread {
     /// Runs until a [`StoreWork::Stop`] task arrives, or all senders are dropped.
     pub(crate) fn run(mut self) {
         self.apply_loop.begin();
-        self.report_news();
+        self.report_events();
 
-        let mut upkeep = Upkeep::Unknown;
+        let mut maintenance = Maintenance::Unknown;
         loop {
-            self.give_back();
+            self.release_memory();
             if self.forecast.expire(Instant::now()) {
                 self.begin_compression();
             }
 
             // Wait for a task. If none arrives in time, do a step of background work, such as compaction, instead.
-            let task = match (self.apply_loop.next_postponed(), self.wakes_at(upkeep)) {
+            let task = match (self.apply_loop.next_postponed(), self.wakes_at(maintenance)) {
                 (Some(task), _) => Ok(task),
                 (None, None) => self.tasks.recv(),
                 (None, Some(wakes_at)) => self.tasks.recv_until(wakes_at),
             };
             let step = match task {
                 Ok(task) => self.apply_loop.admit(task),
-                Err(TakeError::Ended) => break,
-                Err(TakeError::Empty) => {
-                    let rests = upkeep == Upkeep::More && Instant::now() < self.pace.next();
-                    if upkeep != Upkeep::Nothing && !rests {
-                        upkeep = self.maintain();
+                Err(RecvError::Disconnected) => break,
+                Err(RecvError::Empty) => {
+                    let is_pausing = maintenance == Maintenance::Pending && Instant::now() < self.pacer.next();
+                    if maintenance != Maintenance::Idle && !is_pausing {
+                        maintenance = self.maintain();
                     }
                     continue;
                 }
             };
-            self.report_news();
+            self.report_events();
 
             let began_behind = self.apply_loop.store.is_behind().then(Instant::now);
             match step {
@@ -180,18 +180,18 @@ impl ApplyThread {
 
             // The task may have created background work, such as compaction. If a step of that work is overdue, run it
             // even though more tasks may be waiting. Otherwise a steady load would starve the background work.
-            if upkeep == Upkeep::Nothing {
-                upkeep = Upkeep::Unknown;
+            if maintenance == Maintenance::Idle {
+                maintenance = Maintenance::Unknown;
             }
             let now = Instant::now();
-            self.pace.served(now);
-            if self.pace.is_overdue(now) {
-                upkeep = self.maintain();
+            self.pacer.served(now);
+            if self.pacer.is_overdue(now) {
+                maintenance = self.maintain();
             }
             if let Some(began) = began_behind {
                 let until = now + ((now - began) * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
-                while upkeep != Upkeep::Nothing && Instant::now() < until {
-                    upkeep = self.maintain();
+                while maintenance != Maintenance::Idle && Instant::now() < until {
+                    maintenance = self.maintain();
                 }
             }
         }
@@ -210,53 +210,53 @@ impl ApplyThread {
     }
 
     /// Returns the thread's next wake-up time for background work, or `None` if it can sleep until the next task.
-    fn wakes_at(&self, upkeep: Upkeep) -> Option<Instant> {
-        let upkeep_at = match upkeep {
-            Upkeep::Nothing => None,
-            Upkeep::Unknown => Some(Instant::now() + QUIET),
-            Upkeep::More => Some(self.pace.next()),
+    fn wakes_at(&self, maintenance: Maintenance) -> Option<Instant> {
+        let maintenance_at = match maintenance {
+            Maintenance::Idle => None,
+            Maintenance::Unknown => Some(Instant::now() + IDLE_DELAY),
+            Maintenance::Pending => Some(self.pacer.next()),
         };
-        let give_back_at = (self.apply_loop.store.spent_bytes() > 0).then_some(self.give_back_next);
-        upkeep_at.into_iter().chain(give_back_at).chain(self.forecast.ends_at()).min()
+        let release_at = (self.apply_loop.store.spent_bytes() > 0).then_some(self.next_memory_release);
+        maintenance_at.into_iter().chain(release_at).chain(self.forecast.ends_at()).min()
     }
 
     /// Frees one portion of the memory that compacted versions still occupy, so that the operating system gets it back.
-    /// Does nothing if the previous portion was freed less than `GIVE_BACK_PAUSE` ago.
-    fn give_back(&mut self) {
+    /// Does nothing if the previous portion was freed less than `MEMORY_RELEASE_INTERVAL` ago.
+    fn release_memory(&mut self) {
         let spent_bytes = self.apply_loop.store.spent_bytes();
         if spent_bytes == 0 {
             return;
         }
         let now = Instant::now();
-        if now >= self.give_back_next {
-            self.apply_loop.store.give_back(GIVE_BACK_BYTES_MIN.max(spent_bytes / GIVE_BACK_PIECES));
-            self.give_back_next = now + GIVE_BACK_PAUSE;
+        if now >= self.next_memory_release {
+            self.apply_loop.store.give_back(MEMORY_RELEASE_BYTES_MIN.max(spent_bytes / MEMORY_RELEASE_DIVISOR));
+            self.next_memory_release = now + MEMORY_RELEASE_INTERVAL;
         }
     }
 
     /// Runs one step of the store's background work, such as compaction, and returns whether more work is left.
-    fn maintain(&mut self) -> Upkeep {
+    fn maintain(&mut self) -> Maintenance {
         if !self.may_change_files() {
-            return Upkeep::Nothing;
+            return Maintenance::Idle;
         }
         self.delete_unused_snapshot();
 
         let started = Instant::now();
-        let upkeep = match self.apply_loop.store.maintain(self.pace.step_bytes()) {
-            Ok(true) => Upkeep::More,
-            Ok(false) => Upkeep::Nothing,
-            Err(_) if self.disk.is_displaced() => return Upkeep::Nothing,
+        let maintenance = match self.apply_loop.store.maintain(self.pacer.step_bytes()) {
+            Ok(true) => Maintenance::Pending,
+            Ok(false) => Maintenance::Idle,
+            Err(_) if self.disk.is_displaced() => return Maintenance::Idle,
             Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_others() => {
                 self.apply_loop.admit(Task::FoundBroken(error.to_string()));
-                self.report_news();
-                Upkeep::Nothing
+                self.report_events();
+                Maintenance::Idle
             }
             Err(error) => die("cannot compact the store's history", &error),
         };
 
-        match upkeep {
-            Upkeep::More => self.pace.stepped(started, Instant::now()),
-            Upkeep::Nothing | Upkeep::Unknown => self.pace.idled(started),
+        match maintenance {
+            Maintenance::Pending => self.pacer.stepped(started, Instant::now()),
+            Maintenance::Idle | Maintenance::Unknown => self.pacer.idled(started),
         }
         if self.compaction.is_some() {
             self.metrics.counts.compaction_pause_milliseconds.observe(milliseconds(started.elapsed()));
@@ -266,17 +266,18 @@ impl ApplyThread {
         if !self.apply_loop.store.is_defragmenting() {
             self.report_defragmented(Defragmented::Wholly);
         }
-        if upkeep == Upkeep::Nothing && self.apply_loop.store.retired_bytes() == 0 {
+        if maintenance == Maintenance::Idle && self.apply_loop.store.retired_bytes() == 0 {
             self.report_unfreed();
         }
 
         let store = &self.apply_loop.store;
-        let is_due = if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.has_files_to_release() };
+        let is_due =
+            if maintenance == Maintenance::Idle { store.awaits_checkpoint() } else { store.has_files_to_release() };
         if is_due && !self.checkpoints.is_under_way() && self.may_change_files() {
             self.checkpoint();
         }
         self.begin_compression();
-        upkeep
+        maintenance
     }
 
     /// Deletes what a failed transfer or a discarded snapshot has left. It takes space, and may hold values that are being erased.
@@ -288,20 +289,24 @@ impl ApplyThread {
         }
     }
 
-    /// Tells why files are left although no work is: the disk is too full, or they are damaged. Callers that wait for a
-    /// defragmentation keep waiting if the lack of space is only temporary.
+    /// Reports why dead space remains although no work is left: the disk is too full, or files are damaged. Callers that wait
+    /// for a defragmentation keep waiting if the lack of space is only temporary.
     fn report_unfreed(&mut self) {
-        let lacks_room = match self.apply_loop.store.shortage() {
+        let is_disk_full = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
             shortage => shortage == Some(Shortage::Lasting),
         };
-        if lacks_room && !self.lacks_room {
+        if is_disk_full && !self.is_disk_full {
             tracing::warn!(
                 "the disk is too full to free the space of compacted data; free 32 MiB on it by other means"
             );
         }
-        self.lacks_room = lacks_room;
-        self.report_defragmented(if lacks_room { Defragmented::AsFarAsItFits } else { Defragmented::ExceptForDamage });
+        self.is_disk_full = is_disk_full;
+        self.report_defragmented(if is_disk_full {
+            Defragmented::AsFarAsItFits
+        } else {
+            Defragmented::ExceptForDamage
+        });
     }
 
     fn report_defragmented(&mut self, result: Defragmented) {
@@ -316,7 +321,7 @@ impl ApplyThread {
         if self.may_change_files()
             && let Some(task) = self.apply_loop.store.begin_compression(self.forecast.revisions())
         {
-            assert!(self.compressions.send_at_once(task).is_ok(), "the compress thread outlives the apply thread");
+            assert!(self.compressions.force_send(task).is_ok(), "the compress thread outlives the apply thread");
         }
     }
 
@@ -356,7 +361,7 @@ impl ApplyThread {
     /// corrupt record. Then starts a checkpoint if one is due.
     fn apply(&mut self) {
         let mut leases: Vec<LeaseChange> = Vec::new();
-        let mut answers: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
+        let mut replies: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
         while let Some(entry) = self.apply_loop.next_entry() {
             let index = entry.index;
             let changes_members = matches!(entry.payload, Payload::Members { .. });
@@ -376,7 +381,7 @@ impl ApplyThread {
             }
 
             leases.append(&mut outcome.leases);
-            answers.extend(outcome.replies.into_iter().map(|(id, reply)| (id, reply.map_err(CallError::Store))));
+            replies.extend(outcome.replies.into_iter().map(|(id, reply)| (id, reply.map_err(CallError::Store))));
             if let Some(level) = outcome.feature_level {
                 tracing::info!(
                     "feature-level" = level.0,
@@ -387,17 +392,17 @@ impl ApplyThread {
                 self.is_checkpoint_wanted = true;
             }
             if outcome.members_changed {
-                self.follow_members(before.as_deref());
+                self.refresh_peers(before.as_deref());
             }
 
-            if answers.len() >= ANSWERS_MAX {
-                self.report_applied(std::mem::take(&mut leases), &mut answers);
+            if replies.len() >= REPLIES_MAX {
+                self.report_applied(std::mem::take(&mut leases), &mut replies);
             }
         }
 
-        self.report_applied(leases, &mut answers);
+        self.report_applied(leases, &mut replies);
         self.apply_loop.conclude();
-        self.report_news();
+        self.report_events();
         if !self.may_change_files() {
             return;
         }
@@ -416,13 +421,13 @@ impl ApplyThread {
 
     /// Reports the applied entries to the node, and then replies to the callers. The order matters: if a client is
     /// granted a lease and renews it at once, the node must already know that lease.
-    fn report_applied(&mut self, leases: Vec<LeaseChange>, answers: &mut Vec<(u64, Result<Reply, CallError>)>) {
-        self.report_news();
+    fn report_applied(&mut self, leases: Vec<LeaseChange>, replies: &mut Vec<(u64, Result<Reply, CallError>)>) {
+        self.report_events();
         if let Some(index) = self.apply_loop.take_reached() {
             self.mailbox.post_quietly(Input::Applied { index, leases });
         }
-        if !answers.is_empty() {
-            self.waiting.answer_commands(answers.drain(..));
+        if !replies.is_empty() {
+            self.waiting.complete_commands(replies.drain(..));
         }
     }
 
@@ -466,7 +471,7 @@ impl ApplyThread {
     /// If this member was removed from the cluster, it does not stop at once, because the others may still need it for
     /// a quorum. It waits for a peer to confirm the removal (see `peer`). That confirmation proves that the peer has
     /// applied the removal too.
-    fn follow_members(&self, before: Option<&[Member]>) {
+    fn refresh_peers(&self, before: Option<&[Member]>) {
         let reader = self.apply_loop.store.reader();
         let members = reader.cluster().members();
         let config = self.peers.config();
@@ -533,7 +538,7 @@ impl ApplyThread {
         }
         self.compaction = None;
         self.entries_since_checkpoint = 0;
-        self.follow_members(None);
+        self.refresh_peers(None);
         tracing::info!(
             "current-applied-index" = before,
             "incoming-leader-snapshot-index" = point.index,
@@ -542,7 +547,7 @@ impl ApplyThread {
         );
 
         self.apply_loop.installed(point);
-        self.report_news();
+        self.report_events();
         self.apply();
     }
 }

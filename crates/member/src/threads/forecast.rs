@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn history_that_lasts_is_not_spared() {
+    fn long_retention_gives_no_prediction() {
         let hourly = [(0, 100, 200), (60, 200, 300), (120, 300, 400)];
         let retained = [0, 1, 2, 3, 4, 5].map(|step| (5 * step, 100 * i64::from(step), 100 * i64::from(step) + 1_000));
         assert_eq!(

@@ -1,21 +1,23 @@
-//! The node thread runs the event loop of consensus. In each iteration, called a turn, it passes its inputs to the
-//! node. It then carries out, in order, the actions that the node requests (its effects), such as sending a message.
+//! The node thread runs the event loop of consensus. In each iteration, it passes its inputs to the node. It then carries out,
+//! in order, the actions that the node requests (its effects), such as sending a message.
 //!
 //! The thread waits only for its mailbox and for its timers. So a member keeps responding to its peers even if its
 //! disk or its store hangs. The node itself limits the work that it queues for those two threads.
 //!
 //! Wake-ups are most of what a write costs at a light load, and two rules avoid them:
 //! - The connections to other members run on this thread, so a peer's message reaches the node without one. Outgoing
-//!   messages are sent together at the end of each turn.
-//! - After a sync, the disk thread runs the turn itself if none is running. A turn never waits for the disk, so a sync
-//!   that hangs holds up no turn.
+//!   messages are sent together at the end of each iteration.
+//! - After a sync, the disk thread runs the iteration itself if none is running. An iteration never waits for the disk, so a sync
+//!   that hangs holds up no iteration.
 
-use crate::board::{CallError, Clock, StatusBoard};
-use crate::mailbox::{Mailbox, Turn};
+use crate::call_error::CallError;
+use crate::clock::Clock;
+use crate::mailbox::{InputBatch, Mailbox};
 use crate::peer::Transport;
+use crate::shared_status::SharedStatus;
 use crate::shutdown::die;
 use crate::tasks::queue::Sender;
-use crate::tasks::snapshots::SnapshotRoom;
+use crate::tasks::snapshots::SnapshotSlots;
 use crate::tasks::{ApplyTask, StoreWork};
 use crate::threads::disk::DiskTask;
 use crate::waiting::Waiting;
@@ -34,35 +36,35 @@ const TICKS_MAX: u32 = 3;
 
 /// To save wake-ups, a follower runs its tick when the leader's next message arrives, instead of waking up for the tick.
 /// The tick may then be late by up to this many ticks. That is safe, because it is less than an election timeout.
-const LED_TICKS: u32 = TICKS_MAX - 1;
+const FOLLOWER_TICK_SLACK: u32 = TICKS_MAX - 1;
 
-/// The node and the places to which its effects go.
+/// The node, and the threads and tables that receive its effects.
 pub(crate) struct NodeParts {
     pub node: Node,
     pub waiting: Arc<Waiting>,
     pub clock: Clock,
-    pub status: StatusBoard,
+    pub status: SharedStatus,
     pub disk: Sender<DiskTask>,
     pub apply: Sender<ApplyTask>,
     pub peers: Transport,
     /// Reads the records that other members request for a repair.
     pub reader: StoreReader,
-    pub snapshots: Arc<SnapshotRoom>,
+    pub snapshots: Arc<SnapshotSlots>,
     pub metrics: Arc<Metrics>,
 }
 
-/// Runs the node's turns, one at a time.
+/// Runs the node's iterations, one at a time.
 pub(crate) struct NodeDriver {
     mailbox: Arc<Mailbox>,
-    turns: Mutex<Turns>,
+    event_loop: Mutex<EventLoop>,
 }
 
-/// The node, and what passes from one of its turns to the next.
-struct Turns {
+/// The node, and the state that its event loop keeps between iterations.
+struct EventLoop {
     parts: NodeParts,
-    turn: Turn,
+    batch: InputBatch,
     awaits_applied: bool,
-    /// When the node wants a turn even without input.
+    /// When the node wants an iteration even without input.
     due: Option<Instant>,
 }
 
@@ -70,54 +72,57 @@ struct Turns {
 struct Ticker {
     interval: Duration,
     next: Instant,
-    /// Whether the leader's messages arrive. The next tick may then be [`LED_TICKS`] late, so that it is handled
+    /// Whether the leader's messages arrive. The next tick may then be [`FOLLOWER_TICK_SLACK`] late, so that it is handled
     /// together with such a message. An idle follower then wakes only for heartbeats.
-    is_led: bool,
+    has_leader_traffic: bool,
 }
 
 impl NodeDriver {
     pub(crate) fn new(parts: NodeParts, mailbox: Arc<Mailbox>) -> Self {
-        Self { mailbox, turns: Mutex::new(Turns { parts, turn: Turn::default(), awaits_applied: false, due: None }) }
+        Self {
+            mailbox,
+            event_loop: Mutex::new(EventLoop { parts, batch: InputBatch::default(), awaits_applied: false, due: None }),
+        }
     }
 
     /// Runs the node thread until the mailbox is stopped. Then asks the disk and apply threads to stop after their
     /// queued tasks.
     pub(crate) async fn run(&self, tick: Duration) {
-        let mut ticker = Ticker { interval: tick, next: Instant::now() + tick, is_led: false };
+        let mut ticker = Ticker { interval: tick, next: Instant::now() + tick, has_leader_traffic: false };
         let mut deadline = ticker.next;
         loop {
             self.mailbox.wait(deadline.into()).await;
-            let mut turns = self.turns.lock();
-            if !turns.turn.is_stopped {
-                self.mailbox.take(&mut turns.turn);
-                let ticks = ticker.take_due(&turns.turn.inputs, &turns.parts);
-                turns.run(&self.mailbox, ticks);
+            let mut event_loop = self.event_loop.lock();
+            if !event_loop.batch.is_stopped {
+                self.mailbox.take(&mut event_loop.batch);
+                let ticks = ticker.take_due(&event_loop.batch.inputs, &event_loop.parts);
+                event_loop.run(&self.mailbox, ticks);
             }
 
-            if turns.turn.is_stopped {
+            if event_loop.batch.is_stopped {
                 // A send fails only if the thread is already gone, and then it needs no request to stop.
-                let _ = turns.parts.disk.send_at_once(DiskTask::Stop);
-                let _ = turns.parts.apply.send_at_once(ApplyTask::AtOnce(StoreWork::Stop));
+                let _ = event_loop.parts.disk.force_send(DiskTask::Stop);
+                let _ = event_loop.parts.apply.force_send(ApplyTask::AtOnce(StoreWork::Stop));
                 return;
             }
-            deadline = turns.due.map_or(ticker.deadline(), |due| due.min(ticker.deadline()));
+            deadline = event_loop.due.map_or(ticker.deadline(), |due| due.min(ticker.deadline()));
         }
     }
 
-    /// Passes an input to the node on the calling thread, or posts it if a turn is running.
+    /// Passes an input to the node on the calling thread, or posts it if an iteration is running.
     pub(crate) fn handle_or_post(&self, input: Input) {
-        let Some(mut turns) = self.turns.try_lock().filter(|turns| !turns.turn.is_stopped) else {
+        let Some(mut event_loop) = self.event_loop.try_lock().filter(|event_loop| !event_loop.batch.is_stopped) else {
             return self.mailbox.post(input);
         };
 
-        let due_before = turns.due;
-        self.mailbox.take(&mut turns.turn);
-        turns.turn.inputs.push(input);
-        turns.run(&self.mailbox, 0);
+        let due_before = event_loop.due;
+        self.mailbox.take(&mut event_loop.batch);
+        event_loop.batch.inputs.push(input);
+        event_loop.run(&self.mailbox, 0);
 
         // Only the node thread has a timer.
-        if turns.due.is_some() && turns.due != due_before {
-            drop(turns);
+        if event_loop.due.is_some() && event_loop.due != due_before {
+            drop(event_loop);
             self.mailbox.wake();
         }
     }
@@ -125,10 +130,10 @@ impl NodeDriver {
 
 impl Ticker {
     fn deadline(&self) -> Instant {
-        if self.is_led { self.next + LED_TICKS * self.interval } else { self.next }
+        if self.has_leader_traffic { self.next + FOLLOWER_TICK_SLACK * self.interval } else { self.next }
     }
 
-    /// Returns the number of ticks for a turn with these inputs.
+    /// Returns the number of ticks for an iteration with these inputs.
     fn take_due(&mut self, inputs: &[Input], parts: &NodeParts) -> u32 {
         let now = Instant::now();
         let mut ticks = 0;
@@ -143,11 +148,11 @@ impl Ticker {
 
         // A timer that moves forward costs two system calls, so the callers' inputs leave it as it is.
         let status = parts.node.status();
-        self.is_led &= ticks == 0;
+        self.has_leader_traffic &= ticks == 0;
         for input in inputs {
             match input {
-                Input::Peer { from, .. } => self.is_led = *from == status.leader,
-                Input::PeerLost { .. } => self.is_led = false,
+                Input::Peer { from, .. } => self.has_leader_traffic = *from == status.leader,
+                Input::PeerLost { .. } => self.has_leader_traffic = false,
                 _ => {}
             }
         }
@@ -165,13 +170,13 @@ impl Ticker {
     }
 }
 
-impl Turns {
-    /// Passes the input in `turn` and the ticks to the node, and carries out its effects.
+impl EventLoop {
+    /// Runs one iteration: passes the input in `batch` and the ticks to the node, and carries out its effects.
     fn run(&mut self, mailbox: &Mailbox, ticks: u32) {
-        let Self { parts, turn, awaits_applied, due } = self;
+        let Self { parts, batch, awaits_applied, due } = self;
         let now_ms = parts.clock.now_ms();
-        let has_snapshot = turn.inputs.iter().any(|input| matches!(input, Input::SnapshotArrived { .. }));
-        parts.handle(now_ms, turn);
+        let has_snapshot = batch.inputs.iter().any(|input| matches!(input, Input::SnapshotArrived { .. }));
+        parts.handle(now_ms, batch);
 
         // Handle the ticks after the messages. Otherwise a tick could start an election although a message from the
         // leader has already arrived.
@@ -186,7 +191,7 @@ impl Turns {
             mailbox.set_awaits_applied(*awaits_applied);
         }
 
-        // Discard a received snapshot that Raft has not accepted. Raft accepts a snapshot in the turn in which it
+        // Discard a received snapshot that Raft has not accepted. Raft accepts a snapshot in the iteration in which it
         // arrives, or never.
         if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
             parts.snapshots.discard_arrived();
@@ -195,7 +200,7 @@ impl Turns {
         let mut has_sent = false;
         for effect in effects {
             has_sent |= matches!(effect, Effect::Send { .. });
-            parts.carry_out(effect);
+            parts.execute(effect);
         }
         if has_sent {
             parts.peers.flush();
@@ -208,30 +213,30 @@ impl Turns {
 }
 
 impl NodeParts {
-    /// Moves the inputs and commands of a turn into the node.
-    fn handle(&mut self, now_ms: u64, turn: &mut Turn) {
-        for input in turn.inputs.drain(..) {
+    /// Moves the inputs and commands of an iteration into the node.
+    fn handle(&mut self, now_ms: u64, batch: &mut InputBatch) {
+        for input in batch.inputs.drain(..) {
             self.node.handle(now_ms, input);
         }
-        if let Some(last_id) = turn.commands.iter().map(|command| command.id).max() {
-            self.waiting.followed().taken(turn.commands.iter().map(|command| command.id));
+        if let Some(last_id) = batch.commands.iter().map(|command| command.id).max() {
+            self.waiting.followed().taken(batch.commands.iter().map(|command| command.id));
             self.waiting.command_times().taken(last_id, Instant::now());
-            self.node.handle(now_ms, Input::Propose(std::mem::take(&mut turn.commands)));
+            self.node.handle(now_ms, Input::Propose(std::mem::take(&mut batch.commands)));
         }
-        if !turn.given_up.is_empty() {
-            self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut turn.given_up)));
+        if !batch.abandoned.is_empty() {
+            self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut batch.abandoned)));
         }
-        turn.clear();
+        batch.clear();
     }
 
-    fn carry_out(&self, effect: Effect) {
+    fn execute(&self, effect: Effect) {
         match effect {
             Effect::Persist(persist) => self.to_disk(DiskTask::Persist(persist)),
             Effect::TruncateLog { up_to } => self.to_disk(DiskTask::Truncate { up_to }),
             Effect::Send { to, message } => self.peers.send(to, &message),
             Effect::SendSnapshot { to, message } => self.peers.send_snapshot(to, message),
             Effect::Apply(entries) => self.to_apply(ApplyTask::Entries(entries)),
-            Effect::SendRecords { to, request } => self.peers.lend_records(to, request, self.reader.clone()),
+            Effect::SendRecords { to, request } => self.peers.send_records(to, request, self.reader.clone()),
             Effect::RepairRecords { from, reply } => self.to_apply(ApplyTask::RepairRecords { from, reply }),
             Effect::RecordsLost => self.to_apply(ApplyTask::RecordsLost),
             Effect::BuildSnapshot => self.to_apply(ApplyTask::BuildSnapshot),
@@ -254,18 +259,19 @@ impl NodeParts {
                 &format!("entry {index} is committed here, and the leader does not have it"),
             ),
             Effect::NoRepairSource => self.to_apply(ApplyTask::GiveUpRepair),
-            Effect::ReadReady { tickets } => self.waiting.answer_reads(&tickets, Ok(())),
+            Effect::ReadReady { tickets } => self.waiting.complete_reads(&tickets, Ok(())),
             Effect::ReadFailed { tickets, reason } => {
-                self.waiting.answer_reads(&tickets, Err(CallError::Refused(reason)));
+                self.waiting.complete_reads(&tickets, Err(CallError::Refused(reason)));
             }
             Effect::LeaseReplies(replies) => {
-                self.waiting.answer_leases(replies.into_iter().map(|reply| (reply.ticket, Ok(reply.remaining_ms))));
+                self.waiting.complete_leases(replies.into_iter().map(|reply| (reply.ticket, Ok(reply.remaining_ms))));
             }
             Effect::LeasesRefused { tickets, reason } => {
-                self.waiting.answer_leases(tickets.into_iter().map(|ticket| (ticket, Err(CallError::Refused(reason)))));
+                self.waiting
+                    .complete_leases(tickets.into_iter().map(|ticket| (ticket, Err(CallError::Refused(reason)))));
             }
             Effect::Refused { ids, reason } => {
-                self.waiting.answer_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
+                self.waiting.complete_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
             }
             Effect::Yielding { to } => tracing::info!(
                 "transferee-member-id" = format!("{to:x}"),
@@ -279,11 +285,11 @@ impl NodeParts {
     }
 
     fn to_disk(&self, task: DiskTask) {
-        self.disk.send_at_once(task).expect("the disk thread outlives the node thread");
+        self.disk.force_send(task).expect("the disk thread outlives the node thread");
     }
 
     fn to_apply(&self, task: ApplyTask) {
-        self.apply.send_at_once(task).expect("the apply thread outlives the node thread");
+        self.apply.force_send(task).expect("the apply thread outlives the node thread");
     }
 }
 

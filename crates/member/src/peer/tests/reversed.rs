@@ -1,4 +1,4 @@
-//! Members that others cannot connect to: they open connections for those to use.
+//! Tests reverse connections, which an unreachable member opens for its peers to use.
 
 use super::*;
 use crate::peer::{PROTOCOL, REVERSE_PATH};
@@ -16,7 +16,7 @@ async fn pair_with_a_hidden_one(tls: [&TlsSettings; 2]) -> (Peer, Peer) {
 }
 
 #[test]
-fn a_member_that_nobody_can_connect_to_is_told_everything() {
+fn an_unreachable_member_receives_all_messages() {
     run(async {
         let (one, hidden) = pair_with_a_hidden_one([&TlsSettings::default(); 2]).await;
         wait_until_connected(&one, &hidden).await;
@@ -32,9 +32,9 @@ fn a_member_that_nobody_can_connect_to_is_told_everything() {
         let version = one.transport.fetch_reversed(2, "/version", DEADLINE).await.expect("an answer");
         assert!(String::from_utf8_lossy(&version.body).contains("etcdserver"), "{:?}", version.body);
         let gone = |input| matches!(input, Input::PeerLost { refused: true, .. }).then_some(());
-        let mut turn = Turn::default();
-        one.mailbox.take(&mut turn);
-        assert_eq!(turn.inputs.drain(..).filter_map(gone).count(), 0, "it is there, though its address refuses");
+        let mut batch = InputBatch::default();
+        one.mailbox.take(&mut batch);
+        assert_eq!(batch.inputs.drain(..).filter_map(gone).count(), 0, "it is there, though its address refuses");
         hidden.transport.stop();
         hidden.serving.abort();
         assert_eq!(collect(&one.mailbox, 1, gone).await.len(), 1, "its end is seen at once");
@@ -51,7 +51,7 @@ fn a_hidden_member_talks_over_tls() {
     });
 }
 
-/// Whoever gets such a connection taken is told all that the member is told in whose name it comes.
+/// A caller whose reverse connection is accepted receives all messages for the member that it claims to be.
 #[test]
 fn a_reverse_connection_needs_a_certificate_where_members_show_one() {
     run(async {
@@ -78,7 +78,7 @@ async fn accept_upgrade(listener: &TcpListener) -> (TcpStream, String) {
     (stream, String::from_utf8(head).expect("text"))
 }
 
-/// A connection that a member opens is for the peer alone to which it opened it, and all that is asked over it is judged.
+/// Only the peer for which a reverse connection was opened may use it, and its requests pass the usual checks.
 #[test]
 fn a_reverse_connection_is_for_one_member_only() {
     run(async {
@@ -113,8 +113,8 @@ fn a_member_that_connects_by_itself_is_offered_nothing() {
         wait_until_connected(&one, &two).await;
         for (from, to) in [(&one, 2), (&two, 1)] {
             let link = from.transport.link(to).expect("a member");
-            let mut ways = link.ways();
-            let settled = ways.wait_for(|ways| !ways.needs_reverse());
+            let mut connections = link.connections();
+            let settled = connections.wait_for(|connections| !connections.needs_reverse());
             assert!(tokio::time::timeout(DEADLINE, settled).await.is_ok());
         }
     });

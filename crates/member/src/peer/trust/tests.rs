@@ -1,7 +1,7 @@
 //! The rule of the peer port as a table, with certificates that have passed a real handshake.
 
 use super::*;
-use crate::peer::dial::Reference;
+use crate::peer::dial::Attestation;
 use crate::peer::keyring::Keyring;
 use quorate_net::socket::{Remote, Socket};
 use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
@@ -31,7 +31,7 @@ fn trust(token: &str, peer: &TlsSettings, client: &TlsSettings) -> Trust {
         given_urls: Vec::new(),
         verifies_peers: true,
         has_open_listener: false,
-        references: References::default(),
+        references: Attestations::default(),
     }
 }
 
@@ -101,7 +101,7 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
 
     // Another member's table is newer.
     let newcomer = caller(&secret, &authority.sign(&Wanted::new("m4", &["app.test"])));
-    secret.references.lock().insert(2, Reference { certificate: None, urls: vec![UNLISTED.to_owned()] });
+    secret.references.lock().insert(2, Attestation { certificate: None, urls: vec![UNLISTED.to_owned()] });
     assert_eq!(rights(&secret, &newcomer, "guess"), "look speak reverse");
     assert_eq!(secret.permit(&newcomer, Claim::Existence(&[UNLISTED.to_owned()]), &[]), Ok(()));
 
@@ -134,7 +134,7 @@ fn a_member_at_a_new_host_proves_itself_with_its_key() {
     let trust = trust("etcd-cluster", &port, &port);
     let [moved, client] =
         ["moved.test", "app.test"].map(|host| caller(&trust, &authority.sign(&Wanted::new("m", &[host]))));
-    let Caller::Doubtful(certificate) = &moved else { panic!("the CA signs for clients") };
+    let Caller::SharedCa(certificate) = &moved else { panic!("the CA signs for clients") };
 
     let [own, stranger, judge] = [(); 3].map(|()| Keyring::open(Arc::new(MemoryDisk::default()), |_| false));
     judge.learn(1, &own.public_key());
@@ -151,7 +151,7 @@ fn a_member_at_a_new_host_proves_itself_with_its_key() {
 }
 
 #[test]
-fn a_separate_certificate_of_a_retired_authority_is_told() {
+fn a_separate_certificate_of_a_retired_ca_causes_a_warning() {
     let (directory, present, retired) =
         (Directory::new("retired"), CertificateAuthority::new("present"), CertificateAuthority::new("retired"));
     let peer = port(&directory, "peer", &present.sign(&Wanted::new("m1", &["m1.test"])), &present.pem());
@@ -209,7 +209,7 @@ impl Trust {
             given_urls: Vec::new(),
             verifies_peers: false,
             has_open_listener: true,
-            references: References::default(),
+            references: Attestations::default(),
         }
     }
 }

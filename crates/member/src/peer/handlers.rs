@@ -4,7 +4,7 @@
 //! The last two come from etcd's peer protocol, and only tools send them here. Each request is bounded in size and time,
 //! and only one hash is computed at a time.
 
-use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
+use super::responses::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::trust::{Caller, Claim, Trust};
 use super::{ETCD_CLUSTER_HEADER, RECOVERY_PATH, Transport};
 use bytes::Bytes;
@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Promotes a learner, if whoever the headers name may do that at the client port.
+/// Promotes a learner, if the user in the request's headers would be allowed to do that on the client port.
 pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
-/// Answers a member without data that may ask to join. It is given that member and its request.
+/// Serves an authorized join request. Its arguments are the member that wants to join, and the request.
 pub type Admission = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
 
 /// Answers a request of `quorate recover`.
@@ -44,26 +44,26 @@ pub struct Services {
 
 const HASH_PATH: &str = "/members/hashkv";
 const PROMOTION_PREFIX: &str = "/members/promote/";
-/// The largest question lists the members of a cluster.
+/// Maximum size of a request's body. The largest request lists the members of a cluster.
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The body of a question, within the bounds.
-async fn read_question(request: Request<Body>) -> Result<Bytes, (StatusCode, String)> {
+/// Reads a request's body, within the limits on size and time.
+async fn read_body(request: Request<Body>) -> Result<Bytes, (StatusCode, String)> {
     match timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         _ => Err((StatusCode::BAD_REQUEST, "error reading body".to_owned())),
     }
 }
 
-/// Reads the question of a member without data, if its caller may ask to join. Returns the sender, too.
+/// Reads and authorizes a join request. Returns the sender and the request.
 pub async fn read_join(
     request: Request<Body>,
     caller: &Caller,
     trust: &Trust,
     members: &[Member],
 ) -> Result<(Member, JoinRequest), (StatusCode, String)> {
-    let request = JoinRequest::decode(read_question(request).await?).map_err(|_| malformed())?;
+    let request = JoinRequest::decode(read_body(request).await?).map_err(|_| malformed())?;
     Ok((permitted(request.member.clone(), &request.proof, caller, trust, members)?, request))
 }
 
@@ -74,7 +74,7 @@ pub async fn read_recovery(
     trust: &Trust,
     members: &[Member],
 ) -> Result<RecoveryRequest, (StatusCode, String)> {
-    let request = RecoveryRequest::decode(read_question(request).await?).map_err(|_| malformed())?;
+    let request = RecoveryRequest::decode(read_body(request).await?).map_err(|_| malformed())?;
     permitted(request.member.clone(), &request.proof, caller, trust, members)?;
     Ok(request)
 }
@@ -102,37 +102,37 @@ fn permitted(
     Ok(sender)
 }
 
-/// Answers them.
-pub(super) struct Questions {
+/// Serves the plain HTTP requests that need more than a look-up.
+pub(super) struct Handlers {
     services: Services,
-    /// Each hash reads the whole history.
+    /// Allows one hash at a time, because each reads the whole history.
     hashing: Semaphore,
 }
 
-impl Questions {
+impl Handlers {
     pub(super) fn new(services: Services) -> Self {
         Self { services, hashing: Semaphore::new(1) }
     }
 
-    /// Whether a path is one of theirs.
-    pub(super) fn are_at(path: &str) -> bool {
+    /// Returns whether [`Self::handle`] serves this path.
+    pub(super) fn handles(path: &str) -> bool {
         path == HASH_PATH || path.starts_with(PROMOTION_PREFIX)
     }
 
-    pub(super) async fn answer(&self, request: Request<Body>, transport: &Transport) -> PeerResponse {
+    pub(super) async fn handle(&self, request: Request<Body>, transport: &Transport) -> PeerResponse {
         let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
-        let answer = match request.uri().path().strip_prefix(PROMOTION_PREFIX) {
+        let response = match request.uri().path().strip_prefix(PROMOTION_PREFIX) {
             Some(id) => self.promote(id, &request, transport).await,
             None => self.hash(request, transport).await,
         };
-        answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
+        response.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
     }
 
     /// Answers a request whose proof of membership is in its body: one to join, or one of `quorate recover`.
-    pub(super) async fn answer_newcomer(
+    pub(super) async fn handle_join_or_recovery(
         &self,
         request: Request<Body>,
         caller: &Caller,
@@ -143,7 +143,7 @@ impl Questions {
         }
         let config = transport.config();
         let (trust, members) = (&config.trust, &config.reader.cluster().members());
-        let answering = if request.uri().path() == RECOVERY_PATH {
+        let handling = if request.uri().path() == RECOVERY_PATH {
             let request = read_recovery(request, caller, trust, members).await;
             request.map(|request| (self.services.recovery)(request).map(|reply| reply.encode_to_vec()).boxed())
         } else {
@@ -152,8 +152,8 @@ impl Questions {
                 (self.services.admission)(sender, request).map(|reply| reply.encode_to_vec()).boxed()
             })
         };
-        let answering = match answering {
-            Ok(answering) => answering,
+        let handling = match handling {
+            Ok(handling) => handling,
             Err((status, reason)) => {
                 if transport.should_log_refusal() {
                     tracing::warn!(reason, "refused a request to join");
@@ -162,8 +162,8 @@ impl Questions {
             }
         };
 
-        // Not on the thread of the node, which this waits for.
-        match config.bulk_runtime.spawn(answering).await {
+        // The handler waits for the node, so it must not run on the node's thread.
+        match config.bulk_runtime.spawn(handling).await {
             Ok(reply) => text(StatusCode::OK, reply),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         }
@@ -178,11 +178,11 @@ impl Questions {
         let unknown = || (StatusCode::NOT_FOUND, format!("member {} not found in cluster", id.escape_debug()));
         let id = id.parse().map_err(|_| unknown())?;
         let promoting = (self.services.promotion)(id, request.headers().clone());
-        // Not on the thread of the node, which this waits for.
+        // The handler waits for the node, so it must not run on the node's thread.
         let promoted = transport.config().bulk_runtime.spawn(promoting).await;
         match promoted.unwrap_or_else(|error| Err(Status::new(Code::Internal, error.to_string()))) {
             Ok(()) => Ok(json(members_json(&transport.config().reader))),
-            Err(status) => Err(refusal(&status)),
+            Err(status) => Err(promotion_error(&status)),
         }
     }
 
@@ -193,31 +193,31 @@ impl Questions {
         if cluster.is_some_and(|cluster| !cluster.is_empty() && cluster.as_bytes() != own_cluster.as_bytes()) {
             return Err((StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".to_owned()));
         }
-        let asked: Option<serde_json::Value> = serde_json::from_slice(&read_question(request).await?).ok();
-        let revision = asked.as_ref().and_then(|asked| match asked.as_object()?.get("revision") {
+        let body: Option<serde_json::Value> = serde_json::from_slice(&read_body(request).await?).ok();
+        let revision = body.as_ref().and_then(|body| match body.as_object()?.get("revision") {
             Some(revision) => revision.as_i64(),
             None => Some(0),
         });
         let revision = revision.ok_or_else(|| bad("error unmarshalling request"))?;
-        let _turn = self.hashing.acquire().await;
+        let _permit = self.hashing.acquire().await;
         let reader = transport.config().reader.clone();
         let hashed = transport.config().bulk_runtime.spawn_blocking(move || reader.hash_kv(revision)).await;
         let hashed = hashed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let hashed = hashed.map_err(|error| bad(error.to_string().trim_start_matches("etcdserver: ")))?;
-        let figures = [
+        let fields = [
             ("hash", i64::from(hashed.hash)),
             ("compact_revision", hashed.compact_revision),
             ("hash_revision", hashed.hash_revision),
         ];
-        // As Go writes them: without zeros.
-        let figures = figures.iter().filter(|(_, figure)| *figure != 0);
-        let figures: String = figures.map(|(name, figure)| format!(",\"{name}\":{figure}")).collect();
-        Ok(json(format!("{{\"header\":{{\"revision\":{}}}{figures}}}", hashed.revision)))
+        // Omit fields that are zero, as etcd's JSON does.
+        let fields = fields.iter().filter(|(_, value)| *value != 0);
+        let fields: String = fields.map(|(name, value)| format!(",\"{name}\":{value}")).collect();
+        Ok(json(format!("{{\"header\":{{\"revision\":{}}}{fields}}}", hashed.revision)))
     }
 }
 
-/// In the words that etcd's members look for.
-fn refusal(status: &Status) -> (StatusCode, String) {
+/// Converts a failed promotion to the HTTP status and the text that etcd's members expect.
+fn promotion_error(status: &Status) -> (StatusCode, String) {
     let (code, reason) = match status.code {
         Code::NotFound => (StatusCode::NOT_FOUND, "membership: ID not found"),
         Code::FailedPrecondition if *status == Status::from(StoreError::MemberNotLearner) => {

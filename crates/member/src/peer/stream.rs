@@ -1,7 +1,9 @@
-//! A lane is one connection over which frames go to a peer, together with its bounded queue.
+//! The two ends of a message stream, which is one connection over which frames go to a peer. The sending end has a bounded
+//! queue.
 //!
-//! At the end of a turn the node writes as much of the queue as the socket accepts without blocking, on whichever thread
-//! runs the turn. A background task writes the rest. Both write under the lane's lock, so bytes leave in queue order.
+//! At the end of each iteration, the node writes as much of the queue as the socket accepts without blocking, on whichever
+//! thread runs that iteration. A background task writes the rest. Both write under the writer's lock, so bytes leave in queue
+//! order.
 //!
 //! The receiver confirms incoming bytes with periodic receipts. Without receipts the sender closes the connection, even
 //! if TCP reports no error, as can happen when a proxy is in between.
@@ -21,11 +23,11 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, WriteHalf};
 
-/// Maximum number of messages in a lane's queue.
+/// Maximum number of messages in a stream's queue.
 pub(super) const QUEUE_FRAMES_MAX: usize = 8_192;
-/// Maximum number of bytes in a lane's queue. A single message may be longer.
+/// Maximum number of bytes in a stream's queue. A single message may be longer.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The node writes a queue of up to this many bytes directly. Copying more would delay its turn too long.
+/// The node writes a queue of up to this many bytes directly. Copying more would delay its iteration too long.
 const DIRECT_BYTES_MAX: usize = 64 << 10;
 
 /// The byte with which a receiver confirms that data arrives.
@@ -54,24 +56,24 @@ struct State {
 /// The sending half of an open connection.
 struct Connection {
     stream: WriteHalf<Stream>,
-    /// Wakes the task that runs [`Lane::pump`].
+    /// Wakes the task that runs [`StreamWriter::pump`].
     task: Waker,
     /// The error that the node met while it wrote, for the task to report.
     error: Option<io::Error>,
 }
 
-/// The sending side of a lane.
-pub(super) struct Lane {
+/// The sending side of a stream.
+pub(super) struct StreamWriter {
     state: Mutex<State>,
     counters: Arc<PeerCounters>,
 }
 
-impl Lane {
+impl StreamWriter {
     pub(super) fn new(counters: Arc<PeerCounters>) -> Self {
         Self { state: Mutex::default(), counters }
     }
 
-    /// Returns whether the lane has a connection.
+    /// Returns whether the stream has a connection.
     pub(super) fn is_open(&self) -> bool {
         self.state.lock().connection.is_some()
     }
@@ -106,18 +108,18 @@ impl Lane {
     /// Writes queued messages to a connection until it breaks. Returns the error, and the messages that cannot have
     /// arrived.
     pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> (io::Error, VecDeque<Queued>) {
-        // The guard also closes the lane when this future is dropped.
+        // The guard also closes the stream when this future is dropped.
         let _close = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
             state.connection = None;
-            state.queue.take_begun();
+            state.queue.take_partial();
         });
 
         let (from, stream) = tokio::io::split(stream);
         self.state.lock().connection = Some(Connection { stream, task: Waker::noop().clone(), error: None });
         let error = tokio::select! {
             error = poll_fn(|cx| self.poll_pump(cx)) => error,
-            error = self.listen(from, receipts) => error,
+            error = self.read_receipts(from, receipts) => error,
         };
 
         // Close first, so that no other thread writes after the queue was taken.
@@ -144,7 +146,7 @@ impl Lane {
     fn poll_write(&self, queue: &mut Queue, connection: &mut Connection) -> Poll<io::Result<()>> {
         let cx = &mut Context::from_waker(&connection.task);
         while !queue.frames.is_empty() {
-            // TLS may have sent any part of a write that fails, so none of its commands may be given back.
+            // TLS may have sent any part of a write that fails, so none of its commands may be reported as unsent.
             let bytes = queue.next_write();
             let result = ready!(Pin::new(&mut connection.stream).poll_write(cx, &bytes));
             let written = result.inspect_err(|_| queue.advance(bytes.len()))?;
@@ -159,7 +161,7 @@ impl Lane {
 
     /// Reads receipts, and returns when the connection ends or the receipts stop. It counts intervals instead of
     /// elapsed time, so that a pause of this process is not mistaken for a silent peer.
-    async fn listen(&self, mut from: impl AsyncRead + Unpin, receipts: Receipts) -> io::Error {
+    async fn read_receipts(&self, mut from: impl AsyncRead + Unpin, receipts: Receipts) -> io::Error {
         let mut silent_intervals = 0;
         let mut bytes = [0; 16];
         while silent_intervals <= DEAD_INTERVALS {
@@ -181,20 +183,20 @@ impl Lane {
     }
 }
 
-/// The receiving side of a lane. It writes periodic receipts while bytes arrive, even in the middle of a long frame.
-pub(super) struct Receiving {
+/// The receiving side of a stream. It writes periodic receipts while bytes arrive, even in the middle of a long frame.
+pub(super) struct StreamReader {
     stream: Stream,
     /// When the next receipt is due, or `None` if the sender expects no receipts.
     receipt_due: Option<Instant>,
 }
 
-impl Receiving {
+impl StreamReader {
     pub(super) fn new(stream: Stream, receipts: Receipts) -> Self {
         Self { stream, receipt_due: (receipts == Receipts::Yes).then(|| Instant::now() + RECEIPT_INTERVAL) }
     }
 }
 
-impl AsyncRead for Receiving {
+impl AsyncRead for StreamReader {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, receipt_due } = self.get_mut();
         ready!(Pin::new(&mut *stream).poll_read(cx, buffer))?;
@@ -229,28 +231,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_that_is_cut_off_is_given_back_and_one_that_left_is_not() {
+    async fn only_a_partly_written_frame_is_reported_as_unsent() {
         let (to, mut from) = connected().await;
-        let lane = Lane::new(Arc::default());
-        assert!(lane.push(forward(10)).is_ok() && lane.push(forward(QUEUE_BYTES_MAX - 10)).is_ok());
+        let writer = StreamWriter::new(Arc::default());
+        assert!(writer.push(forward(10)).is_ok() && writer.push(forward(QUEUE_BYTES_MAX - 10)).is_ok());
 
         // The receiver ends its side, and reads no more.
         let receiver = async {
             from.read_exact(&mut [0; 100]).await.expect("read");
             tokio::io::AsyncWriteExt::shutdown(&mut from).await.expect("shut down");
         };
-        let ((_, unsent), ()) = tokio::join!(lane.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No), receiver);
+        let ((_, unsent), ()) = tokio::join!(writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No), receiver);
         assert!(matches!(unsent.front(), Some(rest) if rest.framed.len() > 10) && unsent.len() == 1);
     }
 
     #[tokio::test]
-    async fn the_frames_of_a_failed_write_are_not_given_back() {
+    async fn the_frames_of_a_failed_write_are_not_reported_as_unsent() {
         let (mut to, _from) = connected().await;
         tokio::io::AsyncWriteExt::shutdown(&mut to).await.expect("shut down");
-        let lane = Lane::new(Arc::default());
-        assert!(lane.push(forward(10)).is_ok() && lane.push(forward(1 << 20)).is_ok());
+        let writer = StreamWriter::new(Arc::default());
+        assert!(writer.push(forward(10)).is_ok() && writer.push(forward(1 << 20)).is_ok());
 
-        let (_, unsent) = lane.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await;
+        let (_, unsent) = writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await;
         assert_eq!(unsent.iter().map(|queued| queued.framed.len()).collect::<Vec<_>>(), [1 << 20]);
     }
 
@@ -260,19 +262,19 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         runtime.block_on(async {
             let (to, mut from) = connected().await;
-            let lane = Arc::new(Lane::new(Arc::default()));
+            let writer = Arc::new(StreamWriter::new(Arc::default()));
             let pumping = tokio::spawn({
-                let lane = lane.clone();
-                async move { lane.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await }
+                let writer = writer.clone();
+                async move { writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await }
             });
             let sending = std::thread::spawn({
-                let lane = lane.clone();
+                let writer = writer.clone();
                 move || {
                     for number in 0..FRAMES {
                         let queued =
                             Queued { framed: number.to_be_bytes().to_vec().into(), kind: QueuedKind::PeerResponse };
-                        assert!(lane.state.lock().queue.push(queued, usize::MAX, usize::MAX).is_ok());
-                        lane.flush();
+                        assert!(writer.state.lock().queue.push(queued, usize::MAX, usize::MAX).is_ok());
+                        writer.flush();
                     }
                 }
             });
@@ -282,7 +284,7 @@ mod tests {
             sending.join().expect("sender");
             drop(from);
             pumping.await.expect("the end of the connection is seen");
-            assert!(!lane.is_open());
+            assert!(!writer.is_open());
         });
     }
 }

@@ -18,7 +18,7 @@ impl ApplyThread {
             // `V2Time` advances the clock by which keys of etcd's v2 API expire. Changes to v2 keys carry a timestamp,
             // so this input is frequent. It is not urgent, so avoid waking the node for it.
             Input::V2Time(time_ns) => {
-                self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
+                self.peers.config().cluster_clock.set_v2_time(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);
             }
             _ => self.mailbox.post(input),
@@ -26,7 +26,7 @@ impl ApplyThread {
     }
 
     fn log_unrepaired(&self, reason: &str) {
-        let broken = self.apply_loop.store.reader().repair().corrupt_keys(KEYS_NAMED_MAX);
+        let corrupt = self.apply_loop.store.reader().repair().corrupt_keys(KEYS_NAMED_MAX);
         let name = |(key, revision): &(Bytes, i64)| {
             format!("{} at revision {revision}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
         };
@@ -38,17 +38,17 @@ impl ApplyThread {
         };
         tracing::error!(
             reason,
-            "first-keys" = broken.iter().map(name).collect::<Vec<_>>().join(", "),
+            "first-keys" = corrupt.iter().map(name).collect::<Vec<_>>().join(", "),
             "stored records are corrupt, and requests that need their values fail; {advice}. The alarm also ends when their keys are \
              overwritten or deleted, and then compacted"
         );
     }
 
     /// Forwards or logs the events that the apply loop has reported since the last call.
-    pub(super) fn report_news(&mut self) {
+    pub(super) fn report_events(&mut self) {
         let own_id = self.peers.config().member_id;
-        for news in self.apply_loop.take_news() {
-            match news {
+        for event in self.apply_loop.take_news() {
+            match event {
                 News::Node(input) => self.notify_node(*input),
                 News::Stalled(reason) => tracing::warn!(
                     reason,

@@ -5,7 +5,7 @@
 //! While callers are active, the thread pauses after each step. On a machine with few cores, this lets other threads
 //! run. Without the pauses, the thread could also use up its CPU time slice and be preempted just as a caller arrives.
 //!
-//! [`Pace`] only computes when the next step may start and how large it may be. The thread that has the work runs the
+//! [`Pacer`] only computes when the next step may start and how large it may be. The thread that has the work runs the
 //! steps.
 
 use std::time::{Duration, Instant};
@@ -19,19 +19,19 @@ const STEP_BYTES_MAX: usize = 512 << 10;
 /// Longest time by which a step of background work is postponed because callers keep arriving.
 const OVERDUE_MAX: Duration = Duration::from_millis(2);
 /// If no caller was served for this long, the steps of background work run without pauses between them.
-const SILENCE: Duration = Duration::from_millis(50);
+const IDLE_AFTER: Duration = Duration::from_millis(50);
 
 /// The start time and the size of the next step of background work.
-pub(crate) struct Pace {
+pub(crate) struct Pacer {
     step_bytes: usize,
     next: Instant,
     /// When a caller was last served.
-    called: Option<Instant>,
+    last_served: Option<Instant>,
 }
 
-impl Pace {
+impl Pacer {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { step_bytes: STEP_BYTES_MIN, next: now, called: None }
+        Self { step_bytes: STEP_BYTES_MIN, next: now, last_served: None }
     }
 
     /// Returns how many bytes the next step of background work may process.
@@ -47,7 +47,7 @@ impl Pace {
 
     /// Records that a caller was served.
     pub(crate) fn served(&mut self, now: Instant) {
-        self.called = Some(now);
+        self.last_served = Some(now);
     }
 
     /// Returns whether the next step of background work is so late that it must run even though callers wait.
@@ -72,8 +72,8 @@ impl Pace {
             self.step_bytes = (self.step_bytes * 2).min(STEP_BYTES_MAX);
         }
 
-        let is_alone = self.called.is_none_or(|called| now >= called + SILENCE);
-        self.next = if is_alone { now } else { now + took };
+        let is_idle = self.last_served.is_none_or(|last_served| now >= last_served + IDLE_AFTER);
+        self.next = if is_idle { now } else { now + took };
     }
 }
 
@@ -82,32 +82,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_come_to_take_the_time_they_are_meant_to() {
+    fn the_step_size_converges_on_the_target_duration() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut pacer = Pacer::new(now);
         for nanoseconds_per_byte in [1, 10, 2] {
             for _ in 0..20 {
                 let began = now;
-                now += Duration::from_nanos(pace.step_bytes() as u64 * nanoseconds_per_byte);
-                pace.stepped(began, now);
+                now += Duration::from_nanos(pacer.step_bytes() as u64 * nanoseconds_per_byte);
+                pacer.stepped(began, now);
             }
-            let takes = Duration::from_nanos(pace.step_bytes() as u64 * nanoseconds_per_byte);
+            let takes = Duration::from_nanos(pacer.step_bytes() as u64 * nanoseconds_per_byte);
             assert!(takes >= STEP / 2 && takes <= 2 * STEP, "{takes:?} at {nanoseconds_per_byte} ns");
         }
     }
 
     #[test]
-    fn rests_last_as_long_as_steps_while_callers_come() {
+    fn pauses_last_as_long_as_steps_while_callers_are_active() {
         let start = Instant::now();
-        let mut pace = Pace::new(start);
+        let mut pacer = Pacer::new(start);
         let took = Duration::from_micros(300);
-        pace.stepped(start, start + took);
-        assert_eq!(pace.next(), start + took, "nobody is there");
-        pace.served(start + took);
-        pace.stepped(start + took, start + 2 * took);
-        assert_eq!(pace.next(), start + 3 * took);
-        assert!(!pace.is_overdue(start + 3 * took) && pace.is_overdue(start + 3 * took + OVERDUE_MAX));
-        pace.stepped(start + SILENCE, start + SILENCE + took);
-        assert_eq!(pace.next(), start + SILENCE + took, "nobody was there for long");
+        pacer.stepped(start, start + took);
+        assert_eq!(pacer.next(), start + took, "nobody is there");
+        pacer.served(start + took);
+        pacer.stepped(start + took, start + 2 * took);
+        assert_eq!(pacer.next(), start + 3 * took);
+        assert!(!pacer.is_overdue(start + 3 * took) && pacer.is_overdue(start + 3 * took + OVERDUE_MAX));
+        pacer.stepped(start + IDLE_AFTER, start + IDLE_AFTER + took);
+        assert_eq!(pacer.next(), start + IDLE_AFTER + took, "nobody was there for long");
     }
 }

@@ -1,4 +1,4 @@
-//! The plain HTTP answers of the peer port.
+//! Builds the plain HTTP responses of the peer port.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue, IntoHeaderName};
@@ -22,13 +22,13 @@ pub(super) fn json(body: String) -> PeerResponse {
     with_header(text(StatusCode::OK, body), CONTENT_TYPE, "application/json")
 }
 
-/// Sets a header. `value` is made here, of visible ASCII characters.
-pub(super) fn with_header(mut answer: PeerResponse, name: impl IntoHeaderName, value: &str) -> PeerResponse {
-    answer.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
-    answer
+/// Sets a header. `value` must consist of visible ASCII characters.
+pub(super) fn with_header(mut response: PeerResponse, name: impl IntoHeaderName, value: &str) -> PeerResponse {
+    response.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
+    response
 }
 
-/// `/members`, as etcd's peer port writes it.
+/// Returns the body of `/members`, in etcd's format.
 pub(super) fn members_json(reader: &StoreReader) -> String {
     let members: Vec<String> = reader
         .cluster()

@@ -1,0 +1,72 @@
+//! The errors with which a call to the member can fail.
+
+use quorate_consensus::api::Refusal;
+use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY_REQUESTS};
+use quorate_net::grpc::status::{Code, Status};
+use quorate_store::error::Error as StoreError;
+use quorate_store::meta::feature_level::FeatureLevel;
+use thiserror::Error;
+
+/// The reason why a call failed. Each variant maps to a gRPC status, with etcd's text if etcd has the same error.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum CallError {
+    /// The store rejected the request.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The node cannot serve the request. Nothing was changed.
+    #[error("refused: {0:?}")]
+    Refused(Refusal),
+    /// The call timed out. Its command may still take effect.
+    #[error("etcdserver: request timed out")]
+    TimedOut,
+    /// Someone has removed, moved or replaced this member's files. Nothing was changed.
+    #[error(
+        "quorate: this member refuses writes, because its data directory was removed, moved or replaced while it ran"
+    )]
+    Displaced,
+    /// The command is too new for the cluster's feature level, so a member with an older release might not understand
+    /// it. Nothing was changed.
+    #[error("quorate: {}{blockers}", needed.requirement())]
+    LevelTooLow {
+        /// The feature level that the command needs.
+        needed: FeatureLevel,
+        /// The end of the error message. It names the members that keep the cluster from raising its feature level,
+        /// with one clause for each member, such as `; m2 runs 0.2.0`. The text may be empty.
+        blockers: Box<str>,
+    },
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Store(error) => error.into(),
+            CallError::Refused(Refusal::NoLeader) => NO_LEADER,
+            CallError::Refused(Refusal::TooManyRequests) => TOO_MANY_REQUESTS,
+            CallError::Refused(Refusal::LeaderChanged) => Self::new(Code::Unavailable, "etcdserver: leader changed"),
+            CallError::Refused(Refusal::Stopped) => STOPPED,
+            CallError::Refused(Refusal::LearnerNotReady) => LEARNER_NOT_READY,
+            CallError::Refused(Refusal::MemberNotFound) => StoreError::MemberNotFound.into(),
+            CallError::Displaced => Self::new(Code::Unavailable, error.to_string()),
+            CallError::LevelTooLow { .. } => Self::new(Code::FailedPrecondition, error.to_string()),
+            CallError::TimedOut => Self::new(Code::Unavailable, "etcdserver: request timed out"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_have_etcds_codes_and_texts() {
+        for (error, code, text) in [
+            (CallError::Refused(Refusal::NoLeader), Code::Unavailable, "etcdserver: no leader"),
+            (CallError::Refused(Refusal::TooManyRequests), Code::ResourceExhausted, "etcdserver: too many requests"),
+            (CallError::Refused(Refusal::LeaderChanged), Code::Unavailable, "etcdserver: leader changed"),
+            (CallError::Refused(Refusal::Stopped), Code::Unavailable, "etcdserver: server stopped"),
+            (CallError::TimedOut, Code::Unavailable, "etcdserver: request timed out"),
+        ] {
+            assert_eq!(Status::from(error), Status::new(code, text));
+        }
+    }
+}
