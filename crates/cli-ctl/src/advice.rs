@@ -2,6 +2,7 @@
 //!
 //! The errors themselves keep etcd's texts, since clients compare them. No hint is printed under the name etcdctl.
 
+use crate::action::endpoint::NO_LEADER_ENDPOINT;
 use quorate_cli_common::failure::NO_ANSWER;
 
 /// The error for a compacted revision.
@@ -148,7 +149,7 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
     if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
         return Some(NOT_A_MEMBER);
     }
-    if message.starts_with("no leader endpoint given") {
+    if message.starts_with(NO_LEADER_ENDPOINT) {
         return Some("the leader must get this request: name all members in --endpoints");
     }
 

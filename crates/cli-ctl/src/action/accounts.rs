@@ -10,6 +10,7 @@ use quorate_store::kv::range::prefix_end;
 use serde_json::Value;
 
 use super::config::check_json;
+use super::server_error;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use crate::settings::{Identity, Settings};
@@ -17,10 +18,6 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
 
 const ROOT: &str = "root";
-const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
-/// Refusals that only a cluster with authentication gives.
-const AUTH_REQUIRED_ERRORS: [&str; 3] =
-    ["etcdserver: user name is empty", "etcdserver: user name not found", "etcdserver: permission denied"];
 
 /// A user, and the role that has the same name.
 #[derive(Debug, PartialEq)]
@@ -112,7 +109,7 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
 async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
     match Client::new(settings).await?.ask(pb::AuthStatusRequest {}).await {
         Ok(status) => Ok(status.enabled),
-        Err(error) if AUTH_REQUIRED_ERRORS.iter().any(|text| error.message.starts_with(text)) => Ok(true),
+        Err(error) if server_error::implies_auth_is_enabled(&error) => Ok(true),
         Err(error) => Err(error.into()),
     }
 }
@@ -121,7 +118,7 @@ async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
 async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Failure> {
     match client.ask(pb::AuthenticateRequest { name: account.name.clone(), password: account.password.clone() }).await {
         Ok(_) => Ok(true),
-        Err(error) if error.message.starts_with(WRONG_PASSWORD) || error.message.contains("no password") => Ok(false),
+        Err(error) if server_error::is_wrong_password(&error) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

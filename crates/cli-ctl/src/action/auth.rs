@@ -4,13 +4,13 @@
 
 use quorate_proto::etcdserverpb as pb;
 
+use super::server_error;
 use crate::client::{Client, Deadline};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::print::{Printable, write_out};
 
 const ROOT: &str = "root";
-const ROOT_LACKS_ROLE: &str = "etcdserver: root user does not have root role";
 
 /// `auth status`
 pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
@@ -26,7 +26,7 @@ pub(crate) async fn enable(mut invocation: Invocation) -> Result<(), Failure> {
     let (mut client, _) = invocation.client().await?;
     let deadline = client.command_deadline();
     match client.call(pb::AuthEnableRequest {}, deadline).await {
-        Err(error) if error.message == ROOT_LACKS_ROLE => {
+        Err(error) if server_error::is_root_without_role(&error) => {
             grant_root_role(&mut client, deadline).await?;
             client.call(pb::AuthEnableRequest {}, deadline).await?;
         }

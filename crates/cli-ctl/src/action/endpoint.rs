@@ -12,8 +12,8 @@ use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 use tokio::time::Instant;
 
 use super::member::MemberArgument;
-use super::{alarm, warnings};
-use crate::client::{Call, Client, OWN_ERROR};
+use super::{alarm, server_error, warnings};
+use crate::client::{Call, Client};
 use crate::invocation::OWN_PROGRAM;
 use crate::invocation::{Invocation, printer};
 use crate::settings::Settings;
@@ -24,10 +24,39 @@ use quorate_go_compat::duration_text;
 
 /// The shortest pause between two rounds of `health --watch`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The error for a user that may not read the probe key. It still shows that the member is healthy.
-const PERMISSION_DENIED: &str = "etcdserver: permission denied";
-/// The beginning of the error for an endpoint that has an alarm, in etcd's words.
-const ALARMS_PREFIX: &str = "Active Alarm(s): ";
+/// The beginning of the error of `move-leader` if no endpoint is the leader. `advice` has a hint for it.
+pub(crate) const NO_LEADER_ENDPOINT: &str = "no leader endpoint given";
+
+/// The reason why an endpoint is unhealthy.
+#[derive(Debug, thiserror::Error)]
+enum HealthError {
+    /// Holds the names of the alarms. As in etcdctl's text, a space follows each.
+    #[error("Active Alarm(s): {0}")]
+    Alarms(String),
+    /// The member's status has an error that only Quorate reports.
+    #[error("{0}")]
+    WritesBlocked(String),
+    /// The connection or a call has failed.
+    #[error("{0}")]
+    Failed(String),
+    #[error("it is a member of another cluster, {cluster_id:x}; most are of {majority:x}")]
+    ForeignCluster { cluster_id: u64, majority: u64 },
+}
+
+/// The result of one endpoint's health check.
+struct Probe {
+    endpoint: String,
+    took: Duration,
+    /// The endpoint's cluster ID, or the reason why it is unhealthy.
+    result: Result<u64, HealthError>,
+}
+
+impl Probe {
+    fn health(&self) -> EndpointHealth {
+        let error = self.result.as_ref().err().map(HealthError::to_string);
+        EndpointHealth { endpoint: self.endpoint.clone(), took: self.took, error }
+    }
+}
 
 /// Returns the configured endpoints, or with `--cluster` the client URLs that the members advertise.
 async fn endpoints(invocation: &Invocation, settings: &Arc<Settings>) -> Result<Vec<String>, Failure> {
@@ -67,7 +96,7 @@ pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     let endpoints = endpoints(&invocation, &settings).await?;
     let probes: FuturesUnordered<_> = endpoints.iter().map(|endpoint| probe(&settings, endpoint)).collect();
     // The results are in the order in which the endpoints answered.
-    let healths: Vec<EndpointHealth> = probes.map(|(health, _)| health).collect().await;
+    let healths: Vec<EndpointHealth> = probes.map(|probe| probe.health()).collect().await;
     let printer = printer(&settings);
     if settings.format == Format::Simple {
         for health in &healths {
@@ -102,7 +131,7 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
             probe(if was_down { &quiet } else { &settings }, endpoint)
         }));
         let listing = async { if follows_members { members(&quiet, &endpoints).await } else { None } };
-        let (probed, listed) = tokio::select! {
+        let (mut probed, listed) = tokio::select! {
             answers = futures::future::join(probes, listing) => answers,
             () = interrupt.wait() => return Ok(()),
         };
@@ -113,7 +142,8 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
             continue;
         }
 
-        let mut healths = flag_foreign_members(probed);
+        flag_foreign_members(&mut probed);
+        let mut healths: Vec<EndpointHealth> = probed.iter().map(Probe::health).collect();
         healths.extend(listed.iter().filter_map(unstarted_voter));
         let state: Vec<Option<&str>> = healths.iter().map(|health| health.error.as_deref()).collect();
         let verdict = match state.iter().filter(|error| error.is_none()).count() {
@@ -125,7 +155,7 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
         let current: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
         if shown.as_ref() != Some(&current) {
             printer.print(Printable::EndpointHealth(&healths))?;
-            for warning in warnings::gather(&quiet, &invocation.values, &responsive_endpoints(&healths)).await {
+            for warning in warnings::gather(&quiet, &invocation.values, &responsive_endpoints(&probed)).await {
                 eprintln!("{warning}");
             }
             if settings.format == Format::Simple {
@@ -160,55 +190,50 @@ fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
 }
 
 /// Returns the endpoints that can be asked for warnings. The cause of an alarm may be a quota that differs.
-fn responsive_endpoints(healths: &[EndpointHealth]) -> Vec<&str> {
-    let answers = |health: &&EndpointHealth| {
-        health.error.as_ref().is_none_or(|error| error.starts_with(ALARMS_PREFIX) || error.starts_with(OWN_ERROR))
-    };
-    healths.iter().filter(answers).map(|health| health.endpoint.as_str()).collect()
+fn responsive_endpoints(probes: &[Probe]) -> Vec<&str> {
+    let answers =
+        |probe: &&Probe| matches!(probe.result, Ok(_) | Err(HealthError::Alarms(_) | HealthError::WritesBlocked(_)));
+    probes.iter().filter(answers).map(|probe| probe.endpoint.as_str()).collect()
 }
 
 /// Marks an endpoint as unhealthy if its cluster ID differs from the most common one. Each member may be healthy by
 /// itself, but a client of all these endpoints would treat them as one cluster.
-fn flag_foreign_members(probed: Vec<(EndpointHealth, Option<u64>)>) -> Vec<EndpointHealth> {
-    let clusters: Vec<u64> = probed.iter().filter_map(|(_, cluster)| *cluster).collect();
+fn flag_foreign_members(probes: &mut [Probe]) {
+    let clusters: Vec<u64> = probes.iter().filter_map(|probe| probe.result.as_ref().ok().copied()).collect();
     let count = |cluster: u64| clusters.iter().filter(|other| **other == cluster).count();
     // `max_by_key` returns the last maximum, so the reversal lets the first cluster win a tie.
-    let Some(majority) = clusters.iter().rev().copied().max_by_key(|cluster| count(*cluster)) else {
-        return probed.into_iter().map(|(health, _)| health).collect();
-    };
-    let flag = |(health, cluster): (EndpointHealth, Option<u64>)| match cluster.filter(|cluster| *cluster != majority) {
-        Some(other) => {
-            let error = format!("it is a member of another cluster, {other:x}; most are of {majority:x}");
-            EndpointHealth { error: Some(error), ..health }
+    let Some(majority) = clusters.iter().rev().copied().max_by_key(|cluster| count(*cluster)) else { return };
+
+    for probe in probes {
+        if let Ok(cluster_id) = probe.result
+            && cluster_id != majority
+        {
+            probe.result = Err(HealthError::ForeignCluster { cluster_id, majority });
         }
-        None => health,
-    };
-    probed.into_iter().map(flag).collect()
+    }
 }
 
-/// Tests whether an endpoint serves linearizable reads and accepts writes. For a healthy one, it also returns the
-/// cluster ID.
-async fn probe(settings: &Arc<Settings>, endpoint: &str) -> (EndpointHealth, Option<u64>) {
+/// Tests whether an endpoint serves linearizable reads and accepts writes.
+async fn probe(settings: &Arc<Settings>, endpoint: &str) -> Probe {
     let started = Instant::now();
-    let (cluster, error) = match check_health(settings, endpoint).await {
-        Ok(cluster) => (Some(cluster), None),
-        Err(error) => (None, Some(error)),
-    };
-    (EndpointHealth { endpoint: endpoint.to_owned(), took: started.elapsed(), error }, cluster)
+    let result = check_health(settings, endpoint).await;
+    Probe { endpoint: endpoint.to_owned(), took: started.elapsed(), result }
 }
 
 /// Returns the endpoint's cluster ID, or the reason why it is unhealthy.
-async fn check_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, String> {
+async fn check_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, HealthError> {
     let client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await;
-    let mut client = client.map_err(|failure| failure.message)?;
+    let mut client = client.map_err(|failure| HealthError::Failed(failure.message))?;
     let deadline = client.command_deadline();
-    // Any key will do: the answer needs the leader and a quorum.
+    // Any key will do: the answer needs the leader and a quorum. A denied permission counts as an answer.
     match client.call(pb::RangeRequest { key: "health".into(), ..Default::default() }, deadline).await {
-        Err(error) if error.message != PERMISSION_DENIED => return Err(error.to_string()),
+        Err(error) if !server_error::is_permission_denied(&error) => {
+            return Err(HealthError::Failed(error.to_string()));
+        }
         _ => {}
     }
     let listed = client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await;
-    let listed = listed.map_err(|_| "Unable to fetch the alarm list".to_owned())?;
+    let listed = listed.map_err(|_| HealthError::Failed("Unable to fetch the alarm list".to_owned()))?;
 
     // etcd gives its status only to root.
     let status_errors = client.call(pb::StatusRequest {}, deadline).await.ok().map(|status| status.errors);
@@ -218,12 +243,16 @@ async fn check_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, S
 
 /// Returns why a member accepts no writes, given the cluster's alarms and the errors in its status. A member that
 /// reports no errors is not blocked by the alarm of another member that is repairing itself.
-fn write_blocker(alarms: &[pb::AlarmMember], status_errors: Option<&[String]>) -> Option<String> {
+fn write_blocker(alarms: &[pb::AlarmMember], status_errors: Option<&[String]>) -> Option<HealthError> {
     if alarms.is_empty() || status_errors.is_some_and(<[String]>::is_empty) {
-        return status_errors?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();
+        return status_errors?
+            .iter()
+            .find(|error| server_error::is_quorate_specific(error))
+            .cloned()
+            .map(HealthError::WritesBlocked);
     }
     let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-    Some(format!("{ALARMS_PREFIX}{}", names.collect::<String>()))
+    Some(HealthError::Alarms(names.collect()))
 }
 
 /// `endpoint status`
@@ -319,7 +348,7 @@ pub(crate) async fn move_leader(mut invocation: Invocation) -> Result<(), Failur
         let reply = client.call(pb::MoveLeaderRequest { target_id: target }, deadline).await?;
         return printer(&settings).tell(&reply, &format!("Leadership transferred from {leader:x} to {target:x}"));
     }
-    let message = format!("no leader endpoint given at [{}]", settings.endpoints.join(" "));
+    let message = format!("{NO_LEADER_ENDPOINT} at [{}]", settings.endpoints.join(" "));
     Err(Failure::arguments(message))
 }
 
@@ -331,9 +360,9 @@ mod tests {
     fn an_alarm_blocks_writes_unless_the_member_reports_no_errors() {
         let alarms = [pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Corrupt as i32 }];
         let named = ["memberID:1 alarm:CORRUPT".to_owned()];
-        assert_eq!(write_blocker(&alarms, Some(&[])), None);
+        assert!(write_blocker(&alarms, Some(&[])).is_none());
         for status_errors in [None, Some(&named[..])] {
-            assert_eq!(write_blocker(&alarms, status_errors).as_deref(), Some("Active Alarm(s): CORRUPT "));
+            assert_eq!(write_blocker(&alarms, status_errors).unwrap().to_string(), "Active Alarm(s): CORRUPT ");
         }
     }
 }

@@ -14,6 +14,7 @@ use quorate_proto::mvccpb::{Event, event::EventType};
 
 use super::pages::{Pages, range_of};
 use super::same_cluster::is_same_cluster;
+use super::server_error;
 use crate::client::{Call, Client, Watch};
 use crate::invocation::Invocation;
 use crate::settings::{identity, tls};
@@ -26,13 +27,6 @@ use quorate_net::client::tls::TlsFiles;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// Parts of the errors with which a server or client refuses a transaction for its size.
-const TOO_MUCH: [&str; 3] = ["request is too large", "too many operations in txn request", "message larger than max"];
-/// Returns whether a transaction was refused for its size, so that a smaller one may succeed.
-pub(super) fn is_too_much(error: &CallError) -> bool {
-    TOO_MUCH.iter().any(|text| error.message.contains(text))
-}
-
 /// The key that is read to get the current revision if the prefix is empty.
 const PROBE_KEY: &[u8] = b"foo";
 
@@ -179,7 +173,7 @@ impl Mirror<'_> {
         while let Some(events) = pending.pop() {
             let success = events.iter().map(|event| self.operation(event)).collect::<Result<_, _>>()?;
             match self.write(pb::TxnRequest { success, ..Default::default() }).await {
-                Err(error) if events.len() > 1 && is_too_much(&error) => {
+                Err(error) if events.len() > 1 && server_error::is_request_too_large(&error) => {
                     let (first, rest) = events.split_at(events.len() / 2);
                     pending.extend([rest, first]);
                 }

@@ -36,6 +36,7 @@ pub(crate) mod revision;
 pub(crate) mod role;
 pub(crate) mod rollback;
 pub(crate) mod same_cluster;
+mod server_error;
 pub(crate) mod service;
 pub(crate) mod shell;
 pub(crate) mod snapshot;

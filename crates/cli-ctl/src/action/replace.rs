@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
 use super::member::{check_urls, peer_urls, resolve};
+use super::server_error;
 use crate::client::{Call, Client};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::{CallError, Failure};
@@ -24,7 +25,6 @@ const OLD_MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a membership change is retried after "unhealthy cluster". A member counts only peers that have been
 /// connected for five seconds.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
-const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// The interval between polls of the member list, and between retries.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long polls may fail before the command gives up. An election takes seconds, and a removed member can leave a
@@ -284,7 +284,9 @@ pub(super) async fn change_membership<Request: Call>(
     let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match client.ask(request.clone()).await {
-            Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(POLL_INTERVAL).await,
+            Err(error) if server_error::is_unhealthy_cluster(&error) && Instant::now() < until => {
+                sleep(POLL_INTERVAL).await
+            }
             answered => return answered,
         }
     }

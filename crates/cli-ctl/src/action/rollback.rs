@@ -13,9 +13,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::change::{Change, transaction};
-use super::make_mirror::is_too_much;
 use super::pages::Pages;
 use super::revision::{point, revision_of, time_of};
+use super::server_error;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_backup::restore_plan::format_time;
@@ -237,7 +237,7 @@ impl WriteProgress {
                     self.conflicts.push(batch[0].key.clone());
                     continue;
                 }
-                Err(error) if !is_too_much(&error) => return (self, Err(error)),
+                Err(error) if !server_error::is_request_too_large(&error) => return (self, Err(error)),
                 Err(_) if batch.len() == 1 => {
                     self.large.push(batch[0].clone());
                     continue;
@@ -275,7 +275,7 @@ impl WriteProgress {
                     self.count += 1;
                     self.revisions.insert(header.unwrap_or_default().revision);
                 }
-                Err(error) if is_too_much(&error) => self.refused.push(change.key),
+                Err(error) if server_error::is_request_too_large(&error) => self.refused.push(change.key),
                 Err(error) => return Err(error),
             }
         }

@@ -4,13 +4,12 @@
 
 use quorate_proto::etcdserverpb as pb;
 
+use super::server_error;
 use crate::client::Client;
 use quorate_cli_common::failure::CallError;
 
 /// The TTL of the probe lease in seconds. It matters only if revoking the lease fails.
 const PROBE_TTL_SECONDS: i64 = 60;
-/// The error for granting a lease whose ID already exists.
-const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 
 /// Grants a lease through one client, and looks for it through the other. Cluster IDs cannot decide this, since all
 /// clusters that were set up with the same flags have the same ID.
@@ -21,7 +20,7 @@ pub(crate) async fn is_same_cluster(one: &mut Client, other: &mut Client) -> Res
     let id = rand::random_range(1..=i64::MAX);
     match one.call(pb::LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, None).await {
         // It was granted, and the answer was lost.
-        Err(error) if error.message == LEASE_EXISTS => {}
+        Err(error) if server_error::is_existing_lease(&error) => {}
         granted => drop(granted?),
     }
     let known = other.call(pb::LeaseTimeToLiveRequest { id, keys: false }, None).await;

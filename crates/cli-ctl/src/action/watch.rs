@@ -26,9 +26,28 @@ const LINES_AHEAD_MAX: usize = 1;
 const PROGRESS_WAITING_MAX: usize = 8;
 const KEY_VARIABLE: &str = "ETCDCTL_WATCH_KEY";
 const RANGE_END_VARIABLE: &str = "ETCDCTL_WATCH_RANGE_END";
-const PREFIX_AND_RANGE_END: &str = "`range_end` and `--prefix` are mutually exclusive";
-const NO_KEY: &str = "bad number of arguments";
-const RANGE_ERRORS: [&str; 2] = [NO_KEY, PREFIX_AND_RANGE_END];
+
+/// A mistake in the arguments of `watch`, with etcdctl's text.
+#[derive(Debug, thiserror::Error)]
+enum ArgumentError {
+    #[error("bad number of arguments")]
+    NoKey,
+    #[error("bad number of arguments (found separator --, but no commands)")]
+    NoCommand,
+    #[error("bad number of arguments (found conflicting environment key)")]
+    ConflictingKeyVariable,
+    /// Holds the quoted value of the variable for the range end.
+    #[error("{KEY_VARIABLE} is empty but got {RANGE_END_VARIABLE}={0}")]
+    RangeEndVariableWithoutKey(String),
+    #[error("`range_end` and `--prefix` are mutually exclusive")]
+    PrefixAndRangeEnd,
+}
+
+impl From<ArgumentError> for Failure {
+    fn from(error: ArgumentError) -> Self {
+        Self::arguments(error.to_string())
+    }
+}
 
 /// `watch`
 pub(crate) async fn watch(mut invocation: Invocation) -> Result<(), Failure> {
@@ -40,8 +59,8 @@ pub(crate) async fn watch(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let request = match WatchCommand::read(&invocation.values, &variable) {
         // An error in the global flags is reported before an error in the range.
-        Err(failure) if !RANGE_ERRORS.contains(&failure.message.as_str()) => return Err(failure),
-        request => request,
+        request @ (Ok(_) | Err(ArgumentError::NoKey | ArgumentError::PrefixAndRangeEnd)) => request,
+        Err(error) => return Err(error.into()),
     };
     let (client, printer) = invocation.waiting_client(None).await?;
     let request = request?;
@@ -50,13 +69,9 @@ pub(crate) async fn watch(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 /// Refuses a range end variable without a key variable.
-fn check_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<(), Failure> {
+fn check_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<(), ArgumentError> {
     match (variable(KEY_VARIABLE), variable(RANGE_END_VARIABLE)) {
-        (None, Some(range_end)) => {
-            let range_end = quote(&word::bytes(&range_end));
-            let message = format!("{KEY_VARIABLE} is empty but got {RANGE_END_VARIABLE}={range_end}");
-            Err(Failure::arguments(message))
-        }
+        (None, Some(range_end)) => Err(ArgumentError::RangeEndVariableWithoutKey(quote(&word::bytes(&range_end)))),
         _ => Ok(()),
     }
 }
@@ -70,23 +85,22 @@ struct WatchCommand {
 
 impl WatchCommand {
     /// Reads the words and flags of `watch`; where no word names the key, variables do.
-    fn read(values: &Values, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
+    fn read(values: &Values, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, ArgumentError> {
         check_variables(variable)?;
-        let wrong = |detail: &str| Failure::arguments(format!("{NO_KEY}{detail}"));
         let (range, command) = values.words.split_at(values.words_before_dashes.unwrap_or(values.words.len()));
         if values.words_before_dashes.is_some() && command.is_empty() {
-            return Err(wrong(" (found separator --, but no commands)"));
+            return Err(ArgumentError::NoCommand);
         }
         let (key, range_end) = match (variable(KEY_VARIABLE), variable(RANGE_END_VARIABLE), range) {
-            (Some(_), _, [_, ..]) => return Err(wrong(" (found conflicting environment key)")),
+            (Some(_), _, [_, ..]) => return Err(ArgumentError::ConflictingKeyVariable),
             (Some(key), range_end, []) => (key, range_end),
-            (None, _, []) => return Err(wrong("")),
+            (None, _, []) => return Err(ArgumentError::NoKey),
             (None, _, [key, range_end]) => (key.clone(), Some(range_end.clone())),
             // With more than two arguments, only the first one counts.
             (None, _, [key, ..]) => (key.clone(), None),
         };
         let (key, range_end) = match (values.is_set("prefix"), range_end) {
-            (true, Some(_)) => return Err(Failure::arguments(PREFIX_AND_RANGE_END)),
+            (true, Some(_)) => return Err(ArgumentError::PrefixAndRangeEnd),
             (true, None) => range_of(&word::bytes(&key)),
             (false, range_end) => (word::bytes(&key).into(), word::bytes(&range_end.unwrap_or_default()).into()),
         };
@@ -220,10 +234,10 @@ impl InteractiveCommand {
                     return Ok(Self::Invalid(format!("Invalid command {line} (bad number of arguments)")));
                 }
                 match WatchCommand::read(&values, variable) {
-                    Err(failure) if failure.message == PREFIX_AND_RANGE_END => {
-                        Ok(Self::Invalid(format!("Invalid command {line} ({})", failure.message)))
+                    Err(error @ ArgumentError::PrefixAndRangeEnd) => {
+                        Ok(Self::Invalid(format!("Invalid command {line} ({error})")))
                     }
-                    request => request.map(Self::Watch),
+                    request => Ok(Self::Watch(request?)),
                 }
             }
             Some(_) => Ok(Self::Invalid(format!("Invalid command {line} (only support watch)"))),
@@ -241,7 +255,7 @@ mod tests {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let values = Values::read(&flags, &words).expect("readable flags");
         let find = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        WatchCommand::read(&values, &find)
+        Ok(WatchCommand::read(&values, &find)?)
     }
 
     fn check(line: &str, variables: &[(&str, &str)], key: &str, range_end: &str, command: &[&str]) {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::broadcast::Broadcaster;
 use super::{OutputFormat, columns, connect, explain_unknown_method, time_text};
+use crate::action::server_error;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
@@ -49,10 +50,8 @@ pub(super) async fn warn_of_unknown_user(client: &mut Client, limit: &Limit) {
         return;
     }
 
-    let is_unknown = client
-        .ask(AuthUserGetRequest { name })
-        .await
-        .is_err_and(|error| error.message.ends_with("user name not found"));
+    let is_unknown =
+        client.ask(AuthUserGetRequest { name }).await.is_err_and(|error| server_error::is_user_not_found(&error));
     if is_unknown && client.ask(AuthStatusRequest {}).await.is_ok_and(|status| status.enabled) {
         eprintln!("Warning: there is no user {}, so this has no effect yet.", escape(&limit.name));
     }

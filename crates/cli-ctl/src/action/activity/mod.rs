@@ -11,9 +11,9 @@ pub(crate) mod slow;
 pub(crate) mod usage;
 
 use quorate_go_compat::Timestamp;
-use quorate_proto::code::Code;
 use serde_json::Value;
 
+use crate::action::server_error;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::{self, CallError, Failure};
@@ -50,7 +50,7 @@ impl OutputFormat {
 
 /// Explains the error of a server that does not know a method.
 fn explain_unknown_method(error: CallError) -> Failure {
-    if error.code == Code::Unimplemented && error.message.starts_with("unknown ") {
+    if server_error::is_unknown_method(&error) {
         return Failure::failed("this command needs a server of Quorate 0.3 or later");
     }
     error.into()

@@ -13,12 +13,12 @@ use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::guard::{Guard, is_abort};
+use super::guard::Guard;
 use super::source::Source;
 use super::{is_configuration, read_stored, warn};
 use crate::action::change::{Change, transaction};
-use crate::action::make_mirror::is_too_much;
 use crate::action::pages::{range_of, with_slash};
+use crate::action::server_error;
 use crate::client::Client;
 use crate::invocation::{Invocation, OWN_PROGRAM};
 use quorate_cli_common::failure::{CallError, Failure};
@@ -75,6 +75,8 @@ enum WriteError {
     Diverged,
     /// The keys could not be read again.
     Read(Failure),
+    /// The member answered `too many requests`.
+    Overloaded(CallError),
     Call(CallError),
     /// One change does not fit into a request.
     TooLarge(Bytes, CallError),
@@ -328,7 +330,7 @@ impl WriteProgress {
             WriteError::TooMany(count) => format!(
                 "{count} changes do not fit into one transaction. Add --in-parts if programs may see a partial change, or raise --max-txn-ops and --max-request-bytes"
             ),
-            WriteError::Call(error) => match error.code {
+            WriteError::Overloaded(error) | WriteError::Call(error) => match error.code {
                 Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated => error.to_string(),
                 _ => return Failure::failed(format!("{error}. `config diff` shows whether the keys were written")),
             },
@@ -359,8 +361,10 @@ impl WriteError {
     /// Classifies the error of a transaction that was to make these changes.
     fn classify(error: CallError, changes: &[Change]) -> Self {
         match changes {
-            _ if is_abort(&error) => Self::Conflict,
-            _ if !is_too_much(&error) => Self::Call(error),
+            // The complete guard reads at a future revision if one of its conditions fails.
+            _ if server_error::is_future_revision(&error) => Self::Conflict,
+            _ if server_error::is_overloaded(&error) => Self::Overloaded(error),
+            _ if !server_error::is_request_too_large(&error) => Self::Call(error),
             [one] => Self::TooLarge(one.key.clone(), error),
             _ => Self::TooMany(changes.len()),
         }
@@ -370,9 +374,8 @@ impl WriteError {
     /// if the decoded guard does not fit into its memory budget.
     fn may_succeed_with_smaller_guard(&self) -> bool {
         match self {
-            Self::TooMany(_) | Self::TooLarge(..) => true,
-            Self::Call(error) => error.message.contains("too many requests"),
-            Self::Conflict | Self::Diverged | Self::Read(_) => false,
+            Self::TooMany(_) | Self::TooLarge(..) | Self::Overloaded(_) => true,
+            Self::Conflict | Self::Diverged | Self::Read(_) | Self::Call(_) => false,
         }
     }
 }

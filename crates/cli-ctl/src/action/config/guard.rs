@@ -17,7 +17,6 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::action::change::{Change, transaction};
-use quorate_cli_common::failure::CallError;
 
 /// The default of `--max-txn-ops`.
 const OPERATIONS_MAX: usize = 128;
@@ -104,12 +103,6 @@ impl Guard {
         let read = pb::RangeRequest { key: self.range.0.clone(), revision: i64::MAX, ..Default::default() };
         pb::RequestOp { request: Some(Request::RequestRange(read)) }
     }
-}
-
-/// Returns whether an error says that a condition of the complete guard has failed. etcd's gRPC proxy changes the code of
-/// the error, so only its text counts.
-pub(super) fn is_abort(error: &CallError) -> bool {
-    error.message.contains("required revision is a future revision")
 }
 
 /// Groups operations into a tree of transactions, until at most [`FAN_OUT`] are left at its top.

@@ -2,6 +2,7 @@
 //!
 //! The thread runs `quorate_datadir::follow`. When [`Builder::finish`] returns, the directory is complete or removed.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -18,6 +19,7 @@ use quorate_cli_common::failure::Failure;
 const REPLIES_WAITING_MAX: usize = 16;
 /// The error with which the thread removes the directory when its command channel closes early.
 const ABANDONED: &str = "the import was abandoned";
+const UNFINISHED: &str = "the directory was not finished";
 
 /// A message to the writer thread.
 enum Command {
@@ -37,6 +39,8 @@ pub(super) struct Builder {
     commands: mpsc::Sender<Command>,
     reports: mpsc::UnboundedReceiver<Report>,
     built: oneshot::Receiver<anyhow::Result<Built>>,
+    /// Whether a call has failed because the thread had exited.
+    has_seen_exit: Cell<bool>,
 }
 
 impl Builder {
@@ -48,14 +52,14 @@ impl Builder {
             let mut feed = Channels { commands: command_receiver, reports: report_sender };
             let _ = result.send(follow(&directories, &cluster, &mut feed));
         });
-        Self { commands, reports, built }
+        Self { commands, reports, built, has_seen_exit: Cell::new(false) }
     }
 
     /// Waits until the directory belongs to this process, and returns the path for the snapshot.
     pub(super) async fn claimed(&mut self) -> Result<PathBuf, Failure> {
         match self.reports.recv().await {
             Some(Report::Claimed(path)) => Ok(path),
-            _ => Err(thread_exited()),
+            _ => Err(self.thread_exited()),
         }
     }
 
@@ -64,7 +68,7 @@ impl Builder {
         self.send_command(Command::Copy).await?;
         match self.reports.recv().await {
             Some(Report::Copied(backup)) => Ok(*backup),
-            _ => Err(thread_exited()),
+            _ => Err(self.thread_exited()),
         }
     }
 
@@ -76,7 +80,7 @@ impl Builder {
     /// Waits until the thread fails.
     pub(super) async fn failed(&self) -> Failure {
         self.commands.closed().await;
-        thread_exited()
+        self.thread_exited()
     }
 
     /// Finishes the directory, or removes it if `end` is an error.
@@ -87,21 +91,22 @@ impl Builder {
         };
         drop(self.commands);
 
-        let built = self.built.await.map_err(|_| thread_exited())?;
-        match failure.filter(|failure| *failure != thread_exited()) {
+        let built = self.built.await.map_err(|_| Failure::failed(UNFINISHED))?;
+        match failure.filter(|_| !self.has_seen_exit.get()) {
             Some(failure) => Err(failure),
             None => Ok(built?),
         }
     }
 
     async fn send_command(&self, command: Command) -> Result<(), Failure> {
-        self.commands.send(command).await.map_err(|_| thread_exited())
+        self.commands.send(command).await.map_err(|_| self.thread_exited())
     }
-}
 
-/// A placeholder for the thread's own error, which [`Builder::finish`] fetches.
-fn thread_exited() -> Failure {
-    Failure::failed("the directory was not finished")
+    /// Records that the thread has exited. Returns a placeholder, which [`Self::finish`] replaces with the thread's error.
+    fn thread_exited(&self) -> Failure {
+        self.has_seen_exit.set(true);
+        Failure::failed(UNFINISHED)
+    }
 }
 
 /// The thread's ends of the channels.

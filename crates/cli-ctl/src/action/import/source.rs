@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 
+use crate::action::server_error;
 use crate::action::snapshot::{self, ReceiveError};
 use crate::client::Client;
 use crate::settings::Identity;
@@ -22,12 +23,6 @@ use quorate_cli_common::failure::{CallError, Failure};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The shortest interval between two messages about a wait.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Parts of errors about the user's permissions. etcd 3.4 sends some of them without a code.
-const ACCESS_DENIED: [&str; 2] = ["permission denied", "authentication failed"];
-/// Parts of errors that a new login may fix.
-const LOGIN_REQUIRED: [&str; 4] =
-    ["user name is empty", "invalid auth token", "revision of auth store is old", "header is old"];
-
 /// Why an import ends if users or roles change.
 pub(super) const USERS_CHANGED: &str =
     "users or roles were changed in etcd, and their passwords cannot be followed: begin again";
@@ -118,14 +113,13 @@ impl Source {
 
     /// Returns the reason to wait, or the failure that ends the import.
     fn classify(&self, error: CallError) -> Result<String, Failure> {
-        let says = |parts: &[&str]| parts.iter().any(|part| error.message.contains(part));
         let can_log_in = matches!(self.client.settings().identity, Identity::Login { .. });
-        let is_refused = says(&ACCESS_DENIED) || (says(&LOGIN_REQUIRED) && !can_log_in);
+        let is_refused = server_error::is_access_denied(&error) || (server_error::needs_login(&error) && !can_log_in);
 
         if is_refused && self.was_authorized {
             return Err(Failure::failed(format!("{USERS_CHANGED} ({error})")));
         }
-        if is_refused || error.code == Code::Unimplemented || says(&["larger than max"]) {
+        if is_refused || error.code == Code::Unimplemented || server_error::exceeds_message_limit(&error) {
             return Err(error.into());
         }
         Ok(error.to_string())

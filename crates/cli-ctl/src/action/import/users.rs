@@ -14,7 +14,8 @@ use quorate_proto::quoratepb::Checkpoint;
 use tokio::sync::Mutex;
 
 use super::source::{AttemptError, Source, USERS_CHANGED, download};
-use crate::client::{AUTH_IS_OFF, Client, metric, metrics_page};
+use crate::action::server_error;
+use crate::client::{Client, metric, metrics_page};
 use quorate_cli_common::failure::Failure;
 
 /// The metric in which etcd 3.4 shows the revision of its users.
@@ -122,7 +123,7 @@ async fn metric_revision(client: &Client) -> Result<u64, AttemptError> {
 /// Whether authentication is on, by the answer to a login without a name.
 async fn is_enabled(client: &mut Client) -> Result<bool, AttemptError> {
     match client.ask(pb::AuthenticateRequest::default()).await {
-        Err(error) if error.message == AUTH_IS_OFF => Ok(false),
+        Err(error) if server_error::is_auth_disabled(&error) => Ok(false),
         Err(error) if error.code != Code::InvalidArgument => Err(error.into()),
         _ => Ok(true),
     }

@@ -29,8 +29,9 @@ use tokio::time::sleep;
 
 use super::lock::canceled;
 use super::queue::take;
+use super::server_error;
 use super::watch_cache::WatchCache;
-use crate::client::{Client, NO_LEASE, Session};
+use crate::client::{Client, Session};
 use crate::invocation::Invocation;
 use failing::Report;
 use health::{Checks, Health};
@@ -335,7 +336,7 @@ async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infa
     loop {
         // The session reports a lease that has expired.
         let Err(failure) = restore_until_error(&mut client, key, value, lease).await;
-        if failure.message != NO_LEASE {
+        if !server_error::is_lease_not_found(&failure.message) {
             notice::warn(format!("cannot watch {key}: {}", failure.message));
         }
         sleep(RETRY_PAUSE).await;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::metrics::Metrics;
 use super::sample::{MemberSample, Sample};
+use crate::action::server_error;
 use quorate_go_compat::size_text;
 
 const REQUESTS: &str = "etcd_server_request_duration_seconds";
@@ -156,7 +157,7 @@ pub(super) fn text(sample: &Sample, before: Option<&Sample>, width: Option<usize
     for MemberSample { member, status, .. } in &sample.members {
         // A member repeats the cluster's alarms among its errors.
         let is_repeated_alarm =
-            |error: &&String| error.contains("alarm:") && sample.alarms.iter().flatten().next().is_some();
+            |error: &&String| server_error::is_alarm(error) && sample.alarms.iter().flatten().next().is_some();
         for error in status.iter().flat_map(|status| &status.errors).filter(|error| !is_repeated_alarm(error)) {
             let _ = writeln!(text, "{}", coloured(&format!("{}: {error}", member.name), BAD, in_colour));
         }

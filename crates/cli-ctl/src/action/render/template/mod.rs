@@ -78,13 +78,18 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
 
     operators::render(environment, name, source, variables).map_err(|error| {
         let missing = keys.last_missing.lock().unwrap_or_else(PoisonError::into_inner);
-        let may_be_key = |detail: &str| detail.contains("`keys") || detail.contains("[...]") || !detail.contains('`');
-        let lacks_key = error.to_string().contains("undefined") && error.detail().is_none_or(may_be_key);
-        match lacks_key && !missing.is_empty() {
+        match may_be_missing_key(&error) && !missing.is_empty() {
             true => format!("{error}; there is no key {:?}", format!("{prefix}{missing}")),
             false => error.to_string(),
         }
     })
+}
+
+/// Returns whether an error is about an undefined value that may come from `keys`. The engine describes the expression
+/// only in the error's text.
+fn may_be_missing_key(error: &Error) -> bool {
+    let may_be_key = |detail: &str| detail.contains("`keys") || detail.contains("[...]") || !detail.contains('`');
+    error.to_string().contains("undefined") && error.detail().is_none_or(may_be_key)
 }
 
 fn environment() -> Environment<'static> {
