@@ -5,13 +5,35 @@
 use quorate_go_compat::go_flags::{Reader, brief};
 use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
 /// The names of the help flag, which every command has.
 const HELP: &[&str] = &["help", "h"];
 
-/// The beginning of the error for a flag that is given under two of its names.
-pub(super) const TWO_FORMS: &str = "Cannot use two forms of the same flag";
+/// Why the flags cannot be parsed. The messages are etcdctl's.
+#[derive(Debug)]
+pub(super) enum FlagError {
+    /// A flag is unknown, or its value is missing or invalid.
+    Invalid(String),
+    /// A flag is given under two of its names.
+    TwoForms { first: &'static str, second: &'static str },
+}
+
+impl From<String> for FlagError {
+    fn from(message: String) -> Self {
+        Self::Invalid(message)
+    }
+}
+
+impl Display for FlagError {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(message) => out.write_str(message),
+            Self::TwoForms { first, second } => write!(out, "Cannot use two forms of the same flag: {second} {first}"),
+        }
+    }
+}
 
 /// What a flag's value is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,11 +127,11 @@ pub(super) fn reordered(flags: &[Flag], words: &[String]) -> Vec<String> {
 }
 
 /// Refuses a flag that was given by two of its names.
-fn check_forms(flags: &[Flag], seen_names: &BTreeSet<&str>) -> Result<(), String> {
+fn check_forms(flags: &[Flag], seen_names: &BTreeSet<&str>) -> Result<(), FlagError> {
     for names in flags.iter().map(|flag| flag.names).chain([HELP]) {
         let mut forms = names.iter().filter(|name| seen_names.contains(*name));
         if let (Some(first), Some(second)) = (forms.next(), forms.next()) {
-            return Err(format!("{TWO_FORMS}: {second} {first}"));
+            return Err(FlagError::TwoForms { first, second });
         }
     }
     Ok(())
@@ -119,7 +141,7 @@ fn check_forms(flags: &[Flag], seen_names: &BTreeSet<&str>) -> Result<(), String
 ///
 /// # Errors
 /// A flag is unknown or invalid. The message is Go's.
-pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Result<ParsedFlags, String> {
+pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Result<ParsedFlags, FlagError> {
     let mut args = ParsedFlags::default();
     for flag in flags.iter().filter(|flag| !flag.default.is_empty()) {
         args.values.insert(flag.names[0], vec![flag.default.to_owned()]);
@@ -210,7 +232,7 @@ mod tests {
             ("---r", "bad flag syntax: ---r"),
             ("-r --recursive", "Cannot use two forms of the same flag: r recursive"),
         ] {
-            assert_eq!(read(FLAGS, true, &words(line)).unwrap_err(), want);
+            assert_eq!(read(FLAGS, true, &words(line)).unwrap_err().to_string(), want);
         }
         assert!(read(FLAGS, true, &words("-v")).unwrap().version && read(FLAGS, false, &words("-v")).is_err());
     }

@@ -3,7 +3,7 @@
 //! Commands return their failures to this file, and never exit the process themselves.
 
 use super::context::Context;
-use super::flags::{self, ParsedFlags};
+use super::flags::{self, FlagError, ParsedFlags};
 use super::show::print;
 use super::tree::{COMMANDS, Command, CommandKind, FLAGS, OWN_COMMANDS};
 use super::{CommandError, help};
@@ -25,7 +25,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
 }
 
 /// Prints the help page to standard output, and returns the usage error.
-fn usage_error(reason: &str, page: &str) -> CommandError {
+fn usage_error(reason: &FlagError, page: &str) -> CommandError {
     match print(page) {
         Ok(()) => CommandError::usage(reason),
         Err(error) => error,
@@ -48,9 +48,11 @@ fn start(arguments: &[String], program: &'static str) -> Result<(), CommandError
     let commands = [COMMANDS, if program == ETCDCTL { &[] } else { OWN_COMMANDS }];
     let page = help::program(program, "A simple command line client for etcd.", &commands, false);
     let global = flags::read(FLAGS, true, arguments).map_err(|reason| {
-        // etcdctl prints only this error without the prefix.
-        let is_plain = reason.starts_with(flags::TWO_FORMS);
-        let message = if is_plain { format!("{reason}\n") } else { format!("Incorrect Usage. {reason}\n\n") };
+        // etcdctl prints only the error for two forms without the prefix.
+        let message = match reason {
+            FlagError::TwoForms { .. } => format!("{reason}\n"),
+            FlagError::Invalid(_) => format!("Incorrect Usage. {reason}\n\n"),
+        };
         usage_error(&reason, &(message + &page))
     })?;
     if global.help {
