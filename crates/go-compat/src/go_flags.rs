@@ -2,7 +2,10 @@
 //!
 //! The server and the v2 tool read their flags this way. The other tools follow `pflag`, which is in [`crate::flags`].
 
+use crate::number::{NumberError, parse_magnitude, parse_signed};
 use crate::quote;
+use std::fmt;
+use std::time::Duration;
 
 /// Takes flags off the front of a command line. Its errors are in Go's words.
 #[derive(Debug)]
@@ -78,6 +81,71 @@ impl Written<'_> {
     }
 }
 
+/// Why a flag's value is invalid. Go's `flag` package reports no more detail than this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueError {
+    /// The text is not a value of the flag's type.
+    Syntax,
+    /// The number does not fit into 64 bits.
+    Range,
+}
+
+impl fmt::Display for ValueError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Syntax => "parse error",
+            Self::Range => "value out of range",
+        })
+    }
+}
+
+impl From<NumberError> for ValueError {
+    fn from(error: NumberError) -> Self {
+        match error {
+            NumberError::Syntax => Self::Syntax,
+            NumberError::Range => Self::Range,
+        }
+    }
+}
+
+impl From<ValueError> for String {
+    fn from(error: ValueError) -> Self {
+        error.to_string()
+    }
+}
+
+/// Parses the value of a boolean flag.
+///
+/// # Errors
+/// The text is not one of Go's spellings of true and false.
+pub fn bool_value(text: &str) -> Result<bool, ValueError> {
+    crate::parse_bool(text).map_err(|_| ValueError::Syntax)
+}
+
+/// Parses the value of a signed flag. A prefix such as `0x` selects the base.
+///
+/// # Errors
+/// The text is not a number, or the number is out of range.
+pub fn int_value(text: &str) -> Result<i64, ValueError> {
+    Ok(parse_signed(text, 0)?)
+}
+
+/// Parses the value of an unsigned flag. A prefix such as `0x` selects the base.
+///
+/// # Errors
+/// The text is not an unsigned number, or the number is out of range.
+pub fn uint_value(text: &str) -> Result<u64, ValueError> {
+    Ok(parse_magnitude(text, 0)?)
+}
+
+/// Parses the value of a duration flag. A negative duration becomes zero.
+///
+/// # Errors
+/// The text is not a duration. As in Go, an overflow also counts as a syntax error.
+pub fn duration_value(text: &str) -> Result<Duration, ValueError> {
+    crate::parse_duration(text).map_err(|_| ValueError::Syntax)
+}
+
 /// Shortens the error of a number, boolean or duration to the text that Go's `flag` package prints.
 pub fn brief(reason: String) -> String {
     const OUT_OF_RANGE: &str = "value out of range";
@@ -97,6 +165,16 @@ mod tests {
             read.push(format!("{}={}", flag.name, reader.value(flag, flag.name == "on")?));
         }
         Ok(format!("{}|{}", read.join(" "), reader.rest().join(" ")))
+    }
+
+    #[test]
+    fn only_numbers_are_out_of_range() {
+        assert_eq!(int_value("-0x10"), Ok(-16));
+        assert_eq!(int_value("9223372036854775808"), Err(ValueError::Range));
+        assert_eq!(uint_value("18446744073709551616"), Err(ValueError::Range));
+        assert_eq!(uint_value("-1"), Err(ValueError::Syntax));
+        assert_eq!(bool_value("yes"), Err(ValueError::Syntax));
+        assert_eq!(duration_value("9999999999h"), Err(ValueError::Syntax));
     }
 
     #[test]

@@ -13,14 +13,18 @@ pub fn lease_text(lease: i64) -> String {
 /// # Errors
 /// The text of Go's error, such as `strconv.ParseInt: parsing "x": invalid syntax`.
 pub fn parse_int(text: &str, base: u32) -> Result<i64, String> {
+    parse_signed(text, base).map_err(|fault| number_error("ParseInt", text, fault))
+}
+
+pub(crate) fn parse_signed(text: &str, base: u32) -> Result<i64, NumberError> {
     let (negative, magnitude) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
         _ => (false, text),
     };
-    let value = parse_magnitude(magnitude, base).map_err(|fault| number_error("ParseInt", text, fault))?;
+    let value = parse_magnitude(magnitude, base)?;
     let signed = if negative { -i128::from(value) } else { i128::from(value) };
-    i64::try_from(signed).map_err(|_| number_error("ParseInt", text, NumberError::Range))
+    i64::try_from(signed).map_err(|_| NumberError::Range)
 }
 
 /// Go's `strconv.ParseUint(text, base, 64)`.
@@ -44,7 +48,7 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
 }
 
 #[derive(Clone, Copy)]
-enum NumberError {
+pub(crate) enum NumberError {
     Syntax,
     Range,
 }
@@ -57,7 +61,7 @@ fn number_error(function: &str, text: &str, fault: NumberError) -> String {
     format!("strconv.{function}: parsing {}: {reason}", quote(&word::bytes(text)))
 }
 
-fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberError> {
+pub(crate) fn parse_magnitude(text: &str, base: u32) -> Result<u64, NumberError> {
     let lower = text.to_ascii_lowercase();
     let may_be_grouped = base == 0;
     let (digits, base) = match (base, lower.get(..2)) {
