@@ -7,12 +7,12 @@ use quorate_server_config::{Config, ConfigError, Parsed};
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
 use std::io::IsTerminal;
 
-/// This flag is no setting: it has no variable and no key, and it also counts beside `--config-file`.
+/// This flag is not a setting: it has no variable and no key in the file, and it also applies with `--config-file`.
 const CHECK_FLAG: &str = "check-config";
 const CHECK_HELP: &str =
     "Checks the settings and the files that they name, and exits. The member may be running meanwhile.";
 
-/// By which name the server was started.
+/// The name under which the server was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Called {
     /// As `etcd`: nothing but etcd's own output is allowed.
@@ -21,7 +21,7 @@ pub enum Called {
     AsQuorate,
 }
 
-/// Runs the server with the arguments behind its name, until it is stopped; the exit code.
+/// Runs the server until it stops, and returns the exit code. `arguments` excludes the program's name.
 pub fn main(arguments: &[String], called: Called) -> i32 {
     let is_check_flag = |word: &String| word.strip_prefix("--") == Some(CHECK_FLAG);
     let (checks, arguments): (Vec<String>, Vec<String>) = arguments.iter().cloned().partition(is_check_flag);
@@ -33,11 +33,11 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         Ok(Parsed::Help) => {
             match called {
                 Called::AsEtcd => {
-                    // As etcd does it: what is always the same goes where errors go.
+                    // As in etcd, the usage goes to stderr and the flags go to stdout.
                     eprint!("{}", quorate_server_config::usage_text());
                     print!("{}", quorate_server_config::flags_text());
                 }
-                // Also what a pager is to show.
+                // Everything goes to stdout, so that a pager shows it all.
                 Called::AsQuorate => {
                     print!("{}{}", quorate_server_config::OWN_USAGE, quorate_server_config::own_flags_text())
                 }
@@ -61,18 +61,20 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
             }
             return 2;
         }
-        // The settings of the log are unknown as well: its defaults hold.
-        Err(ConfigError::Settings(message)) => return refuse(&message),
+        // The log settings are unknown too, so the error is logged with the defaults.
+        Err(ConfigError::Settings(message)) => return report_invalid(&message),
     };
+
     if called == Called::AsQuorate && config.log.is_default && std::io::stderr().is_terminal() {
-        // A person looks at it: what goes well is said in a few lines of its own (`Greeting`).
+        // On a terminal, `Greeting` reports a successful start in a few lines, so only warnings are logged.
         config.log.format = LogFormat::Console;
         "warn".clone_into(&mut config.log.level);
     }
+
     let rotation = config.operability.log_rotation;
     if let Err(message) = logging::start(&config.log.level, config.log.format, &config.log.outputs, rotation) {
-        // The log that was asked for cannot be had: the reason goes where it would go by default.
-        return refuse(&message);
+        // The configured log cannot be opened, so the error goes to the default output.
+        return report_invalid(&message);
     }
     raise_open_files();
     boot::run(config, if called == Called::AsQuorate { Greeting::OnTerminal } else { Greeting::Silent })
@@ -100,15 +102,14 @@ fn check(config: Result<Config, String>) -> i32 {
     }
 }
 
-/// Logs why the settings cannot be used, in a log with its defaults; the exit code.
-fn refuse(reason: &str) -> i32 {
+/// Logs why the settings are invalid, with the default log settings. Returns the exit code.
+fn report_invalid(reason: &str) -> i32 {
     let _ = logging::start_default("info");
     tracing::error!(target: FATAL, error = reason, "failed to verify flags");
     1
 }
 
-/// What may stand behind the words of `quorate server`, for a shell that completes them: words with their explanations,
-/// and whether names of files may stand there, too.
+/// Returns the shell completions for `quorate server` with their explanations, and whether file names are also valid.
 pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, bool) {
     // This flag is not in the table, because the file cannot set it.
     const CONFIG_FILE: &str = "--config-file";
@@ -118,13 +119,13 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
 
     let flag_of =
         |word: &str| quorate_server_config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
-    let awaited = match typed.split_once('=') {
+    let flag_for_value = match typed.split_once('=') {
         Some((flag, _)) => flag_of(flag),
         None => {
             before.last().and_then(|word| flag_of(word)).filter(|flag| flag.kind != quorate_server_config::Kind::Bool)
         }
     };
-    match awaited.map(|flag| flag.kind) {
+    match flag_for_value.map(|flag| flag.kind) {
         Some(quorate_server_config::Kind::Choice(choices)) => {
             (choices.iter().map(|choice| ((*choice).to_owned(), "")).collect(), false)
         }
@@ -136,7 +137,7 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
     }
 }
 
-/// Every flag of the server: name, default, use.
+/// Returns the name, default and help of every flag of the server.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let settings = quorate_server_config::FLAGS
         .iter()

@@ -21,44 +21,46 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long one member may take to answer a member that joins, as in etcd.
+/// The timeout for one member's response during a join, as in etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take when the answer is only a precaution, as in etcd.
+/// The timeout for a request that is only a precaution, as in etcd.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The oldest cluster version that this release joins.
 const CLUSTER_VERSION_MIN: MinorVersion = MinorVersion { major: 3, minor: 0 };
 
-/// A cluster, as one of its members tells.
+/// A running cluster, as its members report it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) members: Vec<Member>,
     /// Whether the answer came from Quorate.
     is_quorate: bool,
-    /// What all of its members must understand.
+    /// The feature level that all members must support.
     level: FeatureLevel,
-    /// The members that have connected to any of those asked.
-    heard: BTreeSet<u64>,
-    /// Whether any of those asked has the data of a restore or an import.
+    /// The members that have connected to any of the queried members.
+    contacted: BTreeSet<u64>,
+    /// Whether any of the queried members has the data of a restore or an import.
     has_initial_data: bool,
 }
 
-/// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.
+/// Returns the cluster that `--initial-cluster` names, and this member's id in it. An error has etcd's text and an explanation.
 pub(crate) async fn join(config: &ClusterSettings, dialer: &TlsDialer) -> anyhow::Result<(Cluster, u64)> {
     config.verify_join().map_err(|reason| anyhow!(reason))?;
+
     let urls = remote_urls(config);
     ensure!(
         !urls.is_empty(),
         "cannot fetch cluster info from peer urls: --initial-cluster names no other member, and to join a cluster this one has to \
          know one that runs"
     );
-    let Some(cluster) = ask_members(&urls, dialer, JOIN_TIMEOUT, true).await else {
+    let Some(cluster) = query_members(&urls, dialer, JOIN_TIMEOUT, true).await else {
         bail!(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs \
              (asked: {}). One of them must be a running member of the cluster",
             urls.join(",")
         );
     };
+
     let own_id = match_members(config, &cluster).await?;
     ensure!(
         cluster.is_quorate,
@@ -71,39 +73,40 @@ pub(crate) async fn join(config: &ClusterSettings, dialer: &TlsDialer) -> anyhow
         cluster.level.requirement(),
         quorate_net::version::QUORATE
     );
-    ensure_unknown(&cluster, own_id)?;
+    ensure_never_started(&cluster, own_id)?;
     ensure!(is_compatible(&urls, dialer).await, "incompatible with current running cluster");
     let learners = cluster.members.iter().filter(|member| is_plain_learner(member)).count();
     ensure!(learners <= config.max_learners, "membership: too many learner members in cluster");
     Ok((cluster, own_id))
 }
 
-/// Whether a new member may help to make its cluster: not when the others run one already that has other addresses, or that
-/// has this member in it, whose data was lost then. The error says which settings differ.
+/// Checks that a new member may bootstrap its cluster. It must not if the other members already run a cluster with other
+/// addresses, or one in which this member has taken part and then lost its data. The error names the settings that differ.
 ///
-/// A cluster at the same addresses that has another token is one that this one takes over from, member by member: neither
-/// hears the other, and a warning tells what is the case if that is a mistake.
+/// A cluster at the same addresses with another token is being replaced member by member. The two clusters ignore each other,
+/// and a warning is logged in case that is a mistake.
 ///
-/// `None`: a running cluster has added this member as a learner and waits for it, so it is to join.
+/// Returns `None` if this member must join instead, because a running cluster has added it as a learner.
 pub(crate) async fn check_new(
     config: &ClusterSettings,
     dialer: &TlsDialer,
     own_id: u64,
     own_cluster_id: u64,
 ) -> anyhow::Result<Option<InitialData>> {
-    let Some(cluster) = ask_members(&remote_urls(config), dialer, CHECK_TIMEOUT, false).await else {
+    let Some(cluster) = query_members(&remote_urls(config), dialer, CHECK_TIMEOUT, false).await else {
         return Ok(Some(InitialData::Empty));
     };
+
     let is_own = cluster.id == own_cluster_id;
     let own_urls = config.initial_cluster.get(&config.name).into_iter().flatten().collect::<BTreeSet<_>>();
-    // Of its own cluster's first members it may be one itself.
-    let waits = |member: &&Member| {
+    // An initial member of this member's own cluster also has no client URLs yet, but was not added.
+    let is_added_for_us = |member: &&Member| {
         member.client_ur_ls.is_empty()
             && own_urls == member.peer_ur_ls.iter().collect()
             && !(is_own && member.id == own_id)
     };
-    if let Some(added) = cluster.members.iter().find(waits) {
-        // A voter may have voted and lost its data without the others that run knowing it. Only an operator can tell.
+    if let Some(added) = cluster.members.iter().find(is_added_for_us) {
+        // A voter may have voted and lost its data without the running members knowing it. Only an operator can rule that out.
         ensure!(
             added.is_learner,
             "the cluster {:x} waits for this member: it was added there as {:x} and has not started yet, but \
@@ -117,10 +120,11 @@ pub(crate) async fn check_new(
         );
         return Ok(None);
     }
+
     if !is_own {
         let differing = differing_settings(config, &cluster, own_cluster_id);
         let is_known = cluster.members.iter().any(|member| member.id == own_id);
-        if is_known || known_urls(&cluster) != given_urls(config) {
+        if is_known || known_urls(&cluster) != configured_urls(config) {
             bail!(differing);
         }
         tracing::warn!(
@@ -129,17 +133,18 @@ pub(crate) async fn check_new(
         );
         return Ok(Some(InitialData::Empty));
     }
-    ensure_unknown(&cluster, own_id)?;
+
+    ensure_never_started(&cluster, own_id)?;
     Ok(Some(if cluster.has_initial_data { InitialData::FromSnapshot } else { InitialData::Empty }))
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so
 /// its vote could elect a leader without that entry, or a second leader in a term in which it voted. A member has taken part when it
-/// published its client URLs, or when another member has heard from it.
-fn ensure_unknown(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
+/// published its client URLs, or when it has connected to another member.
+fn ensure_never_started(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
     let has_served = cluster.members.iter().any(|member| member.id == own_id && !member.client_ur_ls.is_empty());
     ensure!(
-        !has_served && !cluster.heard.contains(&own_id),
+        !has_served && !cluster.contacted.contains(&own_id),
         "member {own_id:x} has already been bootstrapped: the cluster runs and knows it, but its data directory is empty. \
          Remove the member from the cluster, add it again (`quorate ctl member replace` does both), and start it with \
          --initial-cluster-state=existing. Members that all run with --initial-cluster-state=auto do this by themselves"
@@ -147,21 +152,24 @@ fn ensure_unknown(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Which settings make this member's cluster another one than that which runs: a cluster's id comes of them all.
+/// Explains which settings give this member another cluster id than the running cluster has.
 fn differing_settings(config: &ClusterSettings, cluster: &Cluster, own_cluster_id: u64) -> String {
-    let (known, given) = (known_urls(cluster), given_urls(config));
+    let (known, configured) = (known_urls(cluster), configured_urls(config));
     let list = |urls: &BTreeSet<&str>| urls.iter().copied().collect::<Vec<_>>().join(",");
-    let reason = if known == given {
+    let reason = if known == configured {
         format!(
             "the peer URLs are the same, so --initial-cluster-token ({:?}) is another one than that with which the cluster \
              was made, or its members have changed since",
             config.initial_cluster_token
         )
     } else {
-        let (missing, foreign) = (&known - &given, &given - &known);
-        let told = |what: &str, urls: &BTreeSet<&str>| (!urls.is_empty()).then(|| format!("{what} {}", list(urls)));
-        let told = [told("it lacks", &missing), told("the cluster does not have", &foreign)];
-        format!("--initial-cluster has other peer URLs: {}", told.into_iter().flatten().collect::<Vec<_>>().join("; "))
+        let (missing, foreign) = (&known - &configured, &configured - &known);
+        let describe = |what: &str, urls: &BTreeSet<&str>| (!urls.is_empty()).then(|| format!("{what} {}", list(urls)));
+        let differences = [describe("it lacks", &missing), describe("the cluster does not have", &foreign)];
+        format!(
+            "--initial-cluster has other peer URLs: {}",
+            differences.into_iter().flatten().collect::<Vec<_>>().join("; ")
+        )
     };
     format!(
         "cluster ID mismatch: the members that --initial-cluster names run the cluster {:x}, and these settings make the \
@@ -171,25 +179,26 @@ fn differing_settings(config: &ClusterSettings, cluster: &Cluster, own_cluster_i
     )
 }
 
-/// The peer URLs of all that the cluster knows.
+/// Returns the peer URLs of the cluster's members.
 fn known_urls(cluster: &Cluster) -> BTreeSet<&str> {
     cluster.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect()
 }
 
-/// The peer URLs of all that `--initial-cluster` names.
-fn given_urls(config: &ClusterSettings) -> BTreeSet<&str> {
+/// Returns the peer URLs in `--initial-cluster`.
+fn configured_urls(config: &ClusterSettings) -> BTreeSet<&str> {
     config.initial_cluster.values().flatten().map(String::as_str).collect()
 }
 
-/// The others' peer URLs, sorted.
+/// Returns the sorted peer URLs of the other members.
 fn remote_urls(config: &ClusterSettings) -> Vec<String> {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
     let urls: BTreeSet<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
     urls.into_iter().collect()
 }
 
-/// Asks one after the other. The first answer counts; the others only add whom they have heard of, and are not waited for as long.
-async fn ask_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_logged: bool) -> Option<Cluster> {
+/// Queries the members one after another. The first response describes the cluster. Later responses have a shorter timeout, and
+/// only add to `contacted` and `has_initial_data`.
+async fn query_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_logged: bool) -> Option<Cluster> {
     let mut first: Option<Cluster> = None;
     for url in urls {
         let Ok(address) = parse_url(url) else { continue };
@@ -199,7 +208,7 @@ async fn ask_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_
                 (Some(cluster), Some(first)) => {
                     // A member of another cluster knows nothing of this one.
                     if cluster.id == first.id {
-                        first.heard.extend(cluster.heard);
+                        first.contacted.extend(cluster.contacted);
                         first.has_initial_data |= cluster.has_initial_data;
                     }
                     continue;
@@ -228,13 +237,13 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let id = u64::from_str_radix(header(ETCD_CLUSTER_HEADER)?, 16).ok()?;
     let list: serde_json::Value = serde_json::from_slice(&fetched.body).ok()?;
     let members = list.as_array()?.iter().map(parse_member).collect::<Option<Vec<Member>>>()?;
-    let heard = header(HEARD_HEADER).unwrap_or_default().split(',');
-    let heard = heard.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
+    let contacted = header(HEARD_HEADER).unwrap_or_default().split(',');
+    let contacted = contacted.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
     let has_initial_data = header(FINGERPRINT_HEADER)
         .and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok())
         .is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
-    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard, has_initial_data })
+    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, contacted, has_initial_data })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {
@@ -253,7 +262,7 @@ fn parse_member(value: &serde_json::Value) -> Option<Member> {
     })
 }
 
-/// Holds `--initial-cluster` against the cluster's members; answers the own id.
+/// Compares `--initial-cluster` with the cluster's members, and returns this member's id.
 async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::Result<u64> {
     let listed = &config.initial_cluster;
     let describe = || {
@@ -261,19 +270,21 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
             let name = if member.name.is_empty() { "(not started)" } else { &member.name };
             format!("{name}={}", member.peer_ur_ls.join("|"))
         });
-        let given = listed.iter().map(|(name, urls)| format!("{name}={}", urls.join("|")));
+        let configured = listed.iter().map(|(name, urls)| format!("{name}={}", urls.join("|")));
         format!(
             "the cluster {:x} has the members {}; --initial-cluster has {}. Set --initial-cluster to what `member add` \
              printed",
             cluster.id,
             known.collect::<Vec<_>>().join(","),
-            given.collect::<Vec<_>>().join(",")
+            configured.collect::<Vec<_>>().join(",")
         )
     };
-    // Replicas come and go by themselves, so the list need not name them.
+
+    // Replicas join and leave automatically, so the list need not name them.
     let members: Vec<&Member> =
         cluster.members.iter().filter(|member| !member.is_replica || listed.contains_key(&member.name)).collect();
     ensure!(members.len() == listed.len(), "error validating peerURLs: member count is unequal: {}", describe());
+
     let mut own_id = 0;
     for member in members {
         let mut found = None;
@@ -298,7 +309,7 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
     Ok(own_id)
 }
 
-/// Whether two lists of URLs lead to the same places.
+/// Returns whether two lists of URLs are equal or resolve to the same addresses.
 async fn same_urls(one: &[String], other: &[String]) -> bool {
     let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<String>>();
     if sorted(one) == sorted(other) {
@@ -311,16 +322,16 @@ async fn same_urls(one: &[String], other: &[String]) -> bool {
 }
 
 async fn resolve(urls: &[String]) -> Option<BTreeSet<(String, SocketAddr)>> {
-    let mut places = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for url in urls {
         let Address { scheme, host, port } = parse_url(url).ok()?;
-        let place = tokio::net::lookup_host((host.as_str(), port)).await.ok()?.next()?;
-        places.insert((scheme, place));
+        let address = tokio::net::lookup_host((host.as_str(), port)).await.ok()?.next()?;
+        addresses.insert((scheme, address));
     }
-    Some(places)
+    Some(addresses)
 }
 
-/// At least one member speaks a version that this release joins, and none another one.
+/// Returns whether at least one member reports a cluster version that this release can join, and none reports any other.
 async fn is_compatible(urls: &[String], dialer: &TlsDialer) -> bool {
     let mut is_compatible = false;
     for url in urls {

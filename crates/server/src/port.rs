@@ -22,17 +22,17 @@ use std::future::ready;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// Accepts clients until the server stops. `room` limits the number of connections that are served at the same time.
+/// Accepts clients until the server stops. `connection_slots` limits the number of concurrent connections.
 pub(crate) async fn accept_clients(
     listener: Listener,
     traffic: Traffic,
     server: Arc<ServerState>,
-    room: Arc<Semaphore>,
+    connection_slots: Arc<Semaphore>,
     stopped: watch::Receiver<bool>,
 ) {
     let (stopping, threads) = (stopped.clone(), server.threads.clone());
     let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone(), stopped.clone());
-    accept_all(listener, room, &threads, stopping, serve).await;
+    accept_all(listener, connection_slots, &threads, stopping, serve).await;
 }
 
 /// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
@@ -46,9 +46,9 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
 
     let client = info.clone();
-    let answer = move |request| answer(&shared, &client, request);
+    let respond = move |request| respond(&shared, &client, request);
 
-    match connection::serve_client(settings, load, &info, accepted.stream, answer, shutdown).await {
+    match connection::serve_client(settings, load, &info, accepted.stream, respond, shutdown).await {
         Ok(()) => activity.close(&info.connection, "the client closed it"),
         Err(error) => {
             tracing::debug!(error = %error, "client connection ended");
@@ -59,7 +59,7 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
 }
 
 /// The state of a request after it was routed.
-enum Begun {
+enum Routed {
     /// A request whose response is ready.
     Done(Response<ReplyBody>),
     /// A gRPC call with a single request message. Its reply may be a stream.
@@ -70,17 +70,17 @@ enum Begun {
 
 /// Answers a gRPC call or an HTTP request. The steps that do not wait run before the future is created. This keeps the
 /// future small, which matters because it is moved into a task of its own.
-fn answer(
+fn respond(
     server: &Arc<ServerState>,
     info: &ConnectionInfo,
     request: Request<Incoming>,
 ) -> impl Future<Output = Response<ReplyBody>> + Send + use<> {
-    let begun = begin(server, info, request);
+    let routed = route(server, info, request);
     async move {
-        match begun {
-            Begun::Done(response) => response,
-            Begun::Plain(answer) => answer.await,
-            Begun::Call(mut call) => {
+        match routed {
+            Routed::Done(response) => response,
+            Routed::Plain(response) => response.await,
+            Routed::Call(mut call) => {
                 let outcome = call.outcome().await;
                 response(call.finish(outcome))
             }
@@ -89,10 +89,10 @@ fn answer(
 }
 
 /// Routes a request to the gRPC services or to plain HTTP, and starts it.
-fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>) -> Begun {
+fn route(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>) -> Routed {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
-        return Begun::Plain(answer_plain(server, info, Sent::arriving(request)));
+        return Routed::Plain(respond_plain(server, info, Sent::arriving(request)));
     }
 
     note_library(info, &request);
@@ -101,11 +101,11 @@ fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
         Some(method) => {
             let (parts, body) = request.into_parts();
             match open(&server.gate, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body) {
-                Opened::Done(outcome) => Begun::Done(response(outcome)),
-                Opened::Call(call) => Begun::Call(call),
+                Opened::Done(outcome) => Routed::Done(response(outcome)),
+                Opened::Call(call) => Routed::Call(call),
             }
         }
-        None => Begun::Done(refused(&unknown(path))),
+        None => Routed::Done(refused(&unknown(path))),
     }
 }
 
@@ -116,11 +116,11 @@ fn note_library<B>(info: &ConnectionInfo, request: &Request<B>) {
 }
 
 /// Answers a request that is not a gRPC call.
-fn answer_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
+fn respond_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
     note_library(info, &request);
     match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
-        None => plain_http::answer(server, info, request),
+        None => plain_http::respond(server, info, request),
     }
 }
 
@@ -172,9 +172,9 @@ mod tests {
         fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
             size_of::<F>()
         }
-        let whole = bytes(|server: &'static Arc<ServerState>, info: &'static ConnectionInfo, request| {
-            answer(server, info, request)
+        let size = bytes(|server: &'static Arc<ServerState>, info: &'static ConnectionInfo, request| {
+            respond(server, info, request)
         });
-        assert!(whole <= 1_024, "{whole} bytes");
+        assert!(size <= 1_024, "{size} bytes");
     }
 }

@@ -10,18 +10,17 @@ use quorate_server_config::{ClusterSettings, parse_cluster};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// Who is asked for records and addresses.
-pub(super) trait Names {
-    /// The records of a name.
+/// The DNS lookups of discovery, which tests replace.
+pub(super) trait Resolver {
+    /// Returns the SRV records of a name.
     fn look_up(&self, name: &str) -> Result<Vec<Srv>, String>;
-    /// Where a host's port is.
+    /// Resolves a host and port to one address.
     fn resolve(&self, host: &str, port: u16) -> Result<SocketAddr, String>;
 }
 
-/// The system's resolvers.
-pub(super) struct System;
+pub(super) struct SystemResolver;
 
-impl Names for System {
+impl Resolver for SystemResolver {
     fn look_up(&self, name: &str) -> Result<Vec<Srv>, String> {
         quorate_dns::look_up(name)
     }
@@ -29,25 +28,25 @@ impl Names for System {
     fn resolve(&self, host: &str, port: u16) -> Result<SocketAddr, String> {
         let found = (host, port).to_socket_addrs().map_err(|error| format!("lookup {host}: {error}"))?;
         let found: Vec<SocketAddr> = found.collect();
-        // As in Go, an address of IPv4 comes first.
+        // As in Go, an IPv4 address is preferred.
         let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
         first.copied().ok_or_else(|| format!("lookup {host}: no such host"))
     }
 }
 
-/// The members by name, each with its sorted peer URLs.
+/// Returns the members by name, each with its sorted peer URLs.
 pub(super) fn find_members(
     config: &ClusterSettings,
     domain: &str,
     service_name: &str,
-    names: &impl Names,
+    resolver: &impl Resolver,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let suffix = if service_name.is_empty() { String::new() } else { format!("-{service_name}") };
     let mut found = Vec::new();
     let mut failures = Vec::new();
     for (service, scheme) in [("etcd-server-ssl", "https"), ("etcd-server", "http")] {
         let service = format!("{service}{suffix}");
-        match find_service(config, domain, &service, scheme, names) {
+        match find_service(config, domain, &service, scheme, resolver) {
             Ok(members) => {
                 tracing::info!(
                     "service-scheme" = scheme,
@@ -61,6 +60,7 @@ pub(super) fn find_members(
             Err(reason) => failures.push(reason),
         }
     }
+
     if found.is_empty() {
         return Err(anyhow!("error setting up initial cluster: {}", failures.join("\n")));
     }
@@ -81,44 +81,45 @@ fn find_service(
     domain: &str,
     service: &str,
     scheme: &str,
-    names: &impl Names,
+    resolver: &impl Resolver,
 ) -> Result<Vec<String>, String> {
     let mut own = Vec::new();
     for url in &config.initial_advertise_peer_urls {
         let address = parse_url(url)?;
-        own.push((names.resolve(&address.host, address.port)?, address.scheme, url));
+        own.push((resolver.resolve(&address.host, address.port)?, address.scheme, url));
     }
+
     let failed = |reason: String| format!("error querying DNS SRV records for _{service} {reason}");
-    let records = names.look_up(&format!("_{service}._tcp.{domain}")).map_err(failed)?;
+    let records = resolver.look_up(&format!("_{service}._tcp.{domain}")).map_err(failed)?;
     let (mut members, mut failure, mut unnamed) = (Vec::new(), String::new(), 0);
     for Srv { port, target, .. } in records {
         let host = target.trim_end_matches('.');
-        let address = match names.resolve(host, port) {
+        let address = match resolver.resolve(host, port) {
             Ok(address) => Some(address),
-            // A member whose name has no address just now may still have data, so `auto` must wait for its word.
+            // A member whose name does not resolve at the moment may still have data, so `auto` must wait for its report.
             Err(_) if is_auto(config) => None,
             Err(reason) => {
                 failure = reason;
                 continue;
             }
         };
-        let place = quorate_dns::authority(host, port);
+        let host_port = quorate_dns::authority(host, port);
         let name = match own.iter().find(|(own, _, _)| Some(*own) == address) {
             Some((_, own_scheme, url)) if own_scheme != scheme => {
                 failure = format!(
-                    "bootstrap at {scheme}://{place} from DNS for {service} has scheme mismatch with expected \
+                    "bootstrap at {scheme}://{host_port} from DNS for {service} has scheme mismatch with expected \
                      peer {url}"
                 );
                 continue;
             }
             Some(_) => config.name.clone(),
             None => {
-                // The own name may be a number, too.
+                // This member's name may be a number too, which is then skipped.
                 unnamed += if unnamed.to_string() == config.name { 2 } else { 1 };
                 (unnamed - 1).to_string()
             }
         };
-        members.push(format!("{name}={scheme}://{place}"));
+        members.push(format!("{name}={scheme}://{host_port}"));
     }
     if members.is_empty() && !failure.is_empty() {
         return Err(failed(failure));
@@ -133,7 +134,7 @@ mod tests {
 
     struct Zone(&'static [(&'static str, &'static str, u16)]);
 
-    impl Names for Zone {
+    impl Resolver for Zone {
         fn look_up(&self, name: &str) -> Result<Vec<Srv>, String> {
             let of = |(service, target, port): &(&str, &str, u16)| {
                 let target = format!("{target}.");

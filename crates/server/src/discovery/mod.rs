@@ -16,23 +16,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Pause before a service that could not be asked is asked again; it doubles up to the other.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
-/// How long one question for the next member is left open.
+/// The first and the longest delay of the exponential backoff after a failed request to a discovery service.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// The timeout of one watch for the next member.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Members at the most.
+/// The maximum cluster size that a discovery service may specify.
 const SIZE_MAX: usize = 1_000;
 
-/// The settings with the first members in them. With a discovery service they have its token, from which the ids are made as in
-/// etcd. The token that members prove to each other stays that of `--initial-cluster-token`.
+/// Returns the configuration with the discovered initial members. With a discovery service, its token replaces the cluster
+/// token, so that the ids are derived as in etcd. Peers still authenticate each other with `--initial-cluster-token`.
 pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow::Result<Cow<'a, Config>> {
     let mut found = config.clone();
     match &config.cluster.finding {
         Finding::Listed => return Ok(Cow::Borrowed(config)),
         Finding::Dns { domain, service_name } => {
-            let members = dns::find_members(&config.cluster, domain, service_name, &dns::System)?;
-            // They are told apart by the addresses that names lead to, so the records' own names are what is advertised.
+            let members = dns::find_members(&config.cluster, domain, service_name, &dns::SystemResolver)?;
+            // Members are matched by their resolved addresses, so this member advertises the host names of its records.
             if let Some(own) = members.get(&config.cluster.name)
                 && own.len() == config.cluster.initial_advertise_peer_urls.len()
             {
@@ -46,7 +46,7 @@ pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow:
         }
         Finding::Service(url) => {
             found.cluster.initial_cluster_token.clone_from(url);
-            // A stranger to the members: the system's CAs vouch for it, whatever their own certificates are.
+            // The service is not a member, so the system's CAs verify it, whatever certificates the members use.
             let dialer = TlsDialer::new(&TlsSettings::default(), Protocol::Http1)?;
             found.cluster.initial_cluster = runtime.block_on(service::join(&config.cluster, url, &dialer))?;
         }
@@ -57,13 +57,14 @@ pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow:
 /// The members that are registered at a service.
 struct Registered<Position> {
     size: usize,
-    /// By creation.
+    /// The members' entries, in the order of their registration.
     members: Vec<String>,
-    /// The revision, or the v2 tree's index, behind which the next member comes.
+    /// The revision, or the v2 tree's index, after which to watch for the next member.
     position: Position,
 }
 
-/// With `auto`, a member may be registered already, or not be among the first ones. The other members then decide whether it joins.
+/// With `auto`, a member may be registered already, or not be an initial member. The other members then decide whether it
+/// joins.
 fn is_auto(config: &ClusterSettings) -> bool {
     config.initial_cluster_state == InitialClusterState::Auto
 }
@@ -73,8 +74,8 @@ fn parse_size(text: &str) -> Option<usize> {
     text.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size))
 }
 
-/// The cluster that the first `size` of the registered members make, each an entry `NAME=URL,NAME=URL`.
-fn settled(members: Vec<String>, size: usize) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+/// Returns the cluster of the first `size` registered members. Each entry has the form `NAME=URL,NAME=URL`.
+fn initial_cluster(members: Vec<String>, size: usize) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let listed = members.into_iter().take(size).collect::<Vec<_>>().join(",");
     let cluster = parse_cluster(&listed).map_err(|_| anyhow!("discovery: invalid peer URL: {listed}"))?;
     ensure!(cluster.len() == size, "discovery: found duplicate name: {listed}");
@@ -89,20 +90,20 @@ fn own_entry(config: &ClusterSettings, token: &str) -> (String, String) {
     (format!("{:x}", member_id(&urls, token)), member_text(&config.name, &urls))
 }
 
-/// Pauses between tries, each longer than the last.
-struct Pauses(Duration);
+/// An exponential backoff, with its next delay.
+struct Backoff(Duration);
 
-impl Default for Pauses {
+impl Default for Backoff {
     fn default() -> Self {
-        Self(RETRY_PAUSE)
+        Self(BACKOFF_MIN)
     }
 }
 
-impl Pauses {
-    async fn pause(&mut self, reason: &str) {
+impl Backoff {
+    async fn wait(&mut self, reason: &str) {
         let seconds = self.0.as_secs();
         tracing::warn!(reason, "retry-in-seconds" = seconds, "retry connecting to discovery service");
         tokio::time::sleep(self.0).await;
-        self.0 = (2 * self.0).min(RETRY_PAUSE_MAX);
+        self.0 = (2 * self.0).min(BACKOFF_MAX);
     }
 }

@@ -33,9 +33,9 @@ impl Age {
     async fn measure(self: Arc<Self>, member: MemberHandle) {
         let mut was_recent = false;
         loop {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             if let Ok(Ok(())) = timeout(self.max, member.read_barrier()).await {
-                *self.confirmed.lock() = Some(asked);
+                *self.confirmed.lock() = Some(requested_at);
             }
 
             let is_recent = self.is_within_bound();
@@ -44,7 +44,7 @@ impl Age {
                     "DNS answers SERVFAIL until a quorum confirms this member's copy (--quorate-dns-max-age)"
                 );
             }
-            sleep(PAUSE_MAX.min(self.max / 4).saturating_sub(asked.elapsed())).await;
+            sleep(PAUSE_MAX.min(self.max / 4).saturating_sub(requested_at.elapsed())).await;
         }
     }
 }

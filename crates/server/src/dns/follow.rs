@@ -1,6 +1,6 @@
 //! Keeps the zone equal to the member's copy of the keys: reads them at one revision, and then watches from the next one.
 
-use super::{DnsSettings, Published};
+use super::{DnsSettings, DnsState};
 use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use prost::Message;
@@ -19,42 +19,42 @@ use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-/// The bytes of keys and values that are entered between two turns of the queries.
-const TURN_BYTES: usize = 16 << 10;
+/// The bytes of keys and values that are processed before this task yields to the queries.
+const BATCH_BYTES: usize = 16 << 10;
 /// The most bytes of events that wait for this watcher. Beyond that it reads them from the history.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// The time between two checks of the store's health, and between two attempts to read it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A zone that had no room for a key is read again after this time, because other keys may have left.
+/// A zone that was too full for a key is reloaded after this time, because other keys may have been deleted.
 const FULL_INTERVAL: Duration = Duration::from_secs(30);
 /// The least time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The most bytes of a key that a warning shows.
 const SHOWN_BYTES_MAX: usize = 200;
 
-struct Follower<'a> {
+struct ZoneUpdater<'a> {
     settings: &'a DnsSettings,
-    published: &'a Published,
-    /// The time when the zone first had no room for a key.
+    state: &'a DnsState,
+    /// The time when the zone was first too full for a key.
     full_since: Option<Instant>,
     warned_at: Option<Instant>,
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(settings: &DnsSettings, published: &Published, mut readiness: watch::Receiver<bool>) {
+pub(super) async fn run(settings: &DnsSettings, state: &DnsState, mut readiness: watch::Receiver<bool>) {
     if readiness.wait_for(|is_ready| *is_ready).await.is_err() {
         return;
     }
 
-    let mut follower = Follower { settings, published, full_since: None, warned_at: None };
+    let mut updater = ZoneUpdater { settings, state, full_since: None, warned_at: None };
     loop {
         let followed = async {
-            let revision = follower.load().await?;
-            follower.watch(revision + 1).await
+            let revision = updater.load().await?;
+            updater.watch(revision + 1).await
         };
         if let Err(error) = followed.await {
-            published.is_current.store(false, Relaxed);
-            if follower.may_warn() {
+            state.is_current.store(false, Relaxed);
+            if updater.may_warn() {
                 tracing::warn!(error = error.to_string(), "DNS queries fail until the keys can be read again");
             }
             sleep(CHECK_INTERVAL).await;
@@ -62,14 +62,14 @@ pub(super) async fn run(settings: &DnsSettings, published: &Published, mut readi
     }
 }
 
-impl Follower<'_> {
+impl ZoneUpdater<'_> {
     /// Replaces the zone with the newest keys, and returns their revision. The old zone answers meanwhile.
     async fn load(&mut self) -> anyhow::Result<i64> {
-        if self.published.reader.health().is_quarantined() {
+        if self.state.reader.health().is_quarantined() {
             bail!("this member's data is being repaired");
         }
 
-        // The oldest keys come first, so that a zone without room for all keeps those that it has published.
+        // The oldest keys come first, so that a full zone keeps the keys that it has published.
         let prefix = &self.settings.prefix;
         let request = RangeRequest {
             key: prefix.clone().into(),
@@ -78,33 +78,33 @@ impl Follower<'_> {
             sort_order: SortOrder::Ascend.into(),
             ..RangeRequest::default()
         };
-        let mut reply = self.published.reader.range(&request)?;
+        let mut reply = self.state.reader.range(&request)?;
 
         self.full_since = None;
         let mut zone = Zone::new(self.settings.origin.clone(), self.settings.prefix.as_ref());
         let mut has_more = true;
         while has_more {
             let mut encoded = Vec::new();
-            has_more = reply.items.next_encoded(&mut encoded, TURN_BYTES)?;
+            has_more = reply.items.next_encoded(&mut encoded, BATCH_BYTES)?;
             for pair in RangeResponse::decode(Bytes::from(encoded))?.kvs {
-                self.enter(&mut zone, EventType::Put, &pair);
+                self.apply_change(&mut zone, EventType::Put, &pair);
             }
             yield_now().await;
         }
 
         self.announce(&mut zone, reply.revision);
-        zone.hosts.inherit(&self.published.zone.lock().hosts);
-        *self.published.zone.lock() = zone;
-        self.published.is_current.store(true, Relaxed);
+        zone.hosts.inherit(&self.state.zone.lock().hosts);
+        *self.state.zone.lock() = zone;
+        self.state.is_current.store(true, Relaxed);
         Ok(reply.revision)
     }
 
-    /// Enters all changes from a revision on. Returns when the keys must be read again.
+    /// Applies all changes from a revision on. Returns when the keys must be read again.
     async fn watch(&mut self, start_revision: i64) -> anyhow::Result<()> {
         let woken = Arc::new(Notify::new());
         let waker = woken.clone();
         let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: 1 };
-        let stream = self.published.reader.watch_hub().open_stream(limits, Arc::new(move || waker.notify_one()));
+        let stream = self.state.reader.watch_hub().open_stream(limits, Arc::new(move || waker.notify_one()));
 
         let prefix = &self.settings.prefix;
         let spec = WatchSpec {
@@ -118,8 +118,8 @@ impl Follower<'_> {
         };
         stream.create(spec).map_err(|refused| anyhow!("the watch is refused: {refused:?}"))?;
 
-        while self.published.is_current() && self.full_since.is_none_or(|since| since.elapsed() < FULL_INTERVAL) {
-            let deliveries = stream.next(TURN_BYTES);
+        while self.state.is_current() && self.full_since.is_none_or(|since| since.elapsed() < FULL_INTERVAL) {
+            let deliveries = stream.next(BATCH_BYTES);
             if deliveries.is_empty() {
                 let _ = timeout(CHECK_INTERVAL, woken.notified()).await;
             }
@@ -136,26 +136,26 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Enters the events of whole revisions, so that no query sees a part of a transaction.
+    /// Applies the events of whole revisions, so that no query sees a part of a transaction.
     fn apply(&mut self, revision: i64, events: Vec<Bytes>) -> anyhow::Result<()> {
-        let mut zone = self.published.zone.lock();
+        let mut zone = self.state.zone.lock();
         for event in events {
             let event = Event::decode(event)?;
-            self.enter(&mut zone, event.r#type(), &event.kv.unwrap_or_default());
+            self.apply_change(&mut zone, event.r#type(), &event.kv.unwrap_or_default());
         }
 
         self.announce(&mut zone, revision);
         Ok(())
     }
 
-    fn enter(&mut self, zone: &mut Zone, change: EventType, pair: &KeyValue) {
+    fn apply_change(&mut self, zone: &mut Zone, change: EventType, pair: &KeyValue) {
         let Some(key) = pair.key.strip_prefix(&self.settings.prefix[..]) else { return };
         if change == EventType::Delete {
             return zone.delete(key);
         }
 
         let Err(skipped) = zone.put(key, &pair.value) else { return };
-        self.published.metrics.counts.dns_keys_skipped.increment();
+        self.state.metrics.counts.dns_keys_skipped.increment();
         if skipped == Skipped::Full {
             self.full_since.get_or_insert_with(Instant::now);
         }
@@ -168,8 +168,8 @@ impl Follower<'_> {
     fn announce(&self, zone: &mut Zone, revision: i64) {
         // Serial numbers wrap around (RFC 1982).
         zone.serial = revision as u32;
-        self.published.metrics.counts.dns_keys.set(zone.keys() as i64);
-        self.published.changed.notify_waiters();
+        self.state.metrics.counts.dns_keys.set(zone.keys() as i64);
+        self.state.changed.notify_waiters();
     }
 
     fn may_warn(&mut self) -> bool {

@@ -1,6 +1,6 @@
 //! Looks up the host names of instances with the machine's resolver. No query starts a lookup, or waits for one.
 
-use super::Published;
+use super::DnsState;
 use dns_lookup::{LookupErrorKind, getaddrinfo};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-/// The most lookups at a time of new names, and again of known ones. Each takes a thread.
+/// The maximum number of concurrent lookups, for new names and for known names each. A lookup takes a thread.
 const LOOKUPS_MAX: usize = 4;
 /// The pause between two rounds over all names. The resolver does not tell their TTLs.
 const ROUND_PAUSE: Duration = Duration::from_secs(10);
@@ -19,33 +19,33 @@ const ROUND_PAUSE: Duration = Duration::from_secs(10);
 const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Runs until the process ends.
-pub(super) async fn run(published: Arc<Published>) {
-    tokio::join!(join_all((0..LOOKUPS_MAX).map(|_| look_up_new(&published))), look_up_known(&published));
+pub(super) async fn run(state: Arc<DnsState>) {
+    tokio::join!(join_all((0..LOOKUPS_MAX).map(|_| look_up_new(&state))), look_up_known(&state));
 }
 
-async fn look_up_new(published: &Published) {
+async fn look_up_new(state: &DnsState) {
     loop {
-        let changed = published.changed.notified();
-        let new = published.zone.lock().hosts.take_new();
+        let changed = state.changed.notified();
+        let new = state.zone.lock().hosts.take_new();
         match new {
-            Some(host) => look_up(published, host).await,
+            Some(host) => look_up(state, host).await,
             None => changed.await,
         }
     }
 }
 
-async fn look_up_known(published: &Published) {
+async fn look_up_known(state: &DnsState) {
     loop {
         sleep(ROUND_PAUSE).await;
-        let hosts = published.zone.lock().hosts.all();
-        stream::iter(hosts).for_each_concurrent(LOOKUPS_MAX, |host| look_up(published, host)).await;
+        let hosts = state.zone.lock().hosts.all();
+        stream::iter(hosts).for_each_concurrent(LOOKUPS_MAX, |host| look_up(state, host)).await;
     }
 }
 
-async fn look_up(published: &Published, host: HostName) {
+async fn look_up(state: &DnsState, host: HostName) {
     let name = host.text();
     let addresses = spawn_blocking(move || addresses_of(&name)).await.ok().flatten();
-    published.zone.lock().hosts.set(&host, addresses.as_deref());
+    state.zone.lock().hosts.set(&host, addresses.as_deref());
 }
 
 /// Returns `None` if the resolver fails. The known addresses are then still the best answer.

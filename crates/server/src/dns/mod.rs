@@ -31,7 +31,7 @@ pub(crate) struct DnsServer {
 }
 
 /// The state that the server's tasks share. They all run on one thread, so the lock is never contended.
-struct Published {
+struct DnsState {
     zone: Mutex<Zone>,
     /// Whether the zone was read from a store that can be trusted, and has followed it since.
     is_current: AtomicBool,
@@ -72,7 +72,7 @@ impl DnsServer {
         };
 
         let zone = Mutex::new(Zone::new(settings.origin.clone(), settings.prefix.as_ref()));
-        let published = Arc::new(Published {
+        let state = Arc::new(DnsState {
             zone,
             is_current: AtomicBool::new(false),
             changed: Notify::new(),
@@ -81,17 +81,17 @@ impl DnsServer {
             reader: member.reader().clone(),
             metrics,
         });
-        runtime.spawn(hosts::run(published.clone()));
-        runtime.spawn(udp::serve(udp, published.clone()));
-        runtime.spawn(tcp::serve(tcp, published.clone()));
+        runtime.spawn(hosts::run(state.clone()));
+        runtime.spawn(udp::serve(udp, state.clone()));
+        runtime.spawn(tcp::serve(tcp, state.clone()));
 
-        let following = async move { follow::run(&settings, &published, readiness).await };
+        let following = async move { follow::run(&settings, &state, readiness).await };
         spawn_low_priority("dns", move || runtime.block_on(following)).context("cannot start the thread for DNS")?;
         Ok(())
     }
 }
 
-impl Published {
+impl DnsState {
     fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         self.metrics.counts.dns_queries.increment();
         let is_recent =

@@ -3,7 +3,7 @@
 //! A client accepts a response only from the address that it asked. A socket on all addresses would send from the one that the route
 //! prefers, so each response names the address at which its query arrived (`IP_PKTINFO`).
 
-use super::Published;
+use super::DnsState;
 use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt};
 use quorate_dns::{QUERY_BYTES_MAX, Transport};
@@ -15,11 +15,11 @@ use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// Room for the control message with the address at which a datagram arrived.
+/// The buffer size for the control message with a datagram's destination address.
 const CONTROL_BYTES: usize = 128;
 
-/// A datagram that has arrived.
-struct Arrival {
+/// The metadata of a received datagram.
+struct Datagram {
     length: usize,
     client: Option<SockaddrStorage>,
     /// The address to which the client sent it.
@@ -41,32 +41,32 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
-/// Answers queries until the process ends. The kernel drops those for which its buffer has no room.
-pub(super) async fn serve(socket: UdpSocket, published: Arc<Published>) {
+/// Answers queries until the process ends. The kernel drops queries when its buffer is full.
+pub(super) async fn serve(socket: UdpSocket, state: Arc<DnsState>) {
     // The additional byte shows that a query is too long.
     let mut query = [0; QUERY_BYTES_MAX + 1];
     loop {
         let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut query)).await;
-        if let Ok(arrival) = received
-            && let Some(response) = published.respond(&query[..arrival.length], Transport::Udp)
+        if let Ok(datagram) = received
+            && let Some(response) = state.respond(&query[..datagram.length], Transport::Udp)
         {
             // A response that cannot be sent is lost like any datagram, and the client asks again.
-            let _ = send(&socket, &response, arrival);
+            let _ = send(&socket, &response, datagram);
         }
 
-        // An overload must leave turns for the connections, and for the changes of the zone.
+        // Under overload, this task must still yield to the TCP connections and to the updates of the zone.
         tokio::task::consume_budget().await;
     }
 }
 
-fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<Arrival> {
+fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<Datagram> {
     let mut control = [0; CONTROL_BYTES];
     let mut buffers = [IoSliceMut::new(query)];
     let message = recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::empty())?;
-    Ok(Arrival { length: message.bytes, client: message.address, destination: message.cmsgs()?.next() })
+    Ok(Datagram { length: message.bytes, client: message.address, destination: message.cmsgs()?.next() })
 }
 
-fn send(socket: &UdpSocket, response: &[u8], Arrival { client, mut destination, .. }: Arrival) -> nix::Result<usize> {
+fn send(socket: &UdpSocket, response: &[u8], Datagram { client, mut destination, .. }: Datagram) -> nix::Result<usize> {
     // The route chooses the interface, since it may differ from the one at which the query arrived.
     let source = match &mut destination {
         Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {

@@ -29,7 +29,6 @@ use quorate_store::auth::Act;
 use ring::digest::{SHA256, digest};
 use std::sync::{Arc, LazyLock};
 
-/// Where it is.
 const PATH: &str = "/dashboard";
 
 /// What the member measured over the last hour.
@@ -91,8 +90,8 @@ const PAGE: &str = concat!(
     "</script>\n</html>\n"
 );
 
-/// Only the page's own script and style run, wherever a key's or a value's text may end up; the other members are asked at
-/// addresses that only the cluster knows.
+/// The Content Security Policy. Only the page's own script and style run, even if a key or value injects markup. The page may
+/// connect to any address, because it queries the other members.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let policy = format!(
         "default-src 'none'; script-src '{}'; style-src '{}'; img-src data:; connect-src 'self' http: https:; \
@@ -103,22 +102,21 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_str(&policy).expect("visible ASCII")
 });
 
-/// The hash by which a policy names what stands between an element's tags (Content Security Policy level 3, section 2.3.1).
+/// Returns the hash by which a policy allows an element's content (Content Security Policy level 3, section 2.3.1).
 fn source_hash(element: &str) -> String {
     let (_, behind) = PAGE.split_once(&format!("<{element}>")).expect("the page has one");
     let (text, _) = behind.split_once(&format!("</{element}>")).expect("the page has its end");
     format!("sha256-{}", BASE64_STANDARD.encode(digest(&SHA256, text.as_bytes())))
 }
 
-/// Answers a request for the page, or for what it needs. `None`: it is for another page, or the gateway is off, without which
-/// this one has nothing to show.
-pub(super) fn answer(
+/// Answers a request for the page. Returns `None` for other paths, and if the JSON gateway is off, since the page needs it.
+pub(super) fn respond(
     server: &ServerState,
     method: &Method,
     headers: &HeaderMap,
     path: &str,
 ) -> Option<Response<ReplyBody>> {
-    // Somebody who typed the address. Programs hear that there is no page, as from etcd.
+    // Only browsers are redirected from `/`. Other clients get a 404, as from etcd.
     let is_browser = || headers.get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"));
     match path {
         _ if !server.http.gateway => None,
@@ -131,23 +129,23 @@ pub(super) fn answer(
     }
 }
 
-/// Answers a request for data about the past, which needs a user: the member's measurements or the backup's restore
-/// points. `None`: it is another request.
+/// Answers a request for the member's measurements or the backup's restore points, both of which need authorization. Returns
+/// `None` for other requests.
 pub(super) fn data<'a, B>(
     server: &'a ServerState,
     origin: Origin,
-    asked: &http::Request<B>,
+    request: &http::Request<B>,
     path: &str,
 ) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
-    if !server.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
+    if !server.http.gateway || !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
     }
     match path {
         HISTORY_PATH => {
-            Some(measurements(server, Request::new(&server.gate, origin, asked.headers(), false)).left_future())
+            Some(measurements(server, Request::new(&server.gate, origin, request.headers(), false)).left_future())
         }
         BACKUP_PATH => {
-            Some(backup::answer(server, origin, asked.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
+            Some(backup::respond(server, origin, request.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
         }
         _ => None,
     }
@@ -209,16 +207,16 @@ mod tests {
             "/v3/quorate/usage",
             "/v3/watch",
         ];
-        let asked = PAGE.match_indices("\"/v3/").map(|(at, _)| PAGE[at + 1..].split('"').next().expect("its end"));
-        let asked: Vec<&str> = asked.collect();
-        assert!(asked.len() >= calls.len(), "{asked:?}");
-        for path in &asked {
+        let used = PAGE.match_indices("\"/v3/").map(|(at, _)| PAGE[at + 1..].split('"').next().expect("its end"));
+        let used: Vec<&str> = used.collect();
+        assert!(used.len() >= calls.len(), "{used:?}");
+        for path in &used {
             assert!(calls.contains(path), "{path}");
         }
-        assert_eq!(asked.iter().filter(|path| **path == "/v3/kv/txn").count(), 2);
+        assert_eq!(used.iter().filter(|path| **path == "/v3/kv/txn").count(), 2);
         assert!(PAGE.contains("target: \"MOD\", result: \"LESS\", mod_revision: String(BigInt(revision) + 1n)"));
         assert!(PAGE.contains("target: \"MOD\", result: \"EQUAL\", mod_revision: revision"));
         // The one call with a method of its own is the gateway's POST. All others, such as those to v2, are GET requests.
-        assert_eq!((PAGE.matches("/v3/").count(), PAGE.matches("method:").count()), (asked.len(), 1));
+        assert_eq!((PAGE.matches("/v3/").count(), PAGE.matches("method:").count()), (used.len(), 1));
     }
 }

@@ -15,8 +15,8 @@ use std::fmt::Write;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
-/// Answers a path below `/debug`; `None`: there is no such page.
-pub(super) fn answer(server: &ServerState, path: &str) -> Option<Response<ReplyBody>> {
+/// Answers a path below `/debug`. Returns `None` if there is no such page.
+pub(super) fn respond(server: &ServerState, path: &str) -> Option<Response<ReplyBody>> {
     let pages = server.debug_pages;
     match path {
         "/debug/vars" => Some(content(JSON, variables(server))),
@@ -49,7 +49,7 @@ fn variables(server: &ServerState) -> String {
     )
 }
 
-/// Calls under way and done, by method.
+/// Returns a table of the running and finished calls, by method.
 fn requests(server: &ServerState) -> String {
     let mut page = "<html><head><title>/debug/requests</title></head><body>\n<table>\n<tr><th>Method</th><th>Under \
                     way</th><th>OK</th><th>Failed</th></tr>\n"

@@ -22,7 +22,7 @@ const SUPERSEDED: &str = "quorate: a recovery has replaced this member's cluster
 /// `/health`.
 pub(super) async fn health(server: &ServerState, query: &str) -> Response<ReplyBody> {
     let serializable = parameters(query, "serializable").next() == Some("true");
-    match unhealthy(server, serializable, &excluded(query)).await {
+    match unhealthy_reason(server, serializable, &excluded(query)).await {
         None => {
             server.metrics.counts.health_successes.increment();
             content(TEXT, health_text(None))
@@ -41,12 +41,12 @@ fn health_text(reason: Option<&str>) -> String {
     format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", json!(reason.unwrap_or("")))
 }
 
-/// Alarms that the caller does not mind.
+/// Returns the names of the alarms or checks that the caller wants ignored.
 fn excluded(query: &str) -> Vec<&str> {
     parameters(query, "exclude").collect()
 }
 
-async fn unhealthy(server: &ServerState, serializable: bool, excluded: &[&str]) -> Option<String> {
+async fn unhealthy_reason(server: &ServerState, serializable: bool, excluded: &[&str]) -> Option<String> {
     for alarm in server.gate.alarms() {
         let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         if !excluded.contains(&name) {
@@ -71,7 +71,7 @@ async fn unhealthy(server: &ServerState, serializable: bool, excluded: &[&str]) 
     linearizable_read(server).await.err().map(failed)
 }
 
-/// Which of the two checks.
+/// The liveness probe or the readiness probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Probe {
     Live,
@@ -99,7 +99,7 @@ impl Probe {
         }
     }
 
-    /// The page and, when the path names one, its only check: `/readyz`, `/readyz/non_learner`.
+    /// Parses a path such as `/readyz` or `/readyz/non_learner` into the probe and, if the path names one, a single check.
     pub(super) fn find(path: &str) -> Option<(Self, Option<&'static str>)> {
         let path = path.strip_prefix('/')?;
         let (page, wanted) = path.split_once('/').map_or((path, None), |(page, wanted)| (page, Some(wanted)));
@@ -145,7 +145,7 @@ pub(super) async fn check(
     refusal(StatusCode::SERVICE_UNAVAILABLE, text + "\n")
 }
 
-/// The lines, and whether all is well. Without `verbose`, only what failed is told.
+/// Returns whether all checks passed, and the page's text. The single checks are listed only with `verbose` or after a failure.
 fn report(results: &[(&str, Result<(), String>)], verbose: bool) -> (bool, String) {
     let healthy = results.iter().all(|(_, result)| result.is_ok());
     let mut text = String::new();

@@ -1,9 +1,9 @@
-//! Plain HTTP on the client port: health, version, metrics, and the way to the JSON gateway.
+//! Plain HTTP on the client port: health, version, metrics, and the routing to the JSON gateway.
 
 mod dashboard;
 mod debug;
-mod form;
 mod health;
+mod malformed;
 mod path;
 mod settings;
 pub(crate) mod watching;
@@ -32,34 +32,37 @@ use std::sync::Arc;
 const METRICS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 
-/// A byte of a page takes so many times as long to make as one of an answer, and up to ten times more if it is compressed.
+/// The work for one byte of a page, relative to one byte of a gRPC response. Compression costs up to ten times more.
 const PAGE_FACTOR: u64 = 32;
 
 /// Answers a request that is not gRPC.
-pub(crate) fn answer(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
-    if let Some(refusal) = form::refuse(&request).or_else(|| refuse(server, info, &request)) {
+pub(crate) fn respond(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
+    if let Some(refusal) = malformed::refuse(&request).or_else(|| refuse(server, info, &request)) {
         return Box::pin(ready(refusal));
     }
-    let opened_to = server.http.opened_to(request.headers());
-    let opened = move |mut response: Response<ReplyBody>| {
-        if let Some(origin) = opened_to.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
+
+    let allowed_origin = server.http.opened_to(request.headers());
+    let with_cors = move |mut response: Response<ReplyBody>| {
+        if let Some(origin) = allowed_origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
             quorate_net::access::open(response.headers_mut(), origin);
         }
         response
     };
+
     if request.method() == Method::OPTIONS {
-        return Box::pin(ready(opened(Response::new(ReplyBody::Empty))));
+        return Box::pin(ready(with_cors(Response::new(ReplyBody::Empty))));
     }
+
     let server = server.clone();
     if server.http.v2 && quorate_api_v2::is_v2(request.uri().path()) {
         let origin = Origin::new(ClientProtocol::V2, info);
-        return Box::pin(async move { opened(quorate_api_v2::answer(&server.gate, origin, request).await) });
+        return Box::pin(async move { with_cors(quorate_api_v2::answer(&server.gate, origin, request).await) });
     }
     let origin = Origin::new(ClientProtocol::Page, info);
-    Box::pin(async move { opened(route(&server, origin, request).await) })
+    Box::pin(async move { with_cors(route(&server, origin, request).await) })
 }
 
-/// Why a request is not answered at all, if it is not.
+/// Returns the error response for a request with a forbidden host, or with a client certificate that the gateway would ignore.
 fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) -> Option<Response<ReplyBody>> {
     if !info.is_encrypted {
         // With TLS, the certificate proves the name by which the server was called.
@@ -82,18 +85,20 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     let uri = request.uri().clone();
     let path = asked_path(uri.path());
     let query = uri.query().unwrap_or("");
-    let plain = path::plain(&path);
+    let normalized = path::normalize(&path);
     let gateway = server.http.gateway;
+
     if request.method() == Method::CONNECT {
         return not_found();
     }
-    if plain != path || (gateway && plain == routes::ROOT[..routes::ROOT.len() - 1]) {
-        let slash = if plain == routes::ROOT[..routes::ROOT.len() - 1] && gateway { "/" } else { "" };
-        return path::redirect(request.method(), &format!("{plain}{slash}"), query);
+    if normalized != path || (gateway && normalized == routes::ROOT[..routes::ROOT.len() - 1]) {
+        let slash = if normalized == routes::ROOT[..routes::ROOT.len() - 1] && gateway { "/" } else { "" };
+        return path::redirect(request.method(), &format!("{normalized}{slash}"), query);
     }
+
     if gateway && path.starts_with(routes::ROOT) {
         if socket::is_asked_for(request.headers()) {
-            // No browser asks before it opens one, so a page that may not read answers is turned away.
+            // Browsers send no CORS preflight for a WebSocket, so the server must refuse a forbidden origin itself.
             if request.headers().contains_key(ORIGIN) && server.http.opened_to(request.headers()).is_none() {
                 return refusal(StatusCode::FORBIDDEN, "Forbidden\n");
             }
@@ -108,11 +113,11 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
             .await;
     }
 
-    // The metrics take a millisecond, and anybody may ask for them.
+    // The metrics take a millisecond and need no authentication, so pages wait for a scheduling slot.
     turns::next(&origin.connection).await;
     let connection = origin.connection.clone();
     let response = if path == settings::PATH {
-        settings::answer(server, origin, request.method(), request.headers()).await
+        settings::respond(server, origin, request.method(), request.headers()).await
     } else {
         match dashboard::data(server, origin, &request, &path) {
             Some(history) => history.await,
@@ -135,7 +140,7 @@ async fn page(
     path: &str,
     query: &str,
 ) -> Response<ReplyBody> {
-    let found = match answer_watching(server, method, headers, path, query).await {
+    let found = match respond_monitoring(server, method, headers, path, query).await {
         Some(response) => Some(response),
         None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => {
             Some(method_not_allowed(Some("GET")))
@@ -144,13 +149,13 @@ async fn page(
         None if server.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
             Some(Box::pin(profiles::answer(path, query)).await)
         }
-        None => debug::answer(server, path).or_else(|| dashboard::answer(server, method, headers, path)),
+        None => debug::respond(server, path).or_else(|| dashboard::respond(server, method, headers, path)),
     };
     found.unwrap_or_else(not_found)
 }
 
-/// Metrics and health, which `--listen-metrics-urls` serves as well; `None`: another page.
-async fn answer_watching(
+/// Serves the metrics and health checks, which `--listen-metrics-urls` also serves. Returns `None` for other paths.
+async fn respond_monitoring(
     server: &ServerState,
     method: &Method,
     headers: &HeaderMap,
@@ -174,20 +179,21 @@ async fn answer_watching(
     })
 }
 
-/// The metrics, compressed for whoever takes that: scrapers do, and the page shrinks to a tenth.
+/// Returns the metrics, compressed if the client accepts gzip. Scrapers do, and the page shrinks to a tenth.
 fn metrics_page(headers: &HeaderMap, page: String) -> Response<ReplyBody> {
     let accepted = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let takes_gzip = accepted.flat_map(|value| value.split(',')).any(|coding| {
+    let accepts_gzip = accepted.flat_map(|value| value.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
         name.trim().eq_ignore_ascii_case("gzip") && !matches!(weight.trim(), "q=0" | "q=0.0" | "q=0.00" | "q=0.000")
     });
-    if !takes_gzip {
+    if !accepts_gzip {
         return content(METRICS_TEXT, page);
     }
-    let mut packed = Vec::with_capacity(page.len() / 8);
-    // The least effort saves almost as much as the most.
-    GzEncoder::new(page.as_bytes(), Compression::fast()).read_to_end(&mut packed).expect("memory can be read");
-    let mut response = content(METRICS_TEXT, packed);
+
+    let mut compressed = Vec::with_capacity(page.len() / 8);
+    // The fastest level saves almost as much as the best one.
+    GzEncoder::new(page.as_bytes(), Compression::fast()).read_to_end(&mut compressed).expect("memory can be read");
+    let mut response = content(METRICS_TEXT, compressed);
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response
 }

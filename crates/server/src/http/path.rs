@@ -1,4 +1,4 @@
-//! A request's path in its plain form, as Go's `http.ServeMux` wants it.
+//! Normalizes a request's path, as Go's `http.ServeMux` does.
 
 use http::{Method, Response, StatusCode};
 use quorate_go_compat::percent::{AsciiSet, PATH, percent_encode};
@@ -6,15 +6,15 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_store::v2::{clean_url, is_clean};
 use std::borrow::Cow;
 
-/// The path without empty and dotted elements; `/v3`, whose content is below it, gets its slash.
-pub(super) fn plain(path: &str) -> Cow<'_, str> {
+/// Returns the path without empty, `.` and `..` elements.
+pub(super) fn normalize(path: &str) -> Cow<'_, str> {
     if path.starts_with('/') && is_clean(path.strip_suffix('/').unwrap_or(path).as_bytes()) {
         return Cow::Borrowed(path);
     }
     String::from_utf8_lossy(&clean_url(path.as_bytes())).into_owned().into()
 }
 
-/// Sends the caller to where the path leads.
+/// Redirects the client to `path`.
 pub(super) fn redirect(method: &Method, path: &str, query: &str) -> Response<ReplyBody> {
     const ESCAPED: &AsciiSet = &PATH.remove(b'!').remove(b'*').remove(b'\'').remove(b'(').remove(b')');
     let path = percent_encode(path.as_bytes(), ESCAPED).to_string();
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_made_plain() {
+    fn paths_are_normalized() {
         for (path, text) in [
             ("/", "/"),
             ("/a", "/a"),
@@ -41,7 +41,7 @@ mod tests {
             ("", "/"),
             ("*", "/*"),
         ] {
-            assert_eq!(plain(path), text, "{path}");
+            assert_eq!(normalize(path), text, "{path}");
         }
     }
 }

@@ -14,7 +14,7 @@ use quorate_store::auth::Act;
 pub(super) const PATH: &str = "/quorate/settings";
 
 /// Answers a request for the page. It names the backup's URL, so it needs the same permission as the backup's status.
-pub(super) async fn answer(
+pub(super) async fn respond(
     server: &ServerState,
     origin: Origin,
     method: &Method,

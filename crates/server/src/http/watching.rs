@@ -2,7 +2,7 @@
 //!
 //! Their connections do not count against the limit of the client port.
 
-use crate::http::answer_watching;
+use crate::http::respond_monitoring;
 use crate::state::ServerState;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -17,26 +17,26 @@ use quorate_net::tls::Accepted;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// Connections to one of these addresses at the most.
+/// The maximum number of connections to one of these addresses.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Serves a listener until the server stops.
 pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped: watch::Receiver<bool>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let (stopping, loads) = (stopped.clone(), Loads::new());
     let serve = move |accepted: Accepted| {
         let (server, loads, stopped) = (server.clone(), loads.clone(), stopped.clone());
         async move {
-            let answer = move |request| answer(server.clone(), request);
-            // A broken connection is its client's own matter.
-            let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
+            let respond = move |request| respond(server.clone(), request);
+            // A broken connection affects only its own client.
+            let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, respond, stopped).await;
         }
     };
-    accept_all(listener, room, &ClientThreads::only_this(), stopping, serve).await;
+    accept_all(listener, connection_slots, &ClientThreads::only_this(), stopping, serve).await;
 }
 
-async fn answer(server: Arc<ServerState>, request: Request<Incoming>) -> Response<ReplyBody> {
+async fn respond(server: Arc<ServerState>, request: Request<Incoming>) -> Response<ReplyBody> {
     let query = request.uri().query().unwrap_or("");
-    let found = answer_watching(&server, request.method(), request.headers(), request.uri().path(), query).await;
+    let found = respond_monitoring(&server, request.method(), request.headers(), request.uri().path(), query).await;
     found.unwrap_or_else(not_found)
 }

@@ -10,7 +10,7 @@ use quorate_telemetry::metrics::{Metrics, StreamFailure};
 
 pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
     let metrics = &server.metrics;
-    // As in etcd, which registers the first two services late, their methods appear with their first call; the third is ours.
+    // The methods of these services appear with their first call. etcd registers the first two late, and the third is ours.
     let is_shown = |method: Method| {
         !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Maintenance")
             || metrics.method(method).started.get() > 0
@@ -63,7 +63,7 @@ pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
     });
     out.counter("etcd_server_client_requests_total", "The total number of client requests per client version.")
         .show_each(calls.filter(|(_, count)| *count > 0));
-    let unread = |method: Method| {
+    let in_flight = |method: Method| {
         let counters = metrics.method(method);
         let handled: u64 = counters.handled.iter().map(|counter| counter.get()).sum();
         counters.started.get().saturating_sub(handled)
@@ -72,7 +72,7 @@ pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
         "etcd_mvcc_db_open_read_transactions",
         "The number of currently open read transactions. Here: ranges that are being answered.",
     )
-    .show(unread(Method::Range) + unread(Method::RangeStream));
+    .show(in_flight(Method::Range) + in_flight(Method::RangeStream));
     let [done, refused] = &metrics.v2_requests;
     out.counter("quorate_v2_requests_total", "Answers about keys of the v2 API, by whether they did what was asked.")
         .show_each([(label("result", "success"), done.get()), (label("result", "failure"), refused.get())]);
@@ -87,7 +87,7 @@ pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
     }));
 }
 
-/// How long the requests took that etcd times, under its names for them.
+/// Adds the latencies of the requests that etcd times, under etcd's names for them.
 fn durations(out: &mut Exposition, metrics: &Metrics) {
     let ranges = &metrics.range_times;
     out.histogram(

@@ -35,8 +35,8 @@ fn by_success<'a>(
     [(labels(false), failed), (labels(true), succeeded)].into_iter().filter(|(_, times)| times.count() > 0)
 }
 
-/// What etcd measures of machinery that does not exist here, or that never runs: shown at zero, so that dashboards and
-/// rules that name them find them.
+/// Adds etcd's metrics for mechanisms that Quorate does not have or never runs. They are zero, so that dashboards and alerting
+/// rules still find them.
 fn without_counterpart(out: &mut Exposition) {
     const HELP: &str = "Of no meaning here; always zero.";
     out.counter("etcd_grpc_proxy_events_coalescing_total", HELP).show(0u64);

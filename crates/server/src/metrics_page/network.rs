@@ -51,7 +51,7 @@ pub(super) fn network(out: &mut Exposition, server: &ServerState) {
     snapshots(out, &peers, "receive", "From", "receives", |peer| &peer.snapshots_received);
 }
 
-/// Snapshots in one direction. As in etcd a member appears with its first one.
+/// Adds the metrics of snapshots in one direction. As in etcd, a member appears with its first snapshot.
 fn snapshots(
     out: &mut Exposition,
     peers: &[(String, Arc<PeerCounters>)],

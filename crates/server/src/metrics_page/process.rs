@@ -7,12 +7,12 @@ use quorate_telemetry::metrics::exposition::{Exposition, label};
 pub(super) fn process(out: &mut Exposition, server: &ServerState) {
     figures(out, server.threads.tasks());
     client_memory(out, &server.loads);
-    counted(out, server);
+    scrapes_and_certificates(out, server);
 }
 
-fn counted(out: &mut Exposition, server: &ServerState) {
+fn scrapes_and_certificates(out: &mut Exposition, server: &ServerState) {
     let metrics = &server.metrics;
-    // Answers are whole or not at all: whoever reads this sees its own request among those under way.
+    // A scrape always counts itself as in flight, and never fails.
     out.gauge("promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.").show(1u64);
     out.counter("promhttp_metric_handler_requests_total", "Total number of scrapes by HTTP status code.").show_each([
         (label("code", 200), metrics.scrapes.get()),
@@ -24,6 +24,6 @@ fn counted(out: &mut Exposition, server: &ServerState) {
             "quorate_certificate_not_after_seconds",
             "When the certificate ends that this member shows to clients or peers, seconds since 1970.",
         )
-        .show_each(server.certificates.iter().map(|(whom, tls)| (label("shown_to", whom), tls.not_after())));
+        .show_each(server.certificates.iter().map(|(side, tls)| (label("shown_to", side), tls.not_after())));
     }
 }

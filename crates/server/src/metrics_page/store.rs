@@ -31,7 +31,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
         .show(v2.expire_count);
     out.counter("etcd_debugging_store_watch_requests_total", "Total number of incoming watch requests of the v2 API.")
         .show(v2.watch_requests);
-    // As in etcd a series begins with what it counts first.
+    // As in etcd, a series appears with its first count.
     let by_action = |actions: &[(&str, u64)]| -> Vec<(String, u64)> {
         let seen = actions.iter().filter(|&&(_, count)| count > 0);
         seen.map(|&(action, count)| (label("action", action), count)).collect()

@@ -23,7 +23,7 @@ use quorate_store::meta::times::after;
 use serde_json::Value;
 
 /// Answers with the backup's status, or with the error of the call.
-pub(super) async fn answer(server: &ServerState, origin: Origin, token: Option<HeaderValue>) -> Response<ReplyBody> {
+pub(super) async fn respond(server: &ServerState, origin: Origin, token: Option<HeaderValue>) -> Response<ReplyBody> {
     match status(server, origin, token).await {
         Ok(reply) => content(JSON, summary(reply).to_string()),
         Err(status) => {

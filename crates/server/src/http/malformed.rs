@@ -9,19 +9,19 @@ use quorate_go_compat::percent::wrong_escape;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::refusal;
 
-/// The refusal of a request without its due form.
+/// Returns the error response for a malformed request, or `None` for a valid one.
 pub(super) fn refuse<B>(request: &Request<B>) -> Option<Response<ReplyBody>> {
     if request.version() == Version::HTTP_2 {
         return None;
     }
-    let (status, text) = failing(request)?;
+    let (status, text) = find_error(request)?;
     let mut response = if text.is_empty() { Response::new(ReplyBody::Empty) } else { refusal(status, text) };
     *response.status_mut() = status;
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Some(response)
 }
 
-fn failing<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
+fn find_error<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
     let bad = |text| Some((StatusCode::BAD_REQUEST, text));
     let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
     let is_plain = codings.next().is_none_or(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"));
@@ -29,6 +29,7 @@ fn failing<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
     if request.version() == Version::HTTP_11 && !(is_plain && codings.next().is_none()) {
         return Some((StatusCode::NOT_IMPLEMENTED, "Unsupported transfer encoding"));
     }
+
     let mut hosts = request.headers().get_all(HOST).iter();
     match (hosts.next(), hosts.next()) {
         (None, _) if request.version() == Version::HTTP_11 => {
@@ -40,18 +41,20 @@ fn failing<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
         (Some(_), Some(_)) => return bad("400 Bad Request"),
         _ => {}
     }
+
     let target = request.uri();
     let names_no_path =
         target.scheme().is_none() && target.authority().is_some() && request.method() != Method::CONNECT;
     if names_no_path || wrong_escape(target.path().as_bytes()).is_some() {
         return bad("400 Bad Request");
     }
+
     let expects_more =
         |value: &HeaderValue| !value.is_empty() && !value.as_bytes().eq_ignore_ascii_case(b"100-continue");
     request.headers().get(EXPECT).is_some_and(expects_more).then_some((StatusCode::EXPECTATION_FAILED, ""))
 }
 
-/// Generous, as Go is.
+/// Accepts the same broad set of bytes as Go.
 fn may_be_in_host(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(byte)
 }
