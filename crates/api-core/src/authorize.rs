@@ -5,7 +5,7 @@
 
 use super::Request;
 use super::authorized::{Authorized, Principal, V2_USER_PREFIX};
-use crate::auth::{ClockReading, Credentials, Identity, RevisionPolicy, Unidentified, fingerprint};
+use crate::auth::{ClockReading, Credentials, Identity, RevisionPolicy, TokenError, fingerprint};
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
@@ -37,8 +37,8 @@ pub enum Freshness {
 
 /// The reason why a request is refused: its auth token was not accepted, or its user lacks the permission.
 enum Refusal {
-    Token(Unidentified),
-    Rights(AuthError),
+    Token(TokenError),
+    Permission(AuthError),
 }
 
 impl Request {
@@ -65,7 +65,7 @@ impl Request {
     ///
     /// Returns `None` if authentication is on, or if this member must first catch up with the leader. The caller must
     /// then use `authorize`.
-    pub fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
+    pub fn try_authorize_fast(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
         let handle = &self.gate.handle;
         let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
         if is_fresh && !handle.reader().access().auth_enabled() { self.try_authorize(act).ok() } else { None }
@@ -80,11 +80,11 @@ impl Request {
         refusal: Refusal,
     ) -> Result<Authorized, Status> {
         let may_be_stale = match refusal {
-            Refusal::Token(reason) => reason == Unidentified::Ahead,
-            Refusal::Rights(_) => freshness == Freshness::Provisional,
+            Refusal::Token(reason) => reason == TokenError::FutureRevision,
+            Refusal::Permission(_) => freshness == Freshness::Provisional,
         };
         if !may_be_stale {
-            return Err(self.status_of(refusal));
+            return Err(self.refusal_status(refusal));
         }
 
         self.catch_up().await?;
@@ -94,15 +94,15 @@ impl Request {
     /// Authorizes against the state that this member has applied, without waiting. If the token was issued after a
     /// change of users or roles that this member has not applied yet, the token is refused as invalid.
     pub fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
-        self.try_authorize(act).map_err(|refusal| self.status_of(refusal))
+        self.try_authorize(act).map_err(|refusal| self.refusal_status(refusal))
     }
 
     /// Authorizes like [`Self::authorize_applied`], but returns `None` if the token was issued after a change of users
     /// or roles that this member has not applied yet. The caller must then [catch up](Self::catch_up) and try again.
     pub fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
         match self.try_authorize(act) {
-            Err(Refusal::Token(Unidentified::Ahead)) => None,
-            outcome => Some(outcome.map_err(|refusal| self.status_of(refusal))),
+            Err(Refusal::Token(TokenError::FutureRevision)) => None,
+            outcome => Some(outcome.map_err(|refusal| self.refusal_status(refusal))),
         }
     }
 
@@ -114,27 +114,27 @@ impl Request {
     fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
         let reader = self.gate.handle.reader();
         // `auth_mark` changes with every change of users or roles. Read it before the permission check: if users or
-        // roles change during the check, `Authorized::confirmed` then sees a different value and checks again.
-        let mark = reader.access().auth_mark();
+        // roles change during the check, `Authorized::reauthorize_read` then sees a different value and checks again.
+        let auth_version = reader.access().auth_mark();
         if !reader.access().auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
-            return Ok(Authorized::new(self, Principal::Unidentified, mark));
+            return Ok(Authorized::new(self, Principal::Unidentified, auth_version));
         }
 
-        let who = self.identify().map_err(Refusal::Token)?;
-        self.note_principal(&who);
-        reader.access().authorize(who.caller(reader).as_ref(), act).map_err(Refusal::Rights)?;
-        Ok(Authorized::new(self, who, mark))
+        let principal = self.identify().map_err(Refusal::Token)?;
+        self.note_principal(&principal);
+        reader.access().authorize(principal.caller(reader).as_ref(), act).map_err(Refusal::Permission)?;
+        Ok(Authorized::new(self, principal, auth_version))
     }
 
-    /// Lets the user of a simple token stay identified for as long as this request lasts and the password stays the same. A client
-    /// cannot give an open stream another token. A JSON Web Token still ends at the time that it names.
+    /// Keeps the user of a simple token authenticated until this request ends or the password changes, because a client cannot
+    /// send a new token on an open stream. A JSON Web Token still expires at its own expiry time.
     pub fn keep_identity(&self) {
-        if self.proven.get().is_none()
+        if self.stream_identity.get().is_none()
             && self.gate.handle.reader().access().auth_enabled()
             && let Ok(Principal::User(identity @ Identity { revision_policy: RevisionPolicy::Follows, .. })) =
                 self.identify()
         {
-            let _ = self.proven.set(Box::new(identity));
+            let _ = self.stream_identity.set(Box::new(identity));
         }
     }
 
@@ -142,14 +142,14 @@ impl Request {
     pub(super) fn identify_late(&self) {
         if self.gate.handle.reader().access().auth_enabled()
             && self.user().is_none()
-            && let Ok(who) = self.identify()
+            && let Ok(principal) = self.identify()
         {
-            self.note_principal(&who);
+            self.note_principal(&principal);
         }
     }
 
-    pub(super) fn note_principal(&self, who: &Principal) {
-        match who {
+    pub(super) fn note_principal(&self, principal: &Principal) {
+        match principal {
             Principal::User(identity) => self.note_user(&identity.name),
             Principal::V2User(name) => self.note_user(&format!("{V2_USER_PREFIX}{name}").into()),
             Principal::Unidentified | Principal::Anonymous => {}
@@ -157,7 +157,7 @@ impl Request {
     }
 
     /// Identifies the user by the request's token or, without a token, by the client's certificate.
-    fn identify(&self) -> Result<Principal, Unidentified> {
+    fn identify(&self) -> Result<Principal, TokenError> {
         let Some(credentials) = &self.credentials else {
             return Ok(Principal::Anonymous);
         };
@@ -165,14 +165,14 @@ impl Request {
         let view = self.gate.handle.reader().access().auth();
         if let Some(token) = credentials.token() {
             let identity = self.gate.authenticator.tokens.identify(token, &view, ClockReading::now(&self.gate.handle));
-            let proven =
-                || self.proven.get().filter(|proven| proven.is_current(&view)).map(|proven| Identity::clone(proven));
-            return identity.or_else(|reason| proven().ok_or(reason)).map(Principal::User);
+            let kept =
+                || self.stream_identity.get().filter(|kept| kept.is_current(&view)).map(|kept| Identity::clone(kept));
+            return identity.or_else(|reason| kept().ok_or(reason)).map(Principal::User);
         }
         Ok(match credentials.common_name() {
             Some(name) => Principal::User(Identity {
                 name: name.clone(),
-                proven: view.revision(),
+                auth_revision: view.revision(),
                 revision_policy: RevisionPolicy::Follows,
             }),
             None => Principal::Anonymous,
@@ -180,9 +180,9 @@ impl Request {
     }
 
     /// Converts a refusal into the error for the client, and logs an invalid token.
-    fn status_of(&self, refusal: Refusal) -> Status {
+    fn refusal_status(&self, refusal: Refusal) -> Status {
         match refusal {
-            Refusal::Rights(error) => error.into(),
+            Refusal::Permission(error) => error.into(),
             Refusal::Token(_) => {
                 let token = self.credentials.as_deref().and_then(Credentials::token).unwrap_or_default();
                 tracing::warn!("token-fingerprint" = fingerprint(token), "invalid auth token");

@@ -45,17 +45,17 @@ impl Principal {
 #[derive(Clone)]
 pub struct Authorized {
     pub(super) request: Arc<Request>,
-    pub(super) who: Principal,
+    pub(super) principal: Principal,
     /// The value of `AccessReader::auth_mark` when the request was authorized. A different value later means that
     /// users or roles have changed since then.
-    mark: u64,
+    auth_version: u64,
     /// The term of the store when the request was authorized.
     term: u64,
 }
 
 impl Authorized {
-    pub(super) fn new(request: &Arc<Request>, who: Principal, mark: u64) -> Self {
-        Self { request: request.clone(), who, mark, term: request.gate.handle.reader().applied_term() }
+    pub(super) fn new(request: &Arc<Request>, principal: Principal, auth_version: u64) -> Self {
+        Self { request: request.clone(), principal, auth_version, term: request.gate.handle.reader().applied_term() }
     }
 
     pub fn request(&self) -> &Arc<Request> {
@@ -111,7 +111,7 @@ impl Authorized {
     /// Returns whether authorization looked for the client's credentials, even if it found none. It does not look for
     /// them if authentication is off or the method is public.
     pub fn is_identified(&self) -> bool {
-        !matches!(self.who, Principal::Unidentified)
+        !matches!(self.principal, Principal::Unidentified)
     }
 
     /// Checks whether the current users and roles allow the client to perform `act`. `act` may differ from the action
@@ -120,22 +120,22 @@ impl Authorized {
         if !self.is_identified() {
             return self.request.authorize_applied(act).map(drop);
         }
-        Ok(self.reader().access().authorize(self.who.caller(self.reader()).as_ref(), act)?)
+        Ok(self.reader().access().authorize(self.principal.caller(self.reader()).as_ref(), act)?)
     }
 
     /// Checks a watcher's permission like [`Self::check`], but accepts the credentials even if the user's account has
     /// changed since they were issued. So a watcher survives a change of the password, but ends if its user is deleted
     /// or loses the permission.
     pub fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
-        let caller = self.who.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
+        let caller = self.principal.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
         Ok(self.reader().access().authorize(caller.as_ref(), act)?)
     }
 
     /// Returns the result of a read if the user still has the permission for `act`, and the permission error otherwise.
     /// So a client never sees data that was written after its permission was revoked. The check is skipped if users and
     /// roles have not changed since the request was authorized.
-    pub fn confirmed<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
-        if self.reader().access().auth_mark() != self.mark {
+    pub fn reauthorize_read<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
+        if self.reader().access().auth_mark() != self.auth_version {
             self.check(act)?;
         }
         Ok(read?)
@@ -149,9 +149,9 @@ impl Authorized {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let threads = if is_large { self.gate().settings.client_threads as u64 } else { 1 };
-        let turn = self.gate().long_reads.enter(self.connection().number().into(), threads * SHORT_WORK_MAX);
-        // A call that gets no turn in time ends at its deadline.
-        let Some(permit) = self.request.in_time(turn).await else { return std::future::pending().await };
+        let entering = self.gate().long_reads.enter(self.connection().number().into(), threads * SHORT_WORK_MAX);
+        // If the call gets no permit in time, it waits here until its deadline cancels it.
+        let Some(permit) = self.request.before_deadline(entering).await else { return std::future::pending().await };
 
         // Move the permit to the blocking thread. If the client cancels the call, the read keeps running there, and
         // must still count against the limit on long reads.

@@ -1,48 +1,58 @@
 //! The request layer. Every request passes through it on its way to the member, whatever its [`ClientProtocol`].
 //!
 //! ```text
-//! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
+//! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> CallRecorder
 //! ```
 //!
 //! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
 //! a [`Request`], which cannot reach the store. Only a successful authorization turns it into an [`Authorized`],
 //! through which handlers read and propose.
+//!
+//! | decision | module |
+//! |---|---|
+//! | authentication: passwords, tokens and certificates | [`auth`] |
+//! | authorization | `authorize` for the v3 API, and `v2` for the v2 API |
+//! | which rate limits and blocks apply to a call | `admission` |
+//! | how long a rate limit delays a call | `rate_limit` |
+//! | the cost of a write, and how many writes may be in flight | `write` |
+//! | the storage quota | `quota` |
+//! | whether this member can serve writes at all | `write_blocker` |
 
-mod account;
+mod abort_signal;
 pub mod activity;
-mod admit;
-mod audited;
+mod admission;
+mod audit;
 pub mod auth;
 mod authorize;
 mod authorized;
 mod backup_control;
-mod ending;
+mod call_stats;
 mod keys;
-mod obstacle;
 mod origin;
-mod record;
+mod quota;
+mod rate_limit;
+mod recorder;
 mod repair_wait;
-mod slow;
-mod space;
-mod throttle;
+mod slow_log;
 mod v2;
 pub mod v2_accounts;
-mod v2_record;
+mod v2_recorder;
 mod write;
+mod write_blocker;
 
-pub use admit::{Admission, Demand};
+pub use abort_signal::{AbortSignal, periodic_timer};
+pub use admission::{Admission, CallClass};
 pub use authorize::Freshness;
 pub use authorized::Authorized;
 pub use backup_control::BackupControl;
-pub use ending::{Ending, every};
-pub use obstacle::Obstacle;
 pub use origin::{ClientProtocol, Origin};
 pub use quorate_net::grpc::reply::Reply;
-pub use record::Record;
+pub use recorder::CallRecorder;
 pub use repair_wait::RepairWait;
-pub use slow::log_if_slow_range;
+pub use slow_log::log_if_slow_range;
 pub use v2::V2Request;
-pub use v2_record::V2Record;
+pub use v2_recorder::V2Recorder;
+pub use write_blocker::WriteBlocker;
 
 use crate::activity::Activity;
 use crate::auth::{Authenticator, Credentials, Identity};
@@ -111,10 +121,10 @@ pub struct Gate {
     authenticator: Authenticator,
     tracer: Option<Arc<Tracer>>,
     audit: Option<Arc<AuditLog>>,
-    throttles: throttle::Throttles,
-    space: space::Space,
-    writes: write::Windows,
-    /// Admits as many long reads to the blocking threads as there are client threads. Each counts `SHORT_WORK_MAX`.
+    limiters: rate_limit::Limiters,
+    quota: quota::QuotaReservations,
+    writes: write::WriteWindows,
+    /// Limits the concurrent long reads to the number of client threads. Each read counts as `SHORT_WORK_MAX`.
     long_reads: Window,
     pub settings: Settings,
     pub metrics: Arc<Metrics>,
@@ -147,9 +157,9 @@ impl Gate {
             tracer,
             audit,
             activity,
-            throttles: throttle::Throttles::default(),
-            space: space::Space::default(),
-            writes: write::Windows::new(),
+            limiters: rate_limit::Limiters::default(),
+            quota: quota::QuotaReservations::default(),
+            writes: write::WriteWindows::new(),
             long_reads: Window::new(settings.client_threads as u64 * SHORT_WORK_MAX),
             settings,
             metrics,
@@ -192,7 +202,7 @@ impl Gate {
         self.header(self.handle.reader().revision())
     }
 
-    /// Returns whether this member is a learner, and no replica.
+    /// Returns whether this member is a learner that is not a replica.
     pub fn is_plain_learner(&self) -> bool {
         self.handle.is_plain_learner()
     }
@@ -208,19 +218,19 @@ pub struct Request {
     gate: Arc<Gate>,
     origin: Origin,
     credentials: Option<Box<Credentials>>,
-    /// The user that the token of a watch stream has proven. It outlives the token's TTL.
-    proven: OnceLock<Box<Identity>>,
+    /// The identity that a watch stream's token was verified for. It stays valid after the token's TTL.
+    stream_identity: OnceLock<Box<Identity>>,
     /// Whether the request must fail if this member knows no leader.
     require_leader: bool,
-    /// The time after which no queue lets the call begin, if its client has named a deadline.
+    /// The latest time at which the call may leave a queue. It is set only if the client has sent a deadline.
     latest_start: OnceLock<Instant>,
     /// Id of the last command that the request proposed, or 0 if it proposed none.
     command: AtomicU64,
     /// Whether the request is a transaction without puts and deletions.
-    reads_only: AtomicBool,
+    is_read_only: AtomicBool,
     /// Counts the decoded request message, and the handler's copies of it, against the connection's memory limit.
     decoded: Mutex<Option<MemoryPermit>>,
-    notes: account::Notes,
+    stats: call_stats::CallStats,
 }
 
 impl Request {
@@ -239,13 +249,13 @@ impl Request {
             gate: gate.clone(),
             origin,
             credentials,
-            proven: OnceLock::new(),
+            stream_identity: OnceLock::new(),
             require_leader,
             latest_start: OnceLock::new(),
             command: AtomicU64::new(0),
-            reads_only: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             decoded: Mutex::new(None),
-            notes: account::Notes::default(),
+            stats: call_stats::CallStats::default(),
         })
     }
 
@@ -267,7 +277,7 @@ impl Request {
 
     /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
     /// dropped.
-    pub fn keep(&self, decoded: MemoryPermit) {
+    pub fn hold_memory(&self, decoded: MemoryPermit) {
         *self.decoded.lock() = Some(decoded);
     }
 
@@ -276,29 +286,30 @@ impl Request {
         let _ = self.latest_start.set(deadline - time_to_finish(timeout));
     }
 
-    /// Waits for a turn in a queue. Returns `None` once the call could no longer finish in time. Under overload, every
-    /// turn would otherwise go to a call that is about to expire.
-    async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Option<T> {
+    /// Awaits `waiting`, which is a wait in a queue. Returns `None` once the call can no longer finish before its deadline. Under
+    /// overload, the queue would otherwise admit only calls that are about to expire.
+    async fn before_deadline<T>(&self, waiting: impl Future<Output = T>) -> Option<T> {
         match self.latest_start.get() {
-            Some(&latest) => tokio::time::timeout_at(latest.into(), turn).await.ok(),
-            None => Some(turn.await),
+            Some(&latest) => tokio::time::timeout_at(latest.into(), waiting).await.ok(),
+            None => Some(waiting.await),
         }
     }
 
     /// Marks the request as a read-only transaction. The metrics have separate histograms for these.
-    pub fn note_reads_only(&self) {
-        self.reads_only.store(true, Relaxed);
+    pub fn mark_read_only(&self) {
+        self.is_read_only.store(true, Relaxed);
     }
 
-    /// Checks that this member can serve the method in its current state. Fails if the client requires a leader and
-    /// none is known or this member is left behind, or if the member is a learner or in quarantine and the method is not allowed there.
+    /// Checks that this member can serve the method in its current state. Fails if the client requires a leader, and this member
+    /// knows none or has stopped applying entries. Also fails if the member is a learner or in quarantine, and the method is not
+    /// allowed in that state.
     pub fn check_member(&self, method: Method) -> Result<(), Status> {
         if self.require_leader && self.gate.handle.status().leader == 0 {
             return Err(NO_LEADER);
         }
         // Renewals need neither the disk nor the store.
-        if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_left_behind() {
-            return Err(obstacle::LEFT_BEHIND);
+        if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_apply_stalled() {
+            return Err(write_blocker::APPLY_STALLED);
         }
         if self.gate.is_plain_learner() && !method.has(Property::Learner) {
             return Err(NOT_FOR_LEARNERS);

@@ -14,16 +14,16 @@ pub struct RepairWait {
     /// Time of the first failed attempt.
     since: Option<Instant>,
     /// Whether a repair was in progress at the previous failed attempt.
-    was_awaited: bool,
+    was_repairing: bool,
 }
 
 impl RepairWait {
-    /// Returns whether a read that has just failed should wait and try again. `is_awaited` says whether a repair is in
+    /// Returns whether a read that has just failed should wait and try again. `is_repairing` says whether a repair is in
     /// progress. If a repair has ended since the previous attempt, the read gets one more attempt.
-    pub fn should_retry(&mut self, is_awaited: bool) -> bool {
+    pub fn should_retry(&mut self, is_repairing: bool) -> bool {
         let since = self.since.get_or_insert_with(Instant::now);
-        let was_awaited = std::mem::replace(&mut self.was_awaited, is_awaited);
-        since.elapsed() < REPAIR_WAIT_MAX && (is_awaited || was_awaited)
+        let was_repairing = std::mem::replace(&mut self.was_repairing, is_repairing);
+        since.elapsed() < REPAIR_WAIT_MAX && (is_repairing || was_repairing)
     }
 
     /// Sleeps until the next attempt is due.

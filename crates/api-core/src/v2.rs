@@ -4,11 +4,11 @@
 //! role root have access. A user or role that cannot be looked up grants no permission.
 
 use super::authorized::{Principal, V2_USER_PREFIX};
-use super::v2_record::V2Record;
+use super::v2_recorder::V2Recorder;
 use super::{Authorized, Gate, Origin, Request};
 use crate::auth::{Identity, RevisionPolicy};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
-use crate::v2_accounts::{Lookup, now_ns};
+use crate::v2_accounts::{AccountReader, now_ns};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
@@ -22,7 +22,7 @@ pub struct V2Request {
     request: Arc<Request>,
     authorization: AuthHeader,
     writes: bool,
-    record: Box<V2Record>,
+    recorder: Box<V2Recorder>,
 }
 
 /// The parsed `Authorization` header.
@@ -36,7 +36,7 @@ enum AuthHeader {
 }
 
 /// Parses the value of a Basic auth header into the user name and the password.
-fn basic(header: &[u8]) -> Option<(String, String)> {
+fn parse_basic_auth(header: &[u8]) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
@@ -51,18 +51,18 @@ impl V2Request {
     pub fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts) -> Self {
         let authorization = match head.headers.get(AUTHORIZATION).filter(|value| !value.is_empty()) {
             None => AuthHeader::Missing,
-            Some(value) => match basic(value.as_bytes()) {
+            Some(value) => match parse_basic_auth(value.as_bytes()) {
                 Some((name, password)) => AuthHeader::Basic { name, password },
                 None => AuthHeader::Malformed,
             },
         };
         let writes = !matches!(head.method, Method::GET | Method::HEAD);
         let request = Request::new(gate, origin, &head.headers, false);
-        Self { record: Box::new(V2Record::new(request.clone(), head)), request, authorization, writes }
+        Self { recorder: Box::new(V2Recorder::new(request.clone(), head)), request, authorization, writes }
     }
 
-    pub fn record(&self) -> &V2Record {
-        &self.record
+    pub fn recorder(&self) -> &V2Recorder {
+        &self.recorder
     }
 
     pub fn request(&self) -> &Request {
@@ -75,18 +75,18 @@ impl V2Request {
     }
 
     /// Returns a value that changes whenever permissions for the v2 tree change.
-    pub fn rights_mark(&self) -> (u64, u64) {
+    pub fn permissions_version(&self) -> (u64, u64) {
         self.request.gate.handle.reader().v2().rights_mark()
     }
 
     /// Counts a request for v2 keys in the metrics, as a success or a failure.
-    pub fn finish(&self, status: StatusCode) {
+    pub fn count_key_request(&self, status: StatusCode) {
         self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
     }
 
     /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If v2 auth is
     /// off and v3 auth is on, the user needs the v3 role root.
-    pub async fn authorize_page(&self) -> Option<Authorized> {
+    pub async fn authorize_public_read(&self) -> Option<Authorized> {
         // While v3 auth is off, fetching the v2 statistics must not change them. So `has_v3_auth` is checked first:
         // `enabled()` reads a v2 key, and the statistics count that read.
         if !self.has_v3_auth() || self.accounts().enabled() {
@@ -100,15 +100,15 @@ impl V2Request {
         if !self.accounts().enabled() {
             return self.authorize_by_v3().await;
         }
-        let user = self.user().await.filter(|user| user.holds(ROOT))?;
+        let user = self.user().await.filter(|user| user.has_role(ROOT))?;
         Some(self.as_caller(Principal::V2User(user.name.into())))
     }
 
     /// Authorizes a request for the list of members, or for the setting that turns v2 auth on. A write needs the role
     /// root ([`Self::authorize_root`]). A read is open to everyone, unless v3 auth is on and v2 auth is off
-    /// ([`Self::authorize_page`]).
-    pub async fn authorize_change(&self) -> Option<Authorized> {
-        if self.writes { self.authorize_root().await } else { self.authorize_page().await }
+    /// ([`Self::authorize_public_read`]).
+    pub async fn authorize_root_if_write(&self) -> Option<Authorized> {
+        if self.writes { self.authorize_root().await } else { self.authorize_public_read().await }
     }
 
     /// Authorizes reading or writing a key, or all keys below it.
@@ -141,13 +141,13 @@ impl V2Request {
         call.check(Act::AuthChange).is_ok().then_some(call)
     }
 
-    fn as_caller(&self, who: Principal) -> Authorized {
-        self.request.note_principal(&who);
-        Authorized::new(&self.request, who, self.request.gate.handle.reader().access().auth_mark())
+    fn as_caller(&self, principal: Principal) -> Authorized {
+        self.request.note_principal(&principal);
+        Authorized::new(&self.request, principal, self.request.gate.handle.reader().access().auth_mark())
     }
 
-    fn accounts(&self) -> Lookup<'_> {
-        Lookup(&self.request.gate.handle)
+    fn accounts(&self) -> AccountReader<'_> {
+        AccountReader(&self.request.gate.handle)
     }
 
     fn has_v3_auth(&self) -> bool {
@@ -160,14 +160,14 @@ impl V2Request {
 
     async fn verify(&self, login: &str, hash: Option<&[u8]>, password: &str) -> bool {
         let passwords = &self.request.gate.authenticator.passwords;
-        let is_right =
+        let is_correct =
             passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true);
-        if is_right {
+        if is_correct {
             self.request.note_user(&login.into());
         } else {
-            self.record.note_failed_login(login);
+            self.recorder.note_failed_login(login);
         }
-        is_right
+        is_correct
     }
 
     /// Returns the v2 user that the request's password or certificate authenticates.
@@ -181,11 +181,11 @@ impl V2Request {
             AuthHeader::Basic { name, password } => {
                 let user = self.accounts().user(name).ok();
                 let hash = user.as_ref().map(|user| user.password.as_bytes());
-                let is_right = self.verify(&format!("{V2_USER_PREFIX}{name}"), hash, password).await;
-                if !is_right {
+                let is_correct = self.verify(&format!("{V2_USER_PREFIX}{name}"), hash, password).await;
+                if !is_correct {
                     tracing::warn!("user-name" = name, "incorrect password");
                 }
-                user.filter(|_| is_right)
+                user.filter(|_| is_correct)
             }
         }
     }
@@ -203,12 +203,12 @@ impl V2Request {
                 self.verify(name, hash, password).await.then_some(name.as_str())?
             }
         };
-        Some(Identity { name: name.into(), proven: view.revision(), revision_policy: RevisionPolicy::Pinned })
+        Some(Identity { name: name.into(), auth_revision: view.revision(), revision_policy: RevisionPolicy::Pinned })
     }
 }
 
 /// Returns whether any role of the user permits the access to `key`.
-fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, recursive: bool) -> bool {
+fn user_may_use(accounts: AccountReader<'_>, user: &User, key: &[u8], writes: bool, recursive: bool) -> bool {
     let mut roles = user.roles.iter().flatten();
     roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
 }
@@ -216,21 +216,21 @@ fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, rec
 /// Returns whether the guest role, which applies to requests without a user, permits the access to `key`. As in etcd,
 /// only `key` itself is checked, even for a recursive request. So a guest with permission for a directory can reach all
 /// keys below it with a recursive request.
-fn guest_may_use(accounts: Lookup<'_>, key: &[u8], writes: bool) -> bool {
+fn guest_may_use(accounts: AccountReader<'_>, key: &[u8], writes: bool) -> bool {
     accounts.role(GUEST).is_ok_and(|role| role.allows(key, writes, false))
 }
 
 impl Authorized {
     /// Returns whether the current users and roles still permit a watcher of the v2 tree. As in the v3 API, a watcher
     /// survives a change of the password, and ends if its user is deleted or loses the permission.
-    pub fn may_go_on_watching(&self, key: &[u8], recursive: bool) -> bool {
-        let accounts = Lookup(self.member());
+    pub fn may_keep_watching(&self, key: &[u8], recursive: bool) -> bool {
+        let accounts = AccountReader(self.member());
         if !accounts.enabled() {
-            let is_root = || matches!(self.who, Principal::User(_)) && self.check_user(Act::AuthChange).is_ok();
+            let is_root = || matches!(self.principal, Principal::User(_)) && self.check_user(Act::AuthChange).is_ok();
             return !self.reader().access().auth_enabled() || is_root();
         }
 
-        match &self.who {
+        match &self.principal {
             Principal::Unidentified | Principal::Anonymous => guest_may_use(accounts, key, false),
             Principal::V2User(name) => {
                 accounts.user(name).is_ok_and(|user| user_may_use(accounts, &user, key, false, recursive))
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn basic_auth_is_read_as_go_does() {
-        let read = |text: &str| basic(text.as_bytes());
+        let read = |text: &str| parse_basic_auth(text.as_bytes());
         assert_eq!(read("Basic cm9vdDpwOnc="), Some(("root".to_owned(), "p:w".to_owned())));
         assert_eq!(read("bAsIc Og=="), Some((String::new(), String::new())));
         for refused in ["", "Basic", "Basic ", "Basic cm9vdA==", "Bearer cm9vdDpwOnc=", "Basic cm9vdDpwOnc", "Basic *"]

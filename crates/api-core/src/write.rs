@@ -1,4 +1,5 @@
-//! Admits writes. A write waits until it has a [`WritePermit`]: a part of the work in progress, and room below the quota.
+//! Admits writes. A write waits until it has a [`WritePermit`], which holds a share of the limit on work in flight, and a
+//! reservation of the storage quota.
 //!
 //! If the cost of a write depends on the stored data, the member measures it first, and adds a margin. The result is the
 //! write's allowance. It goes into the log with the write, so that the apply loop can enforce it.
@@ -28,24 +29,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::timeout;
 
-/// The work in progress that each window allows: about 2,000 small puts. That fills the batches of a slow disk, and is
-/// what a write of another connection has to wait for at most.
+/// The work in flight that each window allows: about 2,000 small puts. That is enough to fill the batches of a slow disk. It is
+/// also the most that a write of another connection has to wait for.
 const WINDOW_WORK: u64 = 8 << 20;
 /// A write with more work than this is heavy.
 const LIGHT_WORK_MAX: u64 = 64 << 10;
-/// The most work of reading the values for a write on the thread of its connection.
-const READ_AT_ONCE_WORK: u64 = 256 << 10;
+/// Maximum work of reading a write's values on the connection's thread. A longer read moves to a blocking thread.
+const INLINE_READ_WORK_MAX: u64 = 256 << 10;
 
-/// The windows through which writes enter the log. With one for all, a light write would wait behind the heavy ones of
-/// its own connection, which for a proxy are those of other clients.
-pub(super) struct Windows {
+/// The windows that limit the work of the writes in flight. With a single window, a light write would wait behind the heavy
+/// writes of its own connection. On a proxy's connection, those belong to other clients.
+pub(super) struct WriteWindows {
     light: Window,
     heavy: Window,
-    /// Leases and administration.
+    /// The window for light writes that change no keys: leases and administration.
     vital: Window,
 }
 
-impl Windows {
+impl WriteWindows {
     pub(super) fn new() -> Self {
         let [light, heavy, vital] = [WINDOW_WORK; 3].map(Window::new);
         Self { light, heavy, vital }
@@ -98,8 +99,8 @@ impl Authorized {
         let mut repair = RepairWait::default();
         loop {
             turns::next(self.connection()).await;
-            let mut read = needed.read(self.reader(), READ_AT_ONCE_WORK);
-            turns::made(if read == Ok(false) { READ_AT_ONCE_WORK } else { CALL_WORK });
+            let mut read = needed.read(self.reader(), INLINE_READ_WORK_MAX);
+            turns::made(if read == Ok(false) { INLINE_READ_WORK_MAX } else { CALL_WORK });
             if read == Ok(false) {
                 let (reader, needed) = (self.reader().clone(), needed.clone());
                 read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
@@ -157,9 +158,9 @@ impl Authorized {
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
         let work = CALL_WORK + cost::expected_work(&operation, allowance);
         let window = gate.writes.of(&operation, work);
-        let entered = match (window.try_enter(work), gate.space.try_reserve(member, bytes)) {
+        let entered = match (window.try_enter(work), gate.quota.try_reserve(member, bytes)) {
             (Some(work), Some(stored)) => {
-                return Either::Left(self.send_within(WritePermit { work, stored }, operation, allowance));
+                return Either::Left(self.send_with_permit(WritePermit { work, stored }, operation, allowance));
             }
             (entered, _) => entered,
         };
@@ -167,20 +168,21 @@ impl Authorized {
         Either::Right(Box::pin(async move {
             let work = match entered {
                 Some(permit) => permit,
-                None => self.enter(window, work).await?,
+                None => self.wait_for_window(window, work).await?,
             };
-            let stored = gate.space.reserve(member, bytes, || self.ceiling(&operation)).await?;
-            self.send_within(WritePermit { work, stored }, operation, allowance).await
+            let stored = gate.quota.reserve(member, bytes, || self.ceiling(&operation)).await?;
+            self.send_with_permit(WritePermit { work, stored }, operation, allowance).await
         }))
     }
 
-    /// Waits for a part of the window, for as long as the client has time and the member makes progress.
-    async fn enter(&self, window: &Window, work: u64) -> Result<Permit, CallError> {
+    /// Waits for a permit from the window. Fails when the client's deadline is near, or when the member applies nothing for a
+    /// whole call timeout.
+    async fn wait_for_window(&self, window: &Window, work: u64) -> Result<Permit, CallError> {
         self.gate().metrics.counts.flood_writes.increment();
-        let mut turn = pin!(self.request.in_time(window.enter(self.connection().number().into(), work)));
+        let mut entering = pin!(self.request.before_deadline(window.enter(self.connection().number().into(), work)));
         let refusal = loop {
             let applied = self.reader().applied_index();
-            match timeout(self.member().call_timeout(), &mut turn).await {
+            match timeout(self.member().call_timeout(), &mut entering).await {
                 Ok(Some(permit)) => return Ok(permit),
                 Ok(None) => break CallError::Refused(Refusal::TooManyRequests),
                 Err(_) if self.reader().applied_index() == applied => break CallError::TimedOut,
@@ -190,7 +192,7 @@ impl Authorized {
         Err(if self.member().status().leader == 0 { CallError::Refused(Refusal::NoLeader) } else { refusal })
     }
 
-    fn send_within(
+    fn send_with_permit(
         &self,
         permit: WritePermit,
         operation: Operation,
@@ -202,15 +204,20 @@ impl Authorized {
             Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::LeaseRevoke(_)
         );
         let author = if writes_keys { self.request.author() } else { Bytes::new() };
-        let command =
-            Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance, author };
+        let command = Command {
+            id: 0,
+            operation: Some(operation),
+            caller: self.principal.caller(member.reader()),
+            allowance,
+            author,
+        };
 
         let proposed = member.propose_noted(Some(permit), Some(&self.request.command), command);
         proposed.inspect(move |outcome| {
             if let Ok(reply) = outcome {
                 let revision =
                     if let ReplyBody::V2(change) = &reply.body { change.index.cast_signed() } else { reply.revision };
-                self.request.notes.revision.store(revision, Relaxed);
+                self.request.stats.revision.store(revision, Relaxed);
             }
         })
     }

@@ -3,21 +3,21 @@
 use super::accounts::Accounts;
 use super::keys::failure as tree_failure;
 use super::members::INTERNAL;
-use super::{check_method, collected, json, message, not_found, set_cluster_id, unauthorized};
+use super::{check_method, error_response, json, not_found, read_body, set_cluster_id, unauthorized};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use quorate_api_core::v2_accounts::Failure;
+use quorate_api_core::v2_accounts::AccountError;
 use quorate_api_core::v2_accounts::documents::{Malformed, Patterns, Role, User, is_empty};
 use quorate_api_core::{Authorized, V2Request};
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply;
 
-/// Bytes of a document at the most.
+/// Maximum size of a request body.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// What a path asks for.
-enum Page<'a> {
+/// The resource that a path names.
+enum Route<'a> {
     Users,
     User(&'a str),
     Roles,
@@ -25,56 +25,58 @@ enum Page<'a> {
     Enable,
 }
 
-/// An answer that went well: its status and its line.
-type Handled = Result<(StatusCode, String), Failure>;
+/// The HTTP status and the body of a successful response, or an error.
+type Handled = Result<(StatusCode, String), AccountError>;
 
-/// Answers a page; `rest` is what follows `/v2/auth/`.
-pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, rest: &str) -> Response<ReplyBody> {
+/// Handles a request. `rest` is the part of the path after `/v2/auth/`.
+pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, rest: &str) -> Response<ReplyBody> {
     let (kind, name) = rest.split_once('/').unwrap_or((rest, ""));
     let name = name.strip_suffix('/').unwrap_or(name);
-    let page = match (kind, name) {
-        ("enable", "") if rest == kind => Page::Enable,
-        ("users", "") => Page::Users,
-        ("roles", "") => Page::Roles,
+    let route = match (kind, name) {
+        ("enable", "") if rest == kind => Route::Enable,
+        ("users", "") => Route::Users,
+        ("roles", "") => Route::Roles,
         ("users" | "roles", name) if name.contains('/') => {
-            return message(StatusCode::BAD_REQUEST, "Invalid path");
+            return error_response(StatusCode::BAD_REQUEST, "Invalid path");
         }
-        ("users", name) => Page::User(name),
-        ("roles", name) => Page::Role(name),
+        ("users", name) => Route::User(name),
+        ("roles", name) => Route::Role(name),
         _ => return not_found(),
     };
-    let allowed = if matches!(page, Page::Users | Page::Roles) { "GET" } else { "GET,PUT,DELETE" };
+
+    let allowed = if matches!(route, Route::Users | Route::Roles) { "GET" } else { "GET,PUT,DELETE" };
     if let Some(response) = check_method(request.method(), allowed) {
         return response;
     }
-    let authorized = match page {
-        Page::Enable => asker.authorize_change().await,
-        _ => asker.authorize_root().await,
+    let authorized = match route {
+        Route::Enable => caller.authorize_root_if_write().await,
+        _ => caller.authorize_root().await,
     };
     let Some(call) = &authorized else { return unauthorized() };
-    let told = match page {
-        Page::Enable => enable(call, request.method()).await,
-        Page::Users => users(call),
-        Page::Roles => roles(call),
-        Page::User(name) => user(call, request, name).await,
-        Page::Role(name) => role(call, request, name).await,
+
+    let outcome = match route {
+        Route::Enable => enable(call, request.method()).await,
+        Route::Users => users(call),
+        Route::Roles => roles(call),
+        Route::User(name) => user(call, request, name).await,
+        Route::Role(name) => role(call, request, name).await,
     };
-    let mut response = told.map_or_else(refused, |(status, line)| reply::json(status, line));
+    let mut response = outcome.map_or_else(account_error_response, |(status, line)| reply::json(status, line));
     set_cluster_id(call.gate(), &mut response);
     response
 }
 
-fn refused(failure: Failure) -> Response<ReplyBody> {
+fn account_error_response(failure: AccountError) -> Response<ReplyBody> {
     match failure {
-        Failure::Request(text) => message(StatusCode::BAD_REQUEST, text),
-        Failure::Refused(status, text) => {
+        AccountError::BadRequest(text) => error_response(StatusCode::BAD_REQUEST, text),
+        AccountError::Refused(status, text) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST);
-            message(status, &format!("auth: {text}"))
+            error_response(status, &format!("auth: {text}"))
         }
-        Failure::Fault(fault) => tree_failure(&fault),
-        Failure::Internal(reason) => {
+        AccountError::Fault(fault) => tree_failure(&fault),
+        AccountError::Internal(reason) => {
             tracing::warn!(reason, "unexpected v2 response error");
-            message(StatusCode::INTERNAL_SERVER_ERROR, INTERNAL)
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, INTERNAL)
         }
     }
 }
@@ -82,7 +84,7 @@ fn refused(failure: Failure) -> Response<ReplyBody> {
 async fn enable(call: &Authorized, method: &Method) -> Handled {
     let accounts = Accounts(call);
     let line = match *method {
-        Method::GET => format!("{{\"enabled\":{}}}\n", accounts.lookup().enabled()),
+        Method::GET => format!("{{\"enabled\":{}}}\n", accounts.reader().enabled()),
         Method::PUT => accounts.enable().await.map(|()| String::new())?,
         _ => accounts.disable().await.map(|()| String::new())?,
     };
@@ -99,10 +101,10 @@ fn user_text(user: &User, roles: &[Role]) -> String {
 fn users(call: &Authorized) -> Handled {
     let accounts = Accounts(call);
     let mut users = Vec::new();
-    for name in accounts.lookup().users() {
-        let user = accounts.lookup().user(&name)?;
+    for name in accounts.reader().users() {
+        let user = accounts.reader().user(&name)?;
         let roles: Vec<Role> =
-            user.roles.iter().flatten().filter_map(|role| accounts.lookup().role(role).ok()).collect();
+            user.roles.iter().flatten().filter_map(|role| accounts.reader().role(role).ok()).collect();
         users.push(user_text(&user, &roles));
     }
     let users = if users.is_empty() { "null".to_owned() } else { json::list(users) };
@@ -112,12 +114,14 @@ fn users(call: &Authorized) -> Handled {
 fn roles(call: &Authorized) -> Handled {
     let accounts = Accounts(call);
     let roles: Vec<Role> =
-        accounts.lookup().roles().iter().map(|name| accounts.lookup().role(name)).collect::<Result<_, _>>()?;
+        accounts.reader().roles().iter().map(|name| accounts.reader().role(name)).collect::<Result<_, _>>()?;
     Ok((StatusCode::OK, format!("{{\"roles\":{}}}\n", json::list(roles.iter().map(Role::text)))))
 }
 
-async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, Failure> {
-    collected(call.connection(), request.into_body(), BODY_BYTES_MAX).await.map_err(|_| Failure::Request(NO_JSON))
+async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, AccountError> {
+    read_body(call.connection(), request.into_body(), BODY_BYTES_MAX)
+        .await
+        .map_err(|_| AccountError::BadRequest(NO_JSON))
 }
 
 const NO_JSON: &str = "Invalid JSON in request body.";
@@ -126,29 +130,30 @@ async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Handled 
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
-        let user = accounts.lookup().user(name)?;
+        let user = accounts.reader().user(name)?;
         let roles: Vec<Role> =
-            user.roles.iter().flatten().map(|role| accounts.lookup().role(role)).collect::<Result<_, _>>()?;
+            user.roles.iter().flatten().map(|role| accounts.reader().role(role)).collect::<Result<_, _>>()?;
         return Ok((StatusCode::OK, user_text(&user, &roles) + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_user(name).await?;
         return Ok((StatusCode::OK, String::new()));
     }
-    let asked = User::read(&body(call, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
-    if asked.name != name {
-        return Err(Failure::Request("User JSON name does not match the name in the URL"));
+
+    let requested = User::read(&body(call, request).await?).map_err(|Malformed| AccountError::BadRequest(NO_JSON))?;
+    if requested.name != name {
+        return Err(AccountError::BadRequest("User JSON name does not match the name in the URL"));
     }
-    let (user, created) = if !is_empty(&asked.grant) || !is_empty(&asked.revoke) {
-        if !is_empty(&asked.roles) {
-            return Err(Failure::Request("User JSON contains both roles and grant/revoke"));
+    let (user, created) = if !is_empty(&requested.grant) || !is_empty(&requested.revoke) {
+        if !is_empty(&requested.roles) {
+            return Err(AccountError::BadRequest("User JSON contains both roles and grant/revoke"));
         }
-        (accounts.update_user(asked).await?, false)
-    } else if !is_empty(&asked.roles) {
-        // As in etcd not told as made, though it was.
-        (accounts.create_user(asked).await?, false)
+        (accounts.update_user(requested).await?, false)
+    } else if !is_empty(&requested.roles) {
+        // As in etcd, the status is 200 and not 201, although the user was created.
+        (accounts.create_user(requested).await?, false)
     } else {
-        accounts.create_or_update_user(asked).await?
+        accounts.create_or_update_user(requested).await?
     };
     Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, user.text(false) + "\n"))
 }
@@ -157,23 +162,24 @@ async fn role(call: &Authorized, request: Request<Sent>, name: &str) -> Handled 
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
-        return Ok((StatusCode::OK, accounts.lookup().role(name)?.text() + "\n"));
+        return Ok((StatusCode::OK, accounts.reader().role(name)?.text() + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_role(name).await?;
         return Ok((StatusCode::OK, String::new()));
     }
-    let asked = Role::read(&body(call, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
-    if asked.name != name {
-        return Err(Failure::Request("Role JSON name does not match the name in the URL"));
+
+    let requested = Role::read(&body(call, request).await?).map_err(|Malformed| AccountError::BadRequest(NO_JSON))?;
+    if requested.name != name {
+        return Err(AccountError::BadRequest("Role JSON name does not match the name in the URL"));
     }
     let is_empty = |patterns: &Option<Patterns>| patterns.as_ref().is_none_or(Patterns::is_empty);
-    if is_empty(&asked.grant) && is_empty(&asked.revoke) {
-        accounts.create_role(&asked).await?;
-        return Ok((StatusCode::CREATED, asked.text() + "\n"));
+    if is_empty(&requested.grant) && is_empty(&requested.revoke) {
+        accounts.create_role(&requested).await?;
+        return Ok((StatusCode::CREATED, requested.text() + "\n"));
     }
-    if !asked.held.is_empty() {
-        return Err(Failure::Request("Role JSON contains both permissions and grant/revoke"));
+    if !requested.permissions.is_empty() {
+        return Err(AccountError::BadRequest("Role JSON contains both permissions and grant/revoke"));
     }
-    Ok((StatusCode::OK, accounts.update_role(&asked).await?.text() + "\n"))
+    Ok((StatusCode::OK, accounts.update_role(&requested).await?.text() + "\n"))
 }

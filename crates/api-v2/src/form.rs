@@ -64,7 +64,8 @@ impl Form {
     }
 }
 
-/// Appends the fields that can be read; tells the first that cannot, though a semicolon outdoes what was told before.
+/// Appends the valid fields, and returns the error of the first invalid one. As in Go, the error for a semicolon replaces an
+/// earlier error.
 fn read_fields(text: &[u8], into: &mut Vec<(Vec<u8>, Vec<u8>)>) -> Option<String> {
     let (mut failure, mut start) = (None, 0);
     for end in memchr::memchr_iter(b'&', text).chain([text.len()]) {
@@ -100,12 +101,12 @@ fn unescape(text: &[u8], is_query: bool) -> Result<Vec<u8>, String> {
     Ok(percent_decode(&spaced).collect())
 }
 
-/// A path as it is meant; `None` when it cannot be read.
+/// Percent-decodes a path. Returns `None` if an escape is invalid.
 pub(super) fn unescape_path(path: &str) -> Option<Vec<u8>> {
     unescape(path.as_bytes(), false).ok()
 }
 
-/// A path as it is written.
+/// Percent-encodes a path.
 pub(super) fn escape_path(path: &[u8]) -> String {
     percent_encode(path, PATH).to_string()
 }

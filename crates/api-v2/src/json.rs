@@ -13,21 +13,21 @@ use std::io::Write as _;
 /// The largest answer to a read.
 const READ_BYTES_MAX: usize = 384 << 20;
 
-/// A byte of JSON takes so many times as long as one of a v3 answer.
-const WRITING_FACTOR: u64 = 4;
+/// The work of encoding one byte of JSON. One unit is the time to encode one byte of a v3 reply.
+const ENCODE_WORK_PER_BYTE: u64 = 4;
 
 /// A string as etcd 3.4 writes it.
 fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     quorate_go_compat::json::put_string(out, text, Escapes::OldGo);
 }
 
-/// What clients see of a path.
-fn shown(path: &[u8]) -> &[u8] {
+/// Removes the tree's internal prefix from a path.
+fn client_path(path: &[u8]) -> &[u8] {
     path.strip_prefix(KEYS).unwrap_or(path)
 }
 
-/// What a node without children takes, if nothing is escaped, with what stands around it.
-fn room(image: &Image) -> usize {
+/// Estimates the encoded size of a node, without its children and without escapes.
+fn estimated_bytes(image: &Image) -> usize {
     image.path.len() + image.value.as_ref().map_or(0, Bytes::len) + 192
 }
 
@@ -42,7 +42,7 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
             out.extend_from_slice(part);
         }
     };
-    let key = shown(&image.path);
+    let key = client_path(&image.path);
     if !key.is_empty() {
         field(out, "key");
         put_string(out, key);
@@ -80,9 +80,10 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
     out.push(b'}');
 }
 
-/// An event with its line's end; without nodes when the client wants none.
+/// Encodes an event, followed by a newline. `with_nodes` is false if the client wants no nodes.
 fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
-    let mut out = Vec::with_capacity(room(&event.node) + event.prev_node.as_ref().map_or(0, room));
+    let mut out =
+        Vec::with_capacity(estimated_bytes(&event.node) + event.prev_node.as_ref().map_or(0, estimated_bytes));
     for part in [&b"{\"action\":\""[..], event.action.name().as_bytes(), b"\""] {
         out.extend_from_slice(part);
     }
@@ -98,38 +99,41 @@ fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
     out
 }
 
-/// The same, once it is the connection's turn if the event is large. Many watchers may wait for one event.
-pub(super) async fn event_in_turn(event: &Event, with_nodes: bool, connection: &Opened) -> Vec<u8> {
-    if (room(&event.node) + event.prev_node.as_ref().map_or(0, room)) as u64 >= LARGE_BYTES / WRITING_FACTOR {
+/// Encodes an event like [`event`]. For a large event, it first waits until the thread's scheduler picks the connection, because
+/// many watchers may encode the same event.
+pub(super) async fn event_when_scheduled(event: &Event, with_nodes: bool, connection: &Opened) -> Vec<u8> {
+    if (estimated_bytes(&event.node) + event.prev_node.as_ref().map_or(0, estimated_bytes)) as u64
+        >= LARGE_BYTES / ENCODE_WORK_PER_BYTE
+    {
         turns::next(connection).await;
     }
     let text = self::event(event, with_nodes);
-    note_made(&text);
+    charge_work(&text);
     text
 }
 
-/// Counts the work of an answer that is large.
-pub(super) fn note_made(text: &[u8]) {
-    let work = WRITING_FACTOR * text.len() as u64;
+/// Reports the work of encoding a large response to the thread's scheduler.
+pub(super) fn charge_work(text: &[u8]) {
+    let work = ENCODE_WORK_PER_BYTE * text.len() as u64;
     if work >= LARGE_BYTES {
         turns::made(work);
     }
 }
 
-/// The bytes of a node and of all below it at the most. An escape takes up to six bytes.
+/// Returns an upper bound on the encoded size of a node and its descendants. An escape takes up to six bytes.
 fn bytes_max(image: &Image) -> usize {
     let escapes =
         |text: &[u8]| text.iter().filter(|byte| !matches!(byte, b' '..=b'~') || b"\"\\<>&".contains(byte)).count();
-    let own = room(image) + 5 * (escapes(&image.path) + image.value.as_deref().map_or(0, escapes));
+    let own = estimated_bytes(image) + 5 * (escapes(&image.path) + image.value.as_deref().map_or(0, escapes));
     own + image.children.iter().map(bytes_max).sum::<usize>()
 }
 
 /// The bytes of a node and of all below it, if nothing is escaped.
 pub(super) fn plain_bytes(image: &Image) -> usize {
-    room(image) + image.children.iter().map(plain_bytes).sum::<usize>()
+    estimated_bytes(image) + image.children.iter().map(plain_bytes).sum::<usize>()
 }
 
-/// Whether the answer to a read is small enough to be made in one piece.
+/// Returns whether the response to a read is small enough to be built in memory.
 pub(super) fn fits(image: &Image) -> bool {
     let plain = plain_bytes(image);
     6 * plain <= READ_BYTES_MAX || plain <= READ_BYTES_MAX && bytes_max(image) <= READ_BYTES_MAX
@@ -137,14 +141,14 @@ pub(super) fn fits(image: &Image) -> bool {
 
 /// The answer to a read.
 pub(super) fn read(image: &Image) -> Vec<u8> {
-    let mut out = Vec::with_capacity(room(image));
+    let mut out = Vec::with_capacity(estimated_bytes(image));
     out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
     put_image(&mut out, image);
     out.extend_from_slice(b"}\n");
     out
 }
 
-/// A failure with its line's end.
+/// Encodes an error, followed by a newline.
 pub(super) fn failure(code: u16, text: &str, cause: &[u8], index: u64) -> Vec<u8> {
     let mut out = format!("{{\"errorCode\":{code},\"message\":").into_bytes();
     put_string(&mut out, text.as_bytes());
@@ -158,7 +162,7 @@ pub(super) fn failure(code: u16, text: &str, cause: &[u8], index: u64) -> Vec<u8
 
 /// A fault's cause as clients see it.
 pub(super) fn cause(fault: &Fault) -> &[u8] {
-    shown(&fault.cause)
+    client_path(&fault.cause)
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! `/v2/keys`: validates requests in etcd's order, and answers them.
 
 use super::form::Form;
-use super::watch::Right;
-use super::{INSUFFICIENT, JSON, Unread, check_method, collected, json, propose, set_cluster_id, watch};
+use super::watch::WatchAuth;
+use super::{BodyError, INSUFFICIENT_CREDENTIALS, JSON, check_method, json, propose, read_body, set_cluster_id, watch};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quorate_api_core::v2_accounts::now_ns;
-use quorate_api_core::{Admission, Authorized, Demand, V2Request};
+use quorate_api_core::{Admission, Authorized, CallClass, V2Request};
 use quorate_member::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
@@ -27,23 +27,23 @@ const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 const PREFIX: &[u8] = b"/v2/keys";
 const NS_PER_S: i64 = 1_000_000_000;
-/// A byte of a form or of JSON takes so many times as long as one of a v3 answer.
-const READING_FACTOR: u64 = 4;
-/// A longer answer is written on another thread.
+/// The work of parsing one byte of a form. One unit is the time to encode one byte of a v3 reply.
+const PARSE_WORK_PER_BYTE: u64 = 4;
+/// A larger response is encoded on a blocking thread.
 const SHORT_READ_BYTES_MAX: usize = 2 << 20;
 
-/// A form that is refused: code, message, cause.
-type Refused = (u16, &'static str, String);
+/// The error for an invalid form: etcd's error code, the message and the cause.
+type FormError = (u16, &'static str, String);
 
-/// What a request asks for.
-enum Asked {
+/// A parsed request to `/v2/keys`.
+enum KeysRequest {
     Read { path: Vec<u8>, recursive: bool, sorted: bool, quorum: bool },
     Watch(WatchSpec),
     Change { change: Box<V2Change>, with_nodes: bool },
 }
 
-impl Asked {
-    /// Whether it says that it is about everything below its path, too.
+impl KeysRequest {
+    /// Returns whether the request also covers all keys below its path.
     fn is_recursive(&self) -> bool {
         match self {
             Self::Read { recursive, .. } => *recursive,
@@ -54,71 +54,77 @@ impl Asked {
 }
 
 /// Answers a request; `path` is unescaped and clean.
-pub(super) async fn answer(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Response<ReplyBody> {
+pub(super) async fn handle(caller: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Response<ReplyBody> {
     if let Some(response) = check_method(&head.method, "HEAD,GET,PUT,POST,DELETE") {
         return response;
     }
-    let mut response = match read(asker, head, body, path).await {
-        Ok(asked) => answer_asked(asker, asked, &path[PREFIX.len()..]).await,
-        Err((code, text, cause)) => refuse(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0),
+    let mut response = match read_request(caller, head, body, path).await {
+        Ok(parsed) => execute(caller, parsed, &path[PREFIX.len()..]).await,
+        Err((code, text, cause)) => {
+            error_response(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0)
+        }
     };
-    set_cluster_id(asker.request().gate(), &mut response);
+    set_cluster_id(caller.request().gate(), &mut response);
     response
 }
 
-async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<ReplyBody> {
-    // Permissions that change from here on are judged again.
-    let mark = asker.rights_mark();
-    let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else { return unauthorized() };
-    if let Some(admission) = admit(&call, &asked, key) {
+async fn execute(caller: &V2Request, parsed: KeysRequest, key: &[u8]) -> Response<ReplyBody> {
+    // Read the version before authorizing, so that a watcher is checked again after any later change of permissions.
+    let permissions_version = caller.permissions_version();
+    let Some(call) = caller.authorize_key(key, parsed.is_recursive()).await else { return unauthorized() };
+    if let Some(admission) = admit(&call, &parsed, key) {
         if let Err(status) = admission.await {
-            asker.record().note_cause(&status.message);
+            caller.recorder().note_cause(&status.message);
             let failure = json::failure(300, "Raft Internal Error", status.message.as_bytes(), 0);
-            return refuse(StatusCode::SERVICE_UNAVAILABLE, failure, 0);
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, failure, 0);
         }
 
-        // The user may have lost the right while the request waited for a rate.
-        if asker.authorize_key(key, asked.is_recursive()).await.is_none() {
+        // The user may have lost the permission while the request waited for a rate limit.
+        if caller.authorize_key(key, parsed.is_recursive()).await.is_none() {
             return unauthorized();
         }
     }
 
-    match asked {
-        Asked::Read { path, recursive, sorted, quorum } => answer_read(&call, &path, recursive, sorted, quorum).await,
-        Asked::Watch(spec) => match watch::begin(&spec, Right { call: call.clone(), key: key.into(), mark }) {
-            Ok((index, body)) => success(&call, index, StatusCode::OK, body),
-            Err(fault) => failure(&fault),
-        },
-        Asked::Change { change, with_nodes } => answer_change(&call, change, with_nodes).await,
+    match parsed {
+        KeysRequest::Read { path, recursive, sorted, quorum } => {
+            handle_read(&call, &path, recursive, sorted, quorum).await
+        }
+        KeysRequest::Watch(spec) => {
+            match watch::begin(&spec, WatchAuth { call: call.clone(), key: key.into(), permissions_version }) {
+                Ok((index, body)) => success(&call, index, StatusCode::OK, body),
+                Err(fault) => failure(&fault),
+            }
+        }
+        KeysRequest::Change { change, with_nodes } => handle_change(&call, change, with_nodes).await,
     }
 }
 
 fn unauthorized() -> Response<ReplyBody> {
     let text = "The request requires user authentication";
-    refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0)
+    error_response(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT_CREDENTIALS.as_bytes(), 0), 0)
 }
 
 /// Applies the limits to a request. A key of the v2 tree counts for the prefixes of its path.
-fn admit(call: &Authorized, asked: &Asked, key: &[u8]) -> Option<Admission> {
-    let demand = match asked {
-        Asked::Read { .. } | Asked::Watch(_) => Demand::Read,
-        Asked::Change { change, .. } if change.refresh => Demand::Upkeep,
-        Asked::Change { .. } => Demand::Write,
+fn admit(call: &Authorized, parsed: &KeysRequest, key: &[u8]) -> Option<Admission> {
+    let class = match parsed {
+        KeysRequest::Read { .. } | KeysRequest::Watch(_) => CallClass::Read,
+        KeysRequest::Change { change, .. } if change.refresh => CallClass::RenewOrRelease,
+        KeysRequest::Change { .. } => CallClass::Write,
     };
 
     // The key may be a directory, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
     let with = |last: &[u8]| [key.strip_suffix(b"/").unwrap_or(key), last].concat();
-    let range_end = if asked.is_recursive() { with(b"0") } else { Vec::new() };
-    call.admit_demand(demand, Act::Inspect { key: &with(b"/"), range_end: &range_end })
+    let range_end = if parsed.is_recursive() { with(b"0") } else { Vec::new() };
+    call.admit_as(class, Act::Inspect { key: &with(b"/"), range_end: &range_end })
 }
 
-async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {
-    let (request, connection) = (asker.request(), asker.request().connection());
+async fn read_request(caller: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<KeysRequest, FormError> {
+    let (request, connection) = (caller.request(), caller.request().connection());
     let invalid_form = |cause: String| (210, "Invalid POST form", cause);
-    let bytes = collected(connection, body, request.gate().limits().request_bytes_max).await;
-    let bytes = bytes.map_err(|unread| match unread {
-        Unread::TooLong => invalid_form("http: POST too large".to_owned()),
-        Unread::Refused(status) => invalid_form(status.message.into_owned()),
+    let bytes = read_body(connection, body, request.gate().limits().request_bytes_max).await;
+    let bytes = bytes.map_err(|error| match error {
+        BodyError::TooLong => invalid_form("http: POST too large".to_owned()),
+        BodyError::Refused(status) => invalid_form(status.message.into_owned()),
     })?;
 
     // The values and the path are copied, and wait with the request for its login and its command.
@@ -126,19 +132,19 @@ async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Resul
     let sent_bytes = bytes.len() + query.len() + 2 * path.len();
     if sent_bytes as u64 >= LARGE_BYTES {
         turns::next(connection).await;
-        turns::made(READING_FACTOR * sent_bytes as u64);
+        turns::made(PARSE_WORK_PER_BYTE * sent_bytes as u64);
     }
-    request.keep(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
+    request.hold_memory(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
 
     let content_type = head.headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let form = Form::read(&head.method, content_type.as_deref(), query, &bytes).map_err(invalid_form)?;
-    let now_ns = if head.method == Method::GET { 0 } else { asker.now_ns() };
-    ask(&head.method, &form, path, now_ns)
-        .inspect(|asked| asker.record().note_form(bytes.len() + query.len(), asked.is_recursive()))
+    let now_ns = if head.method == Method::GET { 0 } else { caller.now_ns() };
+    parse_form(&head.method, &form, path, now_ns)
+        .inspect(|parsed| caller.recorder().note_form(bytes.len() + query.len(), parsed.is_recursive()))
 }
 
-/// Judges a form's fields in etcd's order. Only changes need the time.
-fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, Refused> {
+/// Validates a form's fields in etcd's order, and builds the request. Only changes use `now_ns`.
+fn parse_form(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<KeysRequest, FormError> {
     let index_refused = |name: &str| (203, "The given index in POST form is not a number", invalid(name));
     let field_refused = |cause: String| (209, "Invalid field", cause);
     let number = |name: &str| form.number(name).map_err(|()| index_refused(name));
@@ -147,6 +153,7 @@ fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, 
         Err(()) => Err(field_refused(invalid(name))),
     };
     let optional = |name: &str| form.switch(name).map_err(|()| field_refused(format!("invalid value for {name}")));
+
     let prev_index = number("prevIndex")?;
     let since = number("waitIndex")?;
     let recursive = switch("recursive")?;
@@ -155,6 +162,7 @@ fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, 
     let dir = switch("dir")?;
     let quorum = switch("quorum")?;
     let stream = switch("stream")?;
+
     if wait && *method != Method::GET {
         return Err(field_refused("\"wait\" can only be used with GET requests".to_owned()));
     }
@@ -177,16 +185,18 @@ fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, 
     if refresh && ttl_s.is_none() {
         return Err((212, "A TTL must be provided on refresh", "No TTL value set".to_owned()));
     }
+
     let path = [KEYS, path[PREFIX.len()..].strip_suffix(b"/").unwrap_or(&path[PREFIX.len()..])].concat();
     let method = match *method {
         Method::PUT => v2_change::Method::Put,
         Method::POST => v2_change::Method::Post,
         Method::DELETE => v2_change::Method::Delete,
-        // As in etcd, whoever asks the quorum does not wait.
-        _ if wait && !quorum => return Ok(Asked::Watch(WatchSpec { path, recursive, stream, since })),
-        _ => return Ok(Asked::Read { path, recursive, sorted, quorum }),
+        // As in etcd, `quorum=true` overrides `wait=true`.
+        _ if wait && !quorum => return Ok(KeysRequest::Watch(WatchSpec { path, recursive, stream, since })),
+        _ => return Ok(KeysRequest::Read { path, recursive, sorted, quorum }),
     };
-    // As in etcd what overflows is long past, and counts as no time at all.
+
+    // The arithmetic wraps as in etcd. An expiration that overflows lies far in the past, and counts as no expiration.
     let expiration_ns = ttl_s.map_or(0, |ttl_s| now_ns.wrapping_add(ttl_s.cast_signed().wrapping_mul(NS_PER_S)));
     let mut change = V2Change {
         path: path.into(),
@@ -202,14 +212,14 @@ fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, 
         ..V2Change::default()
     };
     change.set_method(method);
-    Ok(Asked::Change { change: Box::new(change), with_nodes: !without_value })
+    Ok(KeysRequest::Change { change: Box::new(change), with_nodes: !without_value })
 }
 
 fn invalid(name: &str) -> String {
     format!("invalid value for \"{name}\"")
 }
 
-async fn answer_read(
+async fn handle_read(
     call: &Authorized,
     path: &[u8],
     recursive: bool,
@@ -229,37 +239,37 @@ async fn answer_read(
     let is_long = json::plain_bytes(&image) > SHORT_READ_BYTES_MAX;
     let mut render = move || {
         if !sorted {
-            turn(&mut image, index);
+            rotate_children(&mut image, index);
         }
         json::fits(&image).then(|| json::read(&image))
     };
     let text = if is_long { Box::pin(call.read_on_blocking_thread(true, render)).await } else { render() };
     let Some(text) = text else { return call_failure(Error::AnswerTooLarge.into()) };
-    json::note_made(&text);
+    json::charge_work(&text);
     success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
 }
 
-/// Has every listing begin somewhere else after each change. Etcd's have no order, and clients rely on that: one that always takes the
-/// last message of a queue (kombu does) would never come to the oldest.
-fn turn(image: &mut Image, index: u64) {
+/// Rotates each directory listing by an offset that changes with the index. etcd's listings are unordered, and clients rely on
+/// that. A client that always takes the last message of a queue, as kombu does, would otherwise never reach the oldest.
+fn rotate_children(image: &mut Image, index: u64) {
     if let Some(count) = NonZeroUsize::new(image.children.len()) {
         // Neighbouring indexes lie far apart when multiplied (Fibonacci hashing).
-        let somewhere = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
-        image.children.rotate_left(somewhere as usize % count);
+        let offset = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+        image.children.rotate_left(offset as usize % count);
     }
-    image.children.iter_mut().for_each(|child| turn(child, index));
+    image.children.iter_mut().for_each(|child| rotate_children(child, index));
 }
 
-async fn answer_change(call: &Authorized, change: Box<V2Change>, with_nodes: bool) -> Response<ReplyBody> {
-    let answer = match propose(call, change).await {
-        Ok(answer) => answer,
+async fn handle_change(call: &Authorized, change: Box<V2Change>, with_nodes: bool) -> Response<ReplyBody> {
+    let applied = match propose(call, change).await {
+        Ok(applied) => applied,
         Err(error) => return call_failure(error),
     };
-    match answer.outcome {
+    match applied.outcome {
         Ok(event) => {
             let status = if event.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
             let is_removal = matches!(event.action, Action::Delete | Action::CompareAndDelete);
-            let text = json::event_in_turn(&event, with_nodes || is_removal, call.connection()).await;
+            let text = json::event_when_scheduled(&event, with_nodes || is_removal, call.connection()).await;
             success(call, event.index(), status, ReplyBody::Content(text.into()))
         }
         Err(fault) => failure(&fault),
@@ -270,7 +280,7 @@ fn success(call: &Authorized, index: u64, status: StatusCode, body: ReplyBody) -
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    // Those below, the cluster's id, and three for browsers.
+    // Reserve space for the headers below, the cluster id and three CORS headers.
     headers.reserve(8);
     headers.insert(CONTENT_TYPE, JSON);
     headers.insert(ETCD_INDEX, HeaderValue::from(index));
@@ -279,7 +289,7 @@ fn success(call: &Authorized, index: u64, status: StatusCode, body: ReplyBody) -
     response
 }
 
-/// The tree's refusal.
+/// Converts an error of the v2 tree into etcd's response.
 pub(super) fn failure(fault: &Fault) -> Response<ReplyBody> {
     let (status, text) = match fault.code {
         Code::KeyNotFound => (StatusCode::NOT_FOUND, "Key not found"),
@@ -293,7 +303,7 @@ pub(super) fn failure(fault: &Fault) -> Response<ReplyBody> {
         Code::TooDeep => (StatusCode::BAD_REQUEST, "Invalid field"),
         Code::TooManyWatchers => (StatusCode::INTERNAL_SERVER_ERROR, RAFT_INTERNAL),
     };
-    refuse(status, json::failure(fault.code.number(), text, json::cause(fault), fault.index), fault.index)
+    error_response(status, json::failure(fault.code.number(), text, json::cause(fault), fault.index), fault.index)
 }
 
 const RAFT_INTERNAL: &str = "Raft Internal Error";
@@ -301,10 +311,10 @@ const RAFT_INTERNAL: &str = "Raft Internal Error";
 fn call_failure(error: CallError) -> Response<ReplyBody> {
     let text = Status::from(error).message;
     let body = json::failure(300, RAFT_INTERNAL, text.as_bytes(), 0);
-    refuse(StatusCode::INTERNAL_SERVER_ERROR, body, 0)
+    error_response(StatusCode::INTERNAL_SERVER_ERROR, body, 0)
 }
 
-fn refuse(status: StatusCode, body: Vec<u8>, index: u64) -> Response<ReplyBody> {
+fn error_response(status: StatusCode, body: Vec<u8>, index: u64) -> Response<ReplyBody> {
     let mut response = reply::json(status, body);
     response.headers_mut().insert(ETCD_INDEX, HeaderValue::from(index));
     response

@@ -44,7 +44,7 @@ use std::task::Poll;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
-/// Whether a path is this module's.
+/// Returns whether a path belongs to the v2 API.
 pub fn is_v2(path: &str) -> bool {
     path.starts_with("/v2/") || path.starts_with("//") && clean(path.as_bytes()).starts_with(b"/v2/")
 }
@@ -57,50 +57,50 @@ pub fn answer(
 ) -> impl Future<Output = Response<ReplyBody>> + Send {
     // The future holds the parts only, not the request as well.
     let (head, body) = request.into_parts();
-    let asker = V2Request::new(gate, origin, &head);
+    let caller = V2Request::new(gate, origin, &head);
     async move {
         let path = unescape_path(head.uri.path()).map(Bytes::from);
-        asker.record().note_path(path.clone().unwrap_or_default());
+        caller.recorder().note_path(path.clone().unwrap_or_default());
 
         let response = match &path {
             _ if gate.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
             None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
             Some(path) if is_redirected(path) => redirect(&head, path),
             Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
-                let response = keys::answer(&asker, &head, body, path).await;
-                asker.finish(response.status());
+                let response = keys::handle(&caller, &head, body, path).await;
+                caller.count_key_request(response.status());
                 response
             }
             Some(path) => match std::str::from_utf8(path) {
-                // In a box, so that the answers about keys are no larger than they need be.
-                Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
+                // Boxing this rare path keeps the future of a request for keys small.
+                Ok(path) => Box::pin(handle_other_path(&caller, Request::from_parts(head, body), path)).await,
                 Err(_) => not_found(),
             },
         };
-        asker.record().note_response(&response);
+        caller.recorder().note_response(&response);
         response
     }
 }
 
-async fn answer_beside_keys(asker: &V2Request, request: Request<Sent>, path: &str) -> Response<ReplyBody> {
-    let page = match path {
+async fn handle_other_path(caller: &V2Request, request: Request<Sent>, path: &str) -> Response<ReplyBody> {
+    let route = match path {
         "/v2/machines" => None,
-        "/v2/stats/self" => Some(stats::Page::Own),
-        "/v2/stats/leader" => Some(stats::Page::Leader),
-        "/v2/stats/store" => Some(stats::Page::Store),
-        "/v2/members" => return members::answer(asker, request, "").await,
+        "/v2/stats/self" => Some(stats::Route::Own),
+        "/v2/stats/leader" => Some(stats::Route::Leader),
+        "/v2/stats/store" => Some(stats::Route::Store),
+        "/v2/members" => return members::handle(caller, request, "").await,
         _ => {
             return match (path.strip_prefix("/v2/members/"), path.strip_prefix("/v2/auth/")) {
-                (Some(name), _) => members::answer(asker, request, name).await,
-                (_, Some(rest)) => auth::answer(asker, request, rest).await,
+                (Some(name), _) => members::handle(caller, request, name).await,
+                (_, Some(rest)) => auth::handle(caller, request, rest).await,
                 _ => not_found(),
             };
         }
     };
 
-    let Some(call) = asker.authorize_page().await else { return unauthorized() };
-    match page {
-        Some(page) => stats::answer(&call, request.method(), page),
+    let Some(call) = caller.authorize_public_read().await else { return unauthorized() };
+    match route {
+        Some(route) => stats::handle(&call, request.method(), route),
         None => members::machines(&call, request.method()),
     }
 }
@@ -108,33 +108,33 @@ async fn answer_beside_keys(asker: &V2Request, request: Request<Sent>, path: &st
 /// Replicates a change of the tree.
 async fn propose(call: &Authorized, change: Box<V2Change>) -> Result<ChangeOutcome, CallError> {
     match call.propose(Operation::V2Change(change)).await?.body {
-        Applied::V2(answer) => Ok(*answer),
+        Applied::V2(outcome) => Ok(*outcome),
         _ => Err(CallError::TimedOut),
     }
 }
 
-/// Why a request's body was not read.
-enum Unread {
-    /// It is longer than its bound, or broke off.
+/// The reason why a request's body could not be read.
+enum BodyError {
+    /// The body exceeds the size limit, or was cut off.
     TooLong,
-    /// There is no room for it, or it took too long.
+    /// The memory budget has no capacity for the body, or the body arrived too slowly.
     Refused(Status),
 }
 
-/// A request's body of so many bytes at the most. It is counted until it is dropped.
-async fn collected(connection: &Opened, mut body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+/// Reads a body of at most `bytes_max` bytes. It counts against the connection's memory limit until it is dropped.
+async fn read_body(connection: &Opened, mut body: Sent, bytes_max: usize) -> Result<Bytes, BodyError> {
     match &mut body {
-        Sent::Whole(bytes) if bytes.len() > bytes_max => Err(Unread::TooLong),
+        Sent::Whole(bytes) if bytes.len() > bytes_max => Err(BodyError::TooLong),
         Sent::Whole(bytes) => Ok(std::mem::take(bytes)),
-        // In a box: most requests are whole, and do not pay for the room that this takes.
+        // Most bodies arrive with their headers. Boxing this path keeps their future small.
         Sent::Arriving { .. } => {
-            let bytes = Box::pin(collect(connection, body, bytes_max)).await?;
-            connection.keep_request(bytes).ok_or(Unread::Refused(NO_ROOM))
+            let bytes = Box::pin(read_streamed_body(connection, body, bytes_max)).await?;
+            connection.keep_request(bytes).ok_or(BodyError::Refused(NO_ROOM))
         }
     }
 }
 
-async fn collect(connection: &Opened, body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+async fn read_streamed_body(connection: &Opened, body: Sent, bytes_max: usize) -> Result<Bytes, BodyError> {
     let mut body = Limited::new(body, bytes_max);
     let (mut bytes, mut arriving) = (BytesMut::new(), None::<Arriving>);
     loop {
@@ -142,17 +142,17 @@ async fn collect(connection: &Opened, body: Sent, bytes_max: usize) -> Result<By
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx)).map(|()| None),
         });
-        let Some(frame) = next.await.ok_or(Unread::Refused(TOO_SLOW))? else { return Ok(bytes.freeze()) };
-        if let Ok(data) = frame.map_err(|_| Unread::TooLong)?.into_data() {
+        let Some(frame) = next.await.ok_or(BodyError::Refused(TOO_SLOW))? else { return Ok(bytes.freeze()) };
+        if let Ok(data) = frame.map_err(|_| BodyError::TooLong)?.into_data() {
             bytes.extend_from_slice(&data);
         }
         if !Arriving::hold_text(&mut arriving, connection, bytes.capacity()) {
-            return Err(Unread::Refused(NO_ROOM));
+            return Err(BodyError::Refused(NO_ROOM));
         }
     }
 }
 
-/// As Go's router: a path with empty names or dots is asked for again without them.
+/// Returns whether the path has empty or dot segments. As in Go's router, such a request is redirected to the clean path.
 fn is_redirected(path: &[u8]) -> bool {
     !is_clean(path.strip_suffix(b"/").unwrap_or(path)) && clean_url(path) != path
 }
@@ -162,21 +162,21 @@ fn redirect(head: &Parts, path: &[u8]) -> Response<ReplyBody> {
     reply::redirect(StatusCode::MOVED_PERMANENTLY, &head.method, &form::escape_path(&clean_url(path)), query)
 }
 
-/// `None` when the method is among those allowed.
+/// Returns the error response if `method` is not in the comma-separated list `allowed`.
 fn check_method(method: &Method, allowed: &'static str) -> Option<Response<ReplyBody>> {
     allowed.split(',').all(|name| name != method.as_str()).then(|| method_not_allowed(Some(allowed)))
 }
 
-/// `{"message":…}`, as everything but keys tells its failures.
-fn message(status: StatusCode, text: &str) -> Response<ReplyBody> {
+/// Returns an error as `{"message":…}`, the format of all paths except `/v2/keys`.
+fn error_response(status: StatusCode, text: &str) -> Response<ReplyBody> {
     reply::json(status, json::object([("message", Some(json::string(text)))]))
 }
 
-const INSUFFICIENT: &str = "Insufficient credentials";
+const INSUFFICIENT_CREDENTIALS: &str = "Insufficient credentials";
 
-/// As everything but keys tells that somebody may not.
+/// Returns the permission error of all paths except `/v2/keys`.
 fn unauthorized() -> Response<ReplyBody> {
-    message(StatusCode::UNAUTHORIZED, INSUFFICIENT)
+    error_response(StatusCode::UNAUTHORIZED, INSUFFICIENT_CREDENTIALS)
 }
 
 fn set_cluster_id(gate: &Gate, response: &mut Response<ReplyBody>) {
@@ -187,9 +187,9 @@ fn set_cluster_id(gate: &Gate, response: &mut Response<ReplyBody>) {
 mod tests {
     use super::*;
 
-    /// Every request's answer is a future in a box of its own: what it holds at its largest is paid by each.
+    /// Every request allocates this future, so its largest state costs memory for all requests.
     #[test]
-    fn an_answers_future_stays_small() {
+    fn the_future_of_a_request_stays_small() {
         fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
             size_of::<F>()
         }

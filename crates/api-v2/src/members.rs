@@ -1,6 +1,8 @@
 //! `/v2/members` and `/v2/machines`.
 
-use super::{TEXT, Unread, check_method, collected, message, method_not_allowed, set_cluster_id, unauthorized};
+use super::{
+    BodyError, TEXT, check_method, error_response, method_not_allowed, read_body, set_cluster_id, unauthorized,
+};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use quorate_api_core::v2_accounts::documents::field;
@@ -17,10 +19,10 @@ use quorate_store::error::Error;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Bytes of a request about members at the most.
+/// Maximum size of a request body.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// All that etcd tells of what it has no words for.
+/// The only text that etcd sends for an unexpected error.
 pub(super) const INTERNAL: &str = "Internal Server Error";
 
 /// The status and the message of a request that fails.
@@ -28,7 +30,7 @@ type Refusal = (StatusCode, String);
 
 /// A member as the API shows it; the order of the fields is part of the answer.
 #[derive(Serialize)]
-struct Shown {
+struct MemberJson {
     id: String,
     name: String,
     #[serde(rename = "peerURLs")]
@@ -37,7 +39,7 @@ struct Shown {
     client_urls: Vec<String>,
 }
 
-impl From<Member> for Shown {
+impl From<Member> for MemberJson {
     fn from(member: Member) -> Self {
         let Member { id, name, peer_ur_ls: peer_urls, client_ur_ls: client_urls, .. } = member;
         Self { id: format!("{id:x}"), name, peer_urls, client_urls }
@@ -46,7 +48,7 @@ impl From<Member> for Shown {
 
 #[derive(Serialize)]
 struct List {
-    members: Vec<Shown>,
+    members: Vec<MemberJson>,
 }
 
 /// `/v2/machines`.
@@ -61,36 +63,36 @@ pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody
 }
 
 /// `/v2/members` and below; `name` is what follows, "" for the list.
-pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
+pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
     if let Some(response) = check_method(request.method(), "GET,POST,DELETE,PUT") {
         return response;
     }
-    let Some(call) = &asker.authorize_change().await else { return unauthorized() };
-    let answered = match *request.method() {
+    let Some(call) = &caller.authorize_root_if_write().await else { return unauthorized() };
+    let outcome = match *request.method() {
         Method::GET => get(call, name),
         Method::POST => add(call, request).await,
         _ if name.is_empty() => Ok(method_not_allowed(None)),
         Method::PUT => update(call, request, name).await,
         _ => remove(call, name).await,
     };
-    let mut response = answered.unwrap_or_else(|(status, text)| message(status, &text));
+    let mut response = outcome.unwrap_or_else(|(status, text)| error_response(status, &text));
     set_cluster_id(call.gate(), &mut response);
     response
 }
 
-/// A document on a line of its own.
-fn line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
+/// Returns a response with a JSON document and a newline.
+fn json_line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
     reply::json(status, serde_json::to_string(document).expect("strings are JSON") + "\n")
 }
 
 fn get(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
     let mut members = call.reader().cluster().members().into_iter();
     match name {
-        "" => Ok(line(StatusCode::OK, &List { members: members.map(Shown::from).collect() })),
+        "" => Ok(json_line(StatusCode::OK, &List { members: members.map(MemberJson::from).collect() })),
         "leader" => {
             let leader = call.member().status().leader;
             match members.find(|member| member.id == leader) {
-                Some(member) => Ok(line(StatusCode::OK, &Shown::from(member))),
+                Some(member) => Ok(json_line(StatusCode::OK, &MemberJson::from(member))),
                 None => Err((StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned())),
             }
         }
@@ -112,7 +114,7 @@ async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<Reply
     let urls = peer_urls(call, request).await?;
     let added = cluster::add(call, urls, cluster::InitialRole::Voter).await;
     let (member, _) = added.map_err(|status| refused(0, &status))?;
-    Ok(line(StatusCode::CREATED, &Shown::from(member)))
+    Ok(json_line(StatusCode::CREATED, &MemberJson::from(member)))
 }
 
 async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
@@ -142,7 +144,7 @@ fn no_content() -> Response<ReplyBody> {
     response
 }
 
-/// Tells a refusal as etcd does: two of them in words, all others as its own failure.
+/// Converts an error as etcd does. Three errors have their own status and text, and all others are internal errors.
 fn refused(id: u64, status: &Status) -> Refusal {
     let is = |error: Error| Status::from(error).message == status.message;
     if is(Error::PeerUrlExists) {
@@ -162,7 +164,7 @@ async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<Stri
     let (parts, body) = request.into_parts();
     let bad = |text: String| (StatusCode::BAD_REQUEST, text);
     let given = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
-    // As etcd reads it: without its parameters, and in small letters only if it has some.
+    // As in etcd, parameters are removed, and the type is lowercased only if it had parameters.
     let content_type = match given.split_once(';') {
         Some((kind, _)) => kind.trim().to_lowercase(),
         None => given.to_owned(),
@@ -171,9 +173,9 @@ async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<Stri
         let text = format!("Bad Content-Type {content_type}, accept application/json");
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let body = collected(call.connection(), body, BODY_BYTES_MAX).await.map_err(|unread| match unread {
-        Unread::TooLong => bad("http: request body too large".to_owned()),
-        Unread::Refused(status) => bad(status.message.into_owned()),
+    let body = read_body(call.connection(), body, BODY_BYTES_MAX).await.map_err(|error| match error {
+        BodyError::TooLong => bad("http: request body too large".to_owned()),
+        BodyError::Refused(status) => bad(status.message.into_owned()),
     })?;
     let mut urls = read_urls(&body).map_err(bad)?;
     for url in &urls {
@@ -183,7 +185,7 @@ async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<Stri
     Ok(urls)
 }
 
-/// The list of a document, in whatever letters its name is written; at least one entry.
+/// Returns the `peerURLs` of a JSON document. The field's name is matched ignoring case, and the list must not be empty.
 pub(super) fn read_urls(body: &[u8]) -> Result<Vec<String>, String> {
     let wrong = |value: &Value, place: &str| {
         let kind = match value {
@@ -196,7 +198,7 @@ pub(super) fn read_urls(body: &[u8]) -> Result<Vec<String>, String> {
         format!("json: cannot unmarshal {kind} into Go {place}")
     };
     let document: Value =
-        serde_json::from_slice(body).map_err(|error| scan::fault(body).unwrap_or_else(|| error.to_string()))?;
+        serde_json::from_slice(body).map_err(|error| scan::syntax_error(body).unwrap_or_else(|| error.to_string()))?;
     let list = match &document {
         Value::Null => None,
         Value::Object(fields) => field(fields, "peerURLs"),
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_judged_in_gos_words() {
+    fn invalid_documents_get_gos_error_texts() {
         let read = |text: &str| read_urls(text.as_bytes());
         let urls = Ok(vec!["http://a:1".to_owned(), String::new()]);
         assert_eq!(read(r#" {"PEERurls":[" http://a:1 ",null],"name":"x"} "#), urls);

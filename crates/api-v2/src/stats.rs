@@ -1,6 +1,6 @@
 //! `/v2/stats`: what a member counts. A follower's latency is that of the probes that members send each other.
 
-use super::{JSON, check_method, json, message, set_cluster_id};
+use super::{JSON, check_method, error_response, json, set_cluster_id};
 use http::{Method, Response, StatusCode};
 use quorate_api_core::Authorized;
 use quorate_go_compat::duration_text;
@@ -11,9 +11,9 @@ use quorate_telemetry::metrics::Rate;
 use serde_json::json;
 use std::fmt::Write as _;
 
-/// Which page.
+/// The pages below `/v2/stats`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Page {
+pub(super) enum Route {
     Own,
     Leader,
     Store,
@@ -23,17 +23,17 @@ pub(super) enum Page {
 const NO_MINIMUM: f64 = 9_223_372_036_854_775_808.0;
 
 /// Answers a page.
-pub(super) fn answer(call: &Authorized, method: &Method, page: Page) -> Response<ReplyBody> {
+pub(super) fn handle(call: &Authorized, method: &Method, route: Route) -> Response<ReplyBody> {
     if let Some(response) = check_method(method, "GET") {
         return response;
     }
-    let text = match page {
-        Page::Own => own(call),
-        Page::Store => store(call),
-        Page::Leader => {
+    let text = match route {
+        Route::Own => own(call),
+        Route::Store => store(call),
+        Route::Leader => {
             let status = call.member().status();
             if status.leader != status.id {
-                let mut response = message(StatusCode::FORBIDDEN, "not current leader");
+                let mut response = error_response(StatusCode::FORBIDDEN, "not current leader");
                 set_cluster_id(call.gate(), &mut response);
                 return response;
             }
@@ -51,7 +51,7 @@ fn own(call: &Authorized) -> String {
     let leader = if view.leader == 0 { String::new() } else { format!("{:x}", view.leader) };
     let [sent, received] = view.rates();
     let rates = |direction: &str, rate: Rate| {
-        // As in etcd there is no rate where nothing goes.
+        // As in etcd, the rates are omitted if there are no messages.
         match rate.messages > 0.0 {
             true => format!(",\"{direction}PkgRate\":{},\"{direction}BandwidthRate\":{}", rate.messages, rate.bytes),
             false => String::new(),
@@ -81,7 +81,7 @@ fn leader(call: &Authorized) -> String {
         let comma = if position > 0 { "," } else { "" };
         let counters = call.gate().metrics.peer(member.id);
         let trips = *counters.round_trips.lock();
-        // What etcd shows before the first.
+        // etcd shows this minimum before the first round trip.
         let minimum = if trips.count == 0 { NO_MINIMUM } else { trips.minimum_ms };
         let _ = write!(
             text,

@@ -13,21 +13,21 @@ use quorate_store::v2::{Code, Fault, Taken, WatchSpec, Watcher};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The memory of a watcher beside its path, and how often the path is kept.
+/// The estimated memory of a watcher without its path, and the number of copies of the path that it holds.
 const WATCHER_BYTES: usize = 1 << 10;
 const PATH_COPIES: usize = 3;
 
-/// Whom a watch was let through for, and what it is about.
-pub(super) struct Right {
+/// The user and the key of a watch, which are kept to authorize it again.
+pub(super) struct WatchAuth {
     pub(super) call: Authorized,
-    /// Without the tree's first part.
+    /// The key as the client named it, without the tree's internal prefix.
     pub(super) key: Box<[u8]>,
-    /// [`quorate_store::reader::V2Reader::rights_mark`] as of which it was judged last.
-    pub(super) mark: (u64, u64),
+    /// The value of [`quorate_store::reader::V2Reader::rights_mark`] at the last permission check.
+    pub(super) permissions_version: (u64, u64),
 }
 
-struct Waiting {
-    right: Right,
+struct WatchState {
+    auth: WatchAuth,
     recursive: bool,
     watcher: Watcher,
     woken: Arc<Notify>,
@@ -35,10 +35,11 @@ struct Waiting {
     _held: MemoryPermit,
 }
 
-/// Begins to watch: the tree's index, and the body that ends with the watcher, or breaks off when the server
-/// stops: clients then ask another member, and would take an end for an answer without an event.
-pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), Fault> {
-    let call = &right.call;
+/// Starts a watch, and returns the tree's index and the response body. The body ends when the watcher ends. If the server stops,
+/// the body is aborted instead, so that the client retries at another member. A client would mistake a normal end for a response
+/// without an event.
+pub(super) fn begin(spec: &WatchSpec, auth: WatchAuth) -> Result<(u64, ReplyBody), Fault> {
+    let call = &auth.call;
     let bytes = WATCHER_BYTES + PATH_COPIES * spec.path.len();
     let Some(_held) = call.connection().take(Resource::Watchers, bytes, || Priority::Ordinary) else {
         let (cause, index) = (b"too many watchers".to_vec(), call.reader().v2().index());
@@ -50,32 +51,35 @@ pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), 
     let wake = woken.clone();
     let watcher = call.reader().v2().watch(spec, Box::new(move || wake.notify_one()))?;
     let index = watcher.index;
-    let waiting = Waiting { right, recursive: spec.recursive, watcher, woken, stopping, _held };
-    let lines = stream::unfold(waiting, |mut waiting| async move {
-        let line = waiting.next().await?;
-        Some((line, waiting))
+    let state = WatchState { auth, recursive: spec.recursive, watcher, woken, stopping, _held };
+    let lines = stream::unfold(state, |mut state| async move {
+        let line = state.next().await?;
+        Some((line, state))
     });
     Ok((index, ReplyBody::Events(Box::pin(lines))))
 }
 
-impl Waiting {
-    /// To be asked behind the taking of an event: what was written after a right went is not sent.
-    fn may_go_on(&mut self) -> bool {
-        let mark = self.right.call.reader().v2().rights_mark();
-        if mark == self.right.mark {
+impl WatchState {
+    /// Call this after taking an event and before sending it. Then no event is sent that was written after the user lost the
+    /// permission.
+    fn is_still_authorized(&mut self) -> bool {
+        let permissions_version = self.auth.call.reader().v2().rights_mark();
+        if permissions_version == self.auth.permissions_version {
             return true;
         }
-        self.right.mark = mark;
-        self.right.call.may_go_on_watching(&self.right.key, self.recursive)
+        self.auth.permissions_version = permissions_version;
+        self.auth.call.may_keep_watching(&self.auth.key, self.recursive)
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, BrokenOff>> {
         loop {
             match self.watcher.take() {
-                // Whoever asks again is told why.
-                Taken::Event(_) if !self.may_go_on() => return None,
+                // End the watch. The client gets the permission error when it retries.
+                Taken::Event(_) if !self.is_still_authorized() => return None,
                 Taken::Event(event) => {
-                    return Some(Ok(json::event_in_turn(&event, true, self.right.call.connection()).await.into()));
+                    return Some(Ok(json::event_when_scheduled(&event, true, self.auth.call.connection())
+                        .await
+                        .into()));
                 }
                 Taken::End => return None,
                 Taken::Nothing => {}

@@ -2,7 +2,7 @@
 //!
 //! A password is hashed here, and only its hash is replicated. The store decides who may make a change, and applies it.
 
-use crate::kv::done;
+use crate::kv::header_only_reply;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -24,11 +24,11 @@ use quorate_store::error::Error;
 use tokio::time::timeout;
 
 /// The most attempts at a login, if the user's password keeps changing during it.
-const LOG_INS_MAX: usize = 8;
+const LOGIN_ATTEMPTS_MAX: usize = 8;
 
 /// Reads users and roles for the act that was authorized.
 fn read<T>(call: &Authorized, act: Act<'_>, read: impl FnOnce(&AuthView) -> Result<T, AuthError>) -> Result<T, Status> {
-    call.confirmed(act, read(&call.reader().access().auth()).map_err(Error::Auth))
+    call.reauthorize_read(act, read(&call.reader().access().auth()).map_err(Error::Auth))
 }
 
 fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHeader> {
@@ -36,31 +36,35 @@ fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHead
 }
 
 pub(super) fn status(call: &Authorized, _: AuthStatusRequest) -> Result<Bytes, Status> {
-    let seen = |view: &AuthView| Ok((view.enabled(), view.revision()));
-    let (enabled, auth_revision) = read(call, Act::Call(Method::AuthStatus), seen)?;
+    let query = |view: &AuthView| Ok((view.enabled(), view.revision()));
+    let (enabled, auth_revision) = read(call, Act::Call(Method::AuthStatus), query)?;
     Ok(framed(&AuthStatusResponse { header: header(call), enabled, auth_revision }))
 }
 
 /// Checks a password and issues a token.
 pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateRequest) -> Result<Bytes, Status> {
-    // Who looks for the cause must get in where nobody leads. A token says as of when its password was right, so one that was
-    // changed elsewhere opens nothing but this member, and that only until it hears of the change.
+    // An operator must be able to log in while the cluster has no leader, so stop waiting for the read barrier in that case. A
+    // token carries the auth revision at which its password was checked. So an outdated password gives access only to this
+    // member, and only until the member applies the change.
     tokio::select! {
         biased;
         confirmed = call.member().read_barrier() => confirmed?,
-        () = without_leader(call) => {}
+        () = wait_until_leaderless(call) => {}
     }
-    for _ in 0..LOG_INS_MAX {
+
+    for _ in 0..LOGIN_ATTEMPTS_MAX {
         let checked = check_password(call, &request).await?;
-        if call.authenticator().tokens.need_key() {
-            provide_token_key(call).await?;
+        if call.authenticator().tokens.needs_key() {
+            ensure_token_key(call).await?;
         }
+
         let view = call.reader().access().auth();
         let current = view.user(&request.name).is_some_and(|user| user.identity_revision() == checked);
         if !view.enabled() || !current {
             tracing::info!("revision when password checked became stale; retrying");
             continue;
         }
+
         let session = Session { name: std::mem::take(&mut request.name).into(), revision: view.revision() };
         let token = call.authenticator().tokens.issue(view.token_key(), &session, ClockReading::now(call.member()))?;
         return Ok(framed(&AuthenticateResponse { header: header(call), token }));
@@ -68,25 +72,26 @@ pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateReq
     Err(AuthError::AuthOldRevision.into())
 }
 
-/// Returns when nobody has led for an election timeout.
-async fn without_leader(call: &Authorized) {
-    let mut newest = call.member().subscribe_status();
-    let is_led = |status: &NodeStatus| status.leader != 0;
+/// Returns when this member has known no leader for an election timeout.
+async fn wait_until_leaderless(call: &Authorized) {
+    let mut status_changes = call.member().subscribe_status();
+    let has_leader = |status: &NodeStatus| status.leader != 0;
     loop {
         // The sender lives as long as the process.
-        let _ = newest.wait_for(|status| !is_led(status)).await;
-        if timeout(call.gate().settings.election_timeout, newest.wait_for(is_led)).await.is_err() {
+        let _ = status_changes.wait_for(|status| !has_leader(status)).await;
+        if timeout(call.gate().settings.election_timeout, status_changes.wait_for(has_leader)).await.is_err() {
             return;
         }
     }
 }
 
-/// Whether the password is the user's. Answers the revision of the identity that it proves.
+/// Checks the user's password, and returns the user's identity revision.
 async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Result<u64, Status> {
     let view = call.reader().access().auth();
     if !view.enabled() {
         return Err(AuthError::AuthNotEnabled.into());
     }
+
     let user = view.user(&request.name);
     let failed = |error: AuthError| {
         tracing::warn!(user = request.name.as_str(), error = %error, "invalid authentication was requested");
@@ -95,6 +100,7 @@ async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Res
     if user.is_some_and(|user| user.no_password()) {
         return Err(failed(AuthError::NoPasswordUser));
     }
+
     let hash = user.map(|user| &user.password_hash()[..]);
     let passwords = &call.authenticator().passwords;
     let matches = passwords.verify(call.connection().number(), &request.name, hash, request.password.clone()).await?;
@@ -104,8 +110,8 @@ async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Res
     }
 }
 
-/// Sees to it that the cluster has a key for its tokens: the first one that is proposed stands.
-async fn provide_token_key(call: &Authorized) -> Result<(), Status> {
+/// Proposes a token key if the cluster has none. If several members propose one, the first one wins.
+async fn ensure_token_key(call: &Authorized) -> Result<(), Status> {
     if call.reader().access().auth().token_key().is_some() {
         return Ok(());
     }
@@ -115,8 +121,8 @@ async fn provide_token_key(call: &Authorized) -> Result<(), Status> {
     Ok(())
 }
 
-/// A password's hash as it is replicated.
-async fn hashed(call: &Authorized, password: &mut String) -> Result<String, Status> {
+/// Takes the password out of a request, and returns its hash in the form that is replicated.
+async fn hash_password(call: &Authorized, password: &mut String) -> Result<String, Status> {
     let hash = call.authenticator().passwords.hash(std::mem::take(password)).await?;
     Ok(STANDARD.encode(hash))
 }
@@ -125,7 +131,7 @@ pub(super) async fn user_add(call: &Authorized, mut request: AuthUserAddRequest)
     if request.options.is_some_and(|options| options.no_password) {
         request.password.clear();
     } else {
-        request.hashed_password = hashed(call, &mut request.password).await?;
+        request.hashed_password = hash_password(call, &mut request.password).await?;
     }
     change(call, Operation::AuthUserAdd(request)).await
 }
@@ -134,15 +140,15 @@ pub(super) async fn user_change_password(
     call: &Authorized,
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<Bytes, Status> {
-    // As in etcd, an empty password is none: nobody logs in with it.
+    // As in etcd, an empty password is not hashed, and cannot be used to log in.
     if !request.password.is_empty() {
-        request.hashed_password = hashed(call, &mut request.password).await?;
+        request.hashed_password = hash_password(call, &mut request.password).await?;
     }
     change(call, Operation::AuthUserChangePassword(request)).await
 }
 
-/// What the log says of a change, since who changed may be asked for later: the text, the user and the role, as etcd has them.
-fn logged(operation: &Operation) -> (&'static str, &str, &str) {
+/// Returns the message, the user and the role for the log line of a change. They are the same as in etcd's log.
+fn log_fields(operation: &Operation) -> (&'static str, &str, &str) {
     match operation {
         Operation::AuthEnable(_) => ("enabled authentication", "", ""),
         Operation::AuthDisable(_) => ("disabled authentication", "", ""),
@@ -159,47 +165,47 @@ fn logged(operation: &Operation) -> (&'static str, &str, &str) {
     }
 }
 
-/// Any change that answers with its header only.
+/// Proposes and logs a change whose response has only a header.
 pub(super) async fn change(call: &Authorized, operation: Operation) -> Result<Bytes, Status> {
-    let (text, user, role) = logged(&operation);
+    let (text, user, role) = log_fields(&operation);
     let (user, role) = (user.to_owned(), role.to_owned());
     let applied = call.propose(operation).await?;
     tracing::info!("user-name" = user, "role-name" = role, "{text}");
-    Ok(done(call, &applied))
+    Ok(header_only_reply(call, &applied))
 }
 
 pub(super) async fn enable(call: &Authorized, request: AuthEnableRequest) -> Result<Bytes, Status> {
     let reply = change(call, Operation::AuthEnable(request)).await?;
 
     // With the key in place, even the first login needs no quorum. If this fails, that login proposes one.
-    if call.authenticator().tokens.need_key() {
-        let _ = provide_token_key(call).await;
+    if call.authenticator().tokens.needs_key() {
+        let _ = ensure_token_key(call).await;
     }
     Ok(reply)
 }
 
 pub(super) fn user_get(call: &Authorized, request: &AuthUserGetRequest) -> Result<Bytes, Status> {
-    let seen =
+    let query =
         |view: &AuthView| view.user(&request.name).map(|user| user.roles().to_vec()).ok_or(AuthError::UserNotFound);
-    let roles = read(call, Act::UserGet(&request.name), seen)?;
+    let roles = read(call, Act::UserGet(&request.name), query)?;
     Ok(framed(&AuthUserGetResponse { header: header(call), roles }))
 }
 
 pub(super) fn user_list(call: &Authorized, _: AuthUserListRequest) -> Result<Bytes, Status> {
-    let seen = |view: &AuthView| Ok(view.users().map(|(name, _)| name.to_owned()).collect());
-    let users = read(call, Act::Call(Method::UserList), seen)?;
+    let query = |view: &AuthView| Ok(view.users().map(|(name, _)| name.to_owned()).collect());
+    let users = read(call, Act::Call(Method::UserList), query)?;
     Ok(framed(&AuthUserListResponse { header: header(call), users }))
 }
 
 pub(super) fn role_get(call: &Authorized, request: &AuthRoleGetRequest) -> Result<Bytes, Status> {
-    let seen =
+    let query =
         |view: &AuthView| view.role(&request.role).map(|role| role.shown(&request.role)).ok_or(AuthError::RoleNotFound);
-    let perm = read(call, Act::RoleGet(&request.role), seen)?;
+    let perm = read(call, Act::RoleGet(&request.role), query)?;
     Ok(framed(&AuthRoleGetResponse { header: header(call), perm }))
 }
 
 pub(super) fn role_list(call: &Authorized, _: AuthRoleListRequest) -> Result<Bytes, Status> {
-    let seen = |view: &AuthView| Ok(view.roles().map(|(name, _)| name.to_owned()).collect());
-    let roles = read(call, Act::Call(Method::RoleList), seen)?;
+    let query = |view: &AuthView| Ok(view.roles().map(|(name, _)| name.to_owned()).collect());
+    let roles = read(call, Act::Call(Method::RoleList), query)?;
     Ok(framed(&AuthRoleListResponse { header: header(call), roles }))
 }

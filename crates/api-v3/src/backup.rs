@@ -9,17 +9,16 @@ use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, BackupState};
 
-/// Carries a request out.
 pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<Bytes, Status> {
     let handle = call.member();
     handle.read_barrier().await?;
     let action = request.action();
     // A change of the backup is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
-    let shortfall = match action {
+    let warning = match action {
         Action::Status => None,
         Action::Start | Action::Stop => {
-            let ordered = tokio::spawn(order(call.clone(), request)).await;
-            ordered.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))??
+            let finished = tokio::spawn(start_or_stop(call.clone(), request)).await;
+            finished.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))??
         }
     };
 
@@ -33,18 +32,18 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     // Clients of every release fail if the mark has a problem.
     let BackupState { series, mut mark, .. } = view.state;
     if let Some(mark) = &mut mark {
-        mark.problem = if action == Action::Status { problem } else { shortfall }.unwrap_or_default();
+        mark.problem = if action == Action::Status { problem } else { warning }.unwrap_or_default();
         mark.tokens.clear();
     }
     let state = Some(BackupState { series, mark, ..BackupState::default() });
     Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s, warnings }))
 }
 
-/// Starts or stops. Returns what falls short although that was done.
-async fn order(call: Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
+/// Starts or stops the backup. Returns a warning if the request could be met only in part.
+async fn start_or_stop(call: Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
     let backup = call.backup();
-    let (series, shortfall) = backup.prepare(request).await?;
+    let (series, warning) = backup.prepare(request).await?;
     call.propose(Operation::BackupSeries(Box::new(series))).await?;
     backup.wake();
-    Ok(shortfall)
+    Ok(warning)
 }

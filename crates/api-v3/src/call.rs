@@ -5,7 +5,7 @@ use super::{kv, lease, watch};
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName};
 use http_body::Body;
-use quorate_api_core::{Gate, Origin, Record, Reply, Request};
+use quorate_api_core::{CallRecorder, Gate, Origin, Reply, Request};
 use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION};
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::MessageReader;
@@ -38,11 +38,11 @@ where
 {
     let head = read_head(gate, method, metadata);
     let require_leader = head.as_ref().is_ok_and(|head| head.require_leader);
-    let record = Record::start(Request::new(gate, origin, metadata, require_leader), method, metadata);
-    let request = record.request();
+    let recorder = CallRecorder::start(Request::new(gate, origin, metadata, require_leader), method, metadata);
+    let request = recorder.request();
     let head = match head.and_then(|head| request.check_member(method).map(|()| head)) {
         Ok(head) => head,
-        Err(status) => return Opened::Done(record.finish(Err(status), None)),
+        Err(status) => return Opened::Done(recorder.finish(Err(status), None)),
     };
 
     let deadline = head.timeout.map(|timeout| Instant::now() + timeout.min(CALL_TIMEOUT_MAX));
@@ -54,10 +54,10 @@ where
             if let Some((deadline, timeout)) = deadline.zip(head.timeout) {
                 request.note_deadline(deadline, timeout);
             }
-            return Opened::Call(UnaryCall { record, reader, deadline });
+            return Opened::Call(UnaryCall { recorder, reader, deadline });
         }
     };
-    Opened::Done(record.finish(Ok(stream), deadline))
+    Opened::Done(recorder.finish(Ok(stream), deadline))
 }
 
 /// Counts the client's API version in the metrics, and parses the call's headers.
@@ -92,7 +92,7 @@ where
 
 /// A call in which the client sends exactly one message. The reply may still be a stream.
 pub struct UnaryCall<B> {
-    record: Record,
+    recorder: CallRecorder,
     reader: MessageReader<B>,
     deadline: Option<Instant>,
 }
@@ -104,27 +104,27 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
     /// for it twice: as the argument and as a local variable.
     pub async fn outcome(&mut self) -> Result<Reply, Status> {
         match self.deadline {
-            None => self.answered().await,
+            None => self.read_and_handle().await,
             Some(deadline) => {
-                let answered = tokio::time::timeout_at(deadline.into(), self.answered());
-                Box::pin(answered).await.unwrap_or(Err(DEADLINE_EXCEEDED))
+                let handling = tokio::time::timeout_at(deadline.into(), self.read_and_handle());
+                Box::pin(handling).await.unwrap_or(Err(DEADLINE_EXCEEDED))
             }
         }
     }
 
     /// Records the outcome in metrics, span and log, and returns it.
     pub fn finish(self, outcome: Result<Reply, Status>) -> Result<Reply, Status> {
-        self.record.finish(outcome, self.deadline)
+        self.recorder.finish(outcome, self.deadline)
     }
 
     /// Reads the request message and runs its handler.
-    async fn answered(&mut self) -> Result<Reply, Status> {
+    async fn read_and_handle(&mut self) -> Result<Reply, Status> {
         let bytes = self.reader.unary().await?;
-        self.record.received(&bytes);
+        self.recorder.received(&bytes);
 
-        let (request, method) = (self.record.request(), self.record.method());
-        if let Some(stages) = self.record.stages() {
-            return Box::pin(stages.run(method.operation(), dispatch::answer(request, method, bytes))).await;
+        let (request, method) = (self.recorder.request(), self.recorder.method());
+        if let Some(stages) = self.recorder.stages() {
+            return Box::pin(stages.run(method.operation(), dispatch::handle(request, method, bytes))).await;
         }
 
         match method {
@@ -138,7 +138,7 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
             }
             // An async function's future is as large as its largest branch. Boxing this branch keeps the future small
             // for Range and Put. The other methods are rarer or take long anyway, so the allocation matters little.
-            _ => Box::pin(dispatch::answer(request, method, bytes)).await,
+            _ => Box::pin(dispatch::handle(request, method, bytes)).await,
         }
     }
 }

@@ -83,13 +83,13 @@ fn any_operation(request: &TxnRequest, test: fn(&Request) -> bool) -> bool {
 }
 
 /// Returns whether a transaction contains no put and no deletion. Such a transaction is served as a read.
-pub(super) fn writes_nothing(request: &TxnRequest) -> bool {
+pub(super) fn is_read_only_txn(request: &TxnRequest) -> bool {
     !any_operation(request, |operation| matches!(operation, Request::RequestPut(_) | Request::RequestDeleteRange(_)))
 }
 
 /// Returns whether a read-only transaction may be served from this member's store without a read barrier. That requires
 /// at least one range, and all ranges must be serializable.
-pub(super) fn reads_own_copy(request: &TxnRequest) -> bool {
+pub(super) fn is_serializable(request: &TxnRequest) -> bool {
     any_operation(request, |operation| matches!(operation, Request::RequestRange(_)))
         && !any_operation(request, |operation| matches!(operation, Request::RequestRange(range) if !range.serializable))
 }

@@ -3,7 +3,7 @@
 //! This module makes the checks of `--strict-reconfig-check`, which depend on which members are connected or have ever
 //! started. Checks that depend only on the member table are made when the change is applied, on every member alike.
 
-use crate::kv::unexpected;
+use crate::kv::unexpected_reply;
 use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_datadir::member_ids::added_member_id;
@@ -23,7 +23,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::error::Error;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A connection counts when it stands for so long, as in etcd.
+/// A peer counts as connected once its connection has lasted this long, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -> Result<Bytes, Status> {
@@ -33,20 +33,20 @@ pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -
     Ok(framed(&MemberListResponse { header: header(call), members: call.reader().cluster().members() }))
 }
 
-/// Answers about members have no revision in their header.
+/// Returns the header for this service's responses, which have no revision.
 fn header(call: &Authorized) -> Option<ResponseHeader> {
     Some(call.header(0))
 }
 
-/// The log names the caller, but does not authorize it again, as in etcd.
-async fn change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, Status> {
+/// Proposes a change, and returns the new list of members. As in etcd, the apply loop does not authorize the caller again.
+async fn propose_change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, Status> {
     match call.propose(Operation::MemberChange(change)).await?.body {
         ReplyBody::Members(members) => Ok(members),
-        body => Err(unexpected(&body)),
+        body => Err(unexpected_reply(&body)),
     }
 }
 
-fn change_of(action: Action, member: Member) -> MemberChange {
+fn new_change(action: Action, member: Member) -> MemberChange {
     MemberChange { member: Some(member), action: action as i32, ..MemberChange::default() }
 }
 
@@ -75,7 +75,7 @@ pub enum InitialRole {
     Replaces(u64),
 }
 
-/// Adds a member with checked URLs: the member, and all members.
+/// Adds a member, and returns it with the list of all members. The caller must have validated the URLs.
 pub async fn add(
     call: &Authorized,
     peer_urls: Vec<String>,
@@ -89,15 +89,17 @@ pub async fn add(
         ..Member::default()
     };
     let replaces = if let InitialRole::Replaces(voter) = role { voter } else { 0 };
+
     if call.gate().settings.strict_reconfig {
-        Quorum(call).has_source(member.id)?;
+        ReconfigCheck(call).check_intact_member(member.id)?;
         match replaces {
-            0 => Quorum(call).may_add(&member)?,
-            voter => Quorum(call).may_replace(voter)?,
+            0 => ReconfigCheck(call).check_add(&member)?,
+            voter => ReconfigCheck(call).check_replace(voter)?,
         }
     }
+
     let learners_max = call.gate().settings.learners_max;
-    let members = change(
+    let members = propose_change(
         call,
         MemberChange {
             learners_max: if replaces == 0 {
@@ -107,7 +109,7 @@ pub async fn add(
             },
             auto_promote: matches!(role, InitialRole::Candidate | InitialRole::Replaces(_)),
             replaces,
-            ..change_of(Action::Add, member.clone())
+            ..new_change(Action::Add, member.clone())
         },
     )
     .await?;
@@ -119,14 +121,15 @@ pub(super) async fn member_remove(call: &Authorized, request: MemberRemoveReques
     Ok(framed(&MemberRemoveResponse { header: header(call), members }))
 }
 
-/// Removes a member: those who are left.
+/// Removes a member, and returns the remaining members.
 pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
     if call.gate().settings.strict_reconfig {
-        Quorum(call).may_remove(id)?;
+        ReconfigCheck(call).check_remove(id)?;
     }
-    let removal = change(call, change_of(Action::Remove, Member { id, ..Member::default() }));
+    let removal = propose_change(call, new_change(Action::Remove, Member { id, ..Member::default() }));
 
-    // The others may drop this member before it hears that its own removal is committed. They then tell it at its next attempt.
+    // The peers may disconnect this member before it learns that its own removal is committed. They then report the removal at
+    // its next attempt to connect.
     let peers = call.peers().config();
     tokio::select! {
         biased;
@@ -139,7 +142,7 @@ pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
 
 pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {
     let is_known = call.reader().cluster().members().iter().any(|member| member.id == request.id);
-    // etcd takes anything, and ends when it then cannot connect to it.
+    // etcd accepts any URL, and then exits when it cannot connect to it.
     let peer_ur_ls = match checked_urls(&request.peer_ur_ls) {
         Some(urls) => urls,
         None if is_known => return Err(MEMBER_BAD_URLS),
@@ -149,9 +152,9 @@ pub(super) async fn member_update(call: &Authorized, request: MemberUpdateReques
     Ok(framed(&MemberUpdateResponse { header: header(call), members }))
 }
 
-/// Gives a member other URLs, which were checked: all members.
+/// Replaces a member's peer URLs, and returns all members. The caller must have validated the URLs.
 pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Status> {
-    change(call, change_of(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
+    propose_change(call, new_change(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
 }
 
 pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {
@@ -173,12 +176,12 @@ pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequ
 
 async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
     if call.gate().settings.strict_reconfig {
-        Quorum(call).may_promote(id)?;
+        ReconfigCheck(call).check_promote(id)?;
     }
-    change(call, change_of(Action::Promote, Member { id, ..Member::default() })).await
+    propose_change(call, new_change(Action::Promote, Member { id, ..Member::default() })).await
 }
 
-/// Sorted, each once; `None` when there is none, or one that etcd does not take.
+/// Returns the URLs trimmed and sorted, or `None` if the list is empty or has a URL that etcd would refuse.
 pub(super) fn checked_urls(urls: &[String]) -> Option<Vec<String>> {
     let mut checked = Vec::with_capacity(urls.len());
     for url in urls {
@@ -190,25 +193,25 @@ pub(super) fn checked_urls(urls: &[String]) -> Option<Vec<String>> {
     (!checked.is_empty()).then_some(checked)
 }
 
-/// How many of `members` a quorum takes.
+/// Returns the size of a quorum among this many voters.
 fn quorum(members: usize) -> usize {
     members / 2 + 1
 }
 
-/// A member that told its name has been started.
+/// Counts the members that have ever started. A member publishes its name at its first start.
 fn count_started<'a>(members: impl Iterator<Item = &'a Member>) -> usize {
     members.filter(|member| !member.name.is_empty()).count()
 }
 
 /// The checks of `--strict-reconfig-check`.
-struct Quorum<'a>(&'a Authorized);
+struct ReconfigCheck<'a>(&'a Authorized);
 
-impl Quorum<'_> {
+impl ReconfigCheck<'_> {
     fn voters(&self) -> Vec<Member> {
         self.0.reader().cluster().members().into_iter().filter(|member| !member.is_learner).collect()
     }
 
-    /// Voters that this member is connected to for long enough, itself among them.
+    /// Counts this member and the voters to which it has been connected for `HEALTH_INTERVAL`.
     fn count_connected(&self, voters: &[Member]) -> usize {
         let own_id = self.0.member().identity().member_id;
         let is_connected = |id: u64| {
@@ -218,7 +221,7 @@ impl Quorum<'_> {
     }
 
     /// The cluster with the new member, which counts as down, must not lose its quorum.
-    fn may_add(&self, added: &Member) -> Result<(), Status> {
+    fn check_add(&self, added: &Member) -> Result<(), Status> {
         let voters = self.voters();
         let started = count_started(voters.iter());
         let is_first_addition = started == 1 && voters.len() == 1;
@@ -231,8 +234,9 @@ impl Quorum<'_> {
         Ok(())
     }
 
-    /// The number of voters stays, and the new one votes only while it is there: so it is enough that there is a quorum.
-    fn may_replace(&self, id: u64) -> Result<(), Status> {
+    /// A replacement keeps the number of voters, and the new member is promoted only while it is running. So a connected quorum
+    /// is enough.
+    fn check_replace(&self, id: u64) -> Result<(), Status> {
         let voters = self.voters();
         if self.count_connected(&voters) < quorum(voters.len()) {
             return Err(self.too_few_connected("member replace", id, "majority"));
@@ -240,8 +244,8 @@ impl Quorum<'_> {
         Ok(())
     }
 
-    /// A new member needs one with intact data. Otherwise both would wait for a repair from each other.
-    fn has_source(&self, id: u64) -> Result<(), Status> {
+    /// Checks that some member has intact data to send to a new member. Otherwise each would wait for a repair from the other.
+    fn check_intact_member(&self, id: u64) -> Result<(), Status> {
         if self
             .0
             .reader()
@@ -258,7 +262,7 @@ impl Quorum<'_> {
     }
 
     /// The cluster without the member must not lose its quorum.
-    fn may_remove(&self, id: u64) -> Result<(), Status> {
+    fn check_remove(&self, id: u64) -> Result<(), Status> {
         let members = self.0.reader().cluster().members();
         let mut others = members.iter().filter(|member| member.id != id).peekable();
         let may_have_data = count_started(members.iter().filter(|member| member.id == id)) > 0;
@@ -271,15 +275,18 @@ impl Quorum<'_> {
             self.log_refusal("member remove", id, "not enough healthy members", reason);
             return Err(UNHEALTHY);
         }
+
         if members.iter().any(|member| member.id == id && member.is_learner) {
             return Ok(());
         }
+
         let voters = self.voters();
         let others = || voters.iter().filter(|voter| voter.id != id);
         if count_started(others()) < quorum(others().count()) {
             return Err(self.too_few_started("member remove", id));
         }
-        // Whoever is down is no part of the quorum that works.
+
+        // Removing a member that is down does not weaken the active quorum.
         if id != self.0.member().identity().member_id && self.0.peers().active_since(id).is_none() {
             return Ok(());
         }
@@ -289,8 +296,9 @@ impl Quorum<'_> {
         Ok(())
     }
 
-    /// The learner counts as started; whether it is ready only the leader knows.
-    fn may_promote(&self, id: u64) -> Result<(), Status> {
+    /// Checks that a quorum has started, counting the learner as started. Only the leader knows whether the learner has caught
+    /// up.
+    fn check_promote(&self, id: u64) -> Result<(), Status> {
         let voters = self.voters();
         let is_learner = self.0.reader().cluster().members().iter().any(|member| member.id == id && member.is_learner);
         if is_learner && count_started(voters.iter()) + 1 < quorum(voters.len() + 1) {
@@ -325,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_judged_as_in_etcd() {
+    fn urls_are_validated_as_in_etcd() {
         let checked = |urls: &[&str]| checked_urls(&urls.iter().map(|&url| url.to_owned()).collect::<Vec<_>>());
         assert_eq!(checked(&["http://b:2", "http://a:1"]), Some(vec!["http://a:1".into(), "http://b:2".into()]));
         for refused in [&[][..], &[""], &["nonsense"], &["127.0.0.1:1"], &["http://127.0.0.1"], &["http://a:1/path"]] {

@@ -1,7 +1,7 @@
 //! Takes a request message to its handler: decodes it, validates it, authorizes it, and calls the handler.
 
-use super::action::{Action, Arrival};
-use super::errors::{failed, malformed};
+use super::errors::{adapt_decode_error, adapt_error};
+use super::validate::{IncomingRequest, RequestMessage};
 use super::{
     auth, backup, cluster, downgrade, election, health, inspect, kv, lease, lock, maintenance, operator, snapshot,
 };
@@ -16,25 +16,25 @@ use quorate_store::auth::Act;
 use std::sync::Arc;
 
 /// Decodes, validates and authorizes the only message of a call.
-pub(super) async fn decode_and_authorize<M: Action>(
+pub(super) async fn decode_and_authorize<M: RequestMessage>(
     request: &Arc<Request>,
     method: Method,
     bytes: Bytes,
 ) -> Result<(Authorized, M), Status> {
-    let arrival = Arrival { request, method, bytes: bytes.len() };
+    let incoming = IncomingRequest { request, method, bytes: bytes.len() };
     let decoded_bytes = decoded_bytes(method, &bytes, request.gate().txn_levels_max());
-    if let Some(decoded_bytes) = decoded_bytes.map_err(|status| malformed(method, status))? {
-        request.keep(reserve_decoding(&request.origin().connection, decoded_bytes).await?);
+    if let Some(decoded_bytes) = decoded_bytes.map_err(|status| adapt_decode_error(method, status))? {
+        request.hold_memory(reserve_decoding(&request.origin().connection, decoded_bytes).await?);
     }
-    let message: M = decode_checked(bytes).map_err(|status| malformed(method, status))?;
+    let message: M = decode_checked(bytes).map_err(|status| adapt_decode_error(method, status))?;
 
-    let (act, freshness) = message.needs(&arrival).map_err(|status| failed(method, status))?;
+    let (act, freshness) = message.validate(&incoming).map_err(|status| adapt_error(method, status))?;
     request.note_act(act);
-    let call = match request.authorize_at_once(act, freshness) {
+    let call = match request.try_authorize_fast(act, freshness) {
         Some(call) => call,
-        None => request.authorize(act, freshness).await.map_err(|status| failed(method, status))?,
+        None => request.authorize(act, freshness).await.map_err(|status| adapt_error(method, status))?,
     };
-    let waiting = match call.admitted(act) {
+    let waiting = match call.admit_owned(act) {
         Ok(call) => return Ok((call, message)),
         Err(waiting) => waiting,
     };
@@ -42,13 +42,13 @@ pub(super) async fn decode_and_authorize<M: Action>(
 }
 
 /// Decodes, validates and authorizes the only message of a call, and runs the handler of its method.
-pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes) -> Result<Reply, Status> {
+pub(super) async fn handle(request: &Arc<Request>, method: Method, bytes: Bytes) -> Result<Reply, Status> {
     // The handler's parameter type determines the message type that `decode_and_authorize` decodes.
     macro_rules! handle {
         (|$call:ident, $message:ident| $handler:expr) => {{
             let (call, $message) = decode_and_authorize(request, method, bytes.clone()).await?;
             let $call = &call;
-            $handler.map(Reply::from).map_err(|status| failed(method, status))
+            $handler.map(Reply::from).map_err(|status| adapt_error(method, status))
         }};
         (change $operation:path) => {
             handle!(|call, message| auth::change(call, $operation(message)).await)

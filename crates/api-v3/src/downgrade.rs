@@ -31,7 +31,7 @@ pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> R
             reader.cluster().version()
         }
         Ok(DowngradeAction::Cancel) => {
-            // As in etcd: whoever cancels nothing is not told so.
+            // As in etcd, the client gets no error if there is no downgrade to cancel.
             if let Err(refusal) = cancel(call).await {
                 tracing::warn!(error = &*refusal.message, "failed to cancel downgrade");
             }
@@ -43,7 +43,7 @@ pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> R
     Ok(framed(&DowngradeResponse { header, version: major_minor(&version) }))
 }
 
-/// The target, as commands name it.
+/// Checks the target version, and returns it in the form that commands use.
 async fn validate(call: &Authorized, version: &str) -> Result<String, Status> {
     let target = MinorVersion::parse(version).ok_or(WRONG_DOWNGRADE_VERSION)?.to_string();
     if call.reader().cluster().version().is_empty() {

@@ -19,7 +19,7 @@
 //! gRPC proxy, which would forward them to all clients that share a watch. The proxy of release 0.2.0 could even send a
 //! client a notification that is older than the events that the client has already received.
 
-use quorate_api_core::every;
+use quorate_api_core::periodic_timer;
 use std::collections::BTreeSet;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -119,7 +119,9 @@ impl EagerProgress {
         }
 
         let mut is_due = false;
-        while self.checks_left > 0 && self.timer.get_or_insert_with(|| every(CHECK_PERIOD)).poll_tick(cx).is_ready() {
+        while self.checks_left > 0
+            && self.timer.get_or_insert_with(|| periodic_timer(CHECK_PERIOD)).poll_tick(cx).is_ready()
+        {
             self.checks_left -= 1;
             is_due = true;
         }

@@ -1,35 +1,34 @@
-//! gRPC's own health service (`grpc.health.v1.Health`), which load balancers ask.
+//! gRPC's standard health service (`grpc.health.v1.Health`), which load balancers call.
 //!
-//! Its two messages are small enough to be written by hand: a request names a service in field 1, an answer has a status
-//! in field 1. etcd answers for the server as a whole, the service of an empty name.
+//! Its messages are small enough to encode by hand: field 1 of a request is a service name, and field 1 of a response is a
+//! status. As in etcd, only the empty name is known. It stands for the whole server.
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quorate_api_core::{Ending, Reply, Request};
+use quorate_api_core::{AbortSignal, Reply, Request};
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::decode;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{AuthUserGetRequest, StatusRequest};
 use quorate_proto::shape::FLAT;
 
-/// A framed answer: serving.
+/// The framed response with the status SERVING.
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 0x08, 1];
 
-/// A framed answer: all services and their status, which is the server as a whole, serving.
+/// The framed response to List. It has one entry: the whole server is SERVING.
 const LIST: &[u8] = &[0, 0, 0, 0, 8, 0x0a, 6, 0x0a, 0, 0x12, 2, 0x08, 1];
 
-/// A framed answer: this service is not known.
+/// The framed response with the status SERVICE_UNKNOWN.
 const SERVICE_UNKNOWN: &[u8] = &[0, 0, 0, 0, 2, 0x08, 3];
 
-/// Whether the request asks for the server as a whole.
-fn asks_for_all(bytes: Bytes) -> Result<bool, Status> {
-    // A message of one text, like this one.
+fn is_for_whole_server(bytes: Bytes) -> Result<bool, Status> {
+    // `AuthUserGetRequest` has the same wire format: one string in field 1.
     let request: AuthUserGetRequest = decode(bytes, &FLAT, 1)?;
     Ok(request.name.is_empty())
 }
 
 pub(super) fn check(bytes: Bytes) -> Result<Bytes, Status> {
-    if asks_for_all(bytes)? {
+    if is_for_whole_server(bytes)? {
         Ok(Bytes::from_static(SERVING))
     } else {
         Err(Status::new(Code::NotFound, "unknown service"))
@@ -37,17 +36,17 @@ pub(super) fn check(bytes: Bytes) -> Result<Bytes, Status> {
 }
 
 pub(super) fn list(bytes: Bytes) -> Result<Bytes, Status> {
-    // An empty message: whatever fields it has are nobody's.
+    // The request has no fields, so any empty message type can validate it.
     let StatusRequest {} = decode(bytes, &FLAT, 1)?;
     Ok(Bytes::from_static(LIST))
 }
 
-/// Tells the status once, and nothing more, since it does not change while the server serves.
+/// Sends the status once and keeps the stream open. The status does not change while the server runs.
 pub(super) fn watch(request: &Request, bytes: Bytes) -> Result<Reply, Status> {
-    let status = if asks_for_all(bytes)? { SERVING } else { SERVICE_UNKNOWN };
+    let status = if is_for_whole_server(bytes)? { SERVING } else { SERVICE_UNKNOWN };
     let first = Chunk { bytes: Bytes::from_static(status), messages: 1 };
     let stream = futures::stream::once(std::future::ready(Ok(first))).chain(futures::stream::pending());
-    Ok(Ending::new(request).limit(stream.boxed()))
+    Ok(AbortSignal::new(request).wrap(stream.boxed()))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub(super) async fn history(call: &Authorized, request: HistoryRequest) -> Resul
             read => break read,
         }
     };
-    let mut response = call.confirmed(Act::Inspect { key: &request.key, range_end: b"" }, read)?;
+    let mut response = call.reauthorize_read(Act::Inspect { key: &request.key, range_end: b"" }, read)?;
 
     // The right to read a key does not include the addresses of other clients.
     if call.check(Act::AuthChange).is_err() {
@@ -37,9 +37,10 @@ pub(super) async fn browse(call: &Authorized, request: BrowseRequest) -> Result<
         return Err(Status::new(Code::InvalidArgument, "quorate: the text to search for is too long"));
     }
 
-    let (reader, asked) = (call.reader().clone(), request.clone());
-    let read = call.read_on_blocking_thread(false, move || reader.browse(&asked)).await;
-    let response = call.confirmed(Act::Inspect { key: &request.key, range_end: &request.range_end }, Ok(read))?;
+    let (reader, browse) = (call.reader().clone(), request.clone());
+    let read = call.read_on_blocking_thread(false, move || reader.browse(&browse)).await;
+    let response =
+        call.reauthorize_read(Act::Inspect { key: &request.key, range_end: &request.range_end }, Ok(read))?;
     call.request().note_keys_touched(response.entries.len() as u64);
     Ok(framed(&BrowseResponse { header: Some(call.gate().newest_header()), ..response }))
 }

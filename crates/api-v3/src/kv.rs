@@ -4,9 +4,9 @@
 //! expensive work, a handler waits until the scheduler picks its connection (`turns::next`). Afterwards it tells the
 //! scheduler how much work it did (`turns::made`).
 
-use crate::checks::writes_nothing;
+use crate::checks::is_read_only_txn;
 use crate::header::header_only;
-use crate::range::{answer, answer_fields, answer_in_messages};
+use crate::range::{range_reply, range_stream_reply, write_reply};
 use bytes::Bytes;
 use quorate_api_core::RepairWait;
 use quorate_api_core::{Authorized, Reply, log_if_slow_range};
@@ -28,26 +28,26 @@ use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, Tx
 use std::time::Duration;
 use std::time::Instant;
 
-/// How often a transaction that waits for the end of a recovery's pause looks again.
-const PAUSE_LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read. A more expensive one is
+/// The interval at which a waiting transaction checks whether the pause of locks after a recovery has ended.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum estimated cost of a transaction that `try_txn_as_read` tries to serve as a read. A more expensive one is
 /// proposed without that attempt. The unit is the store's "work" (see its `apply::cost`).
-const TRIED_WORK_MAX: u64 = 1 << 20;
+const TXN_AS_READ_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
-const READINGS_MAX: usize = 8;
+const READ_ATTEMPTS_MAX: usize = 8;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
-    match answer_range(call, request).await {
+    match try_range(call, request).await {
         // Boxing this rare path keeps the future of an ordinary range small.
         Err(status) if status.code == Code::DataLoss => Box::pin(range_when_repaired(call, request)).await,
         outcome => outcome,
     }
 }
 
-async fn answer_range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
-    let reply = call.confirmed(Act::Range(request), read(call, request).await)?;
-    answer(&call.header_of_read(reply.revision), reply, call.connection())
+async fn try_range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
+    let reply = call.reauthorize_read(Act::Range(request), read(call, request).await)?;
+    range_reply(&call.header_of_read(reply.revision), reply, call.connection())
 }
 
 /// Retries a range request that failed because a stored record has a wrong checksum. Keeps retrying while the member
@@ -55,7 +55,7 @@ async fn answer_range(call: &Authorized, request: &RangeRequest) -> Result<Reply
 async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
     let mut repair = RepairWait::default();
     loop {
-        match answer_range(call, request).await {
+        match try_range(call, request).await {
             Err(status)
                 if status.code == Code::DataLoss && repair.should_retry(call.reader().repair().awaits_repair()) =>
             {
@@ -67,8 +67,8 @@ async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Resul
 }
 
 pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Result<Reply, Status> {
-    let reply = call.confirmed(Act::Range(&request), read(call, &request).await)?;
-    Ok(answer_in_messages(call.header_of_read(reply.revision), reply, call.connection()))
+    let reply = call.reauthorize_read(Act::Range(&request), read(call, &request).await)?;
+    Ok(range_stream_reply(call.header_of_read(reply.revision), reply, call.connection()))
 }
 
 /// Reads a key or a range of keys.
@@ -84,13 +84,13 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
     // keeps the future of every other call small.
     let rest = match call.reader().begin_range(request)? {
         Ranged::Done(reply) if reply.items.encoded_bytes() < LARGE_BYTES => return Ok(reply),
-        ranged => Box::pin(finish_key(call, ranged)),
+        ranged => Box::pin(finish_large_key(call, ranged)),
     };
     rest.await
 }
 
 /// Finishes the read of one key that has a large value.
-async fn finish_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Error> {
+async fn finish_large_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Error> {
     let reply = match ranged {
         Ranged::Done(reply) => reply,
         Ranged::Long(long) => read_long(call, long).await?.ok_or(Error::Compacted)?,
@@ -133,26 +133,26 @@ pub(super) async fn put(call: &Authorized, request: PutRequest) -> Result<Reply,
     let applied = call.propose(Operation::Put(request)).await?;
     let header = call.header(applied.revision);
     match applied.body {
-        ReplyBody::Put(answered) if answered.previous.is_none() => Ok(Reply::Message(header_only(&header))),
-        ReplyBody::Put(answered) => Box::pin(answer_fields(&header, answered.into_fields(), call.connection())).await,
-        body => Err(unexpected(&body)),
+        ReplyBody::Put(result) if result.previous.is_none() => Ok(Reply::Message(header_only(&header))),
+        ReplyBody::Put(result) => Box::pin(write_reply(&header, result.into_fields(), call.connection())).await,
+        body => Err(unexpected_reply(&body)),
     }
 }
 
 pub(super) async fn delete_range(call: &Authorized, request: DeleteRangeRequest) -> Result<Reply, Status> {
     let applied = call.propose(Operation::DeleteRange(request)).await?;
     match applied.body {
-        ReplyBody::DeleteRange(answered) => {
-            call.request().note_deleted(answered.deleted);
-            answer_fields(&call.header(applied.revision), answered.into_fields(), call.connection()).await
+        ReplyBody::DeleteRange(result) => {
+            call.request().note_deleted(result.deleted);
+            write_reply(&call.header(applied.revision), result.into_fields(), call.connection()).await
         }
-        body => Err(unexpected(&body)),
+        body => Err(unexpected_reply(&body)),
     }
 }
 
 pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply, Status> {
-    let is_read = writes_nothing(&request);
-    let answered = if is_read {
+    let is_read = is_read_only_txn(&request);
+    let result = if is_read {
         let mut repair = RepairWait::default();
         let read = loop {
             match read_txn(call, |reader| Some(reader.begin_txn(&request))).await {
@@ -161,30 +161,31 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
             }
             repair.wait().await;
         };
-        call.confirmed(Act::Txn(&request), read)?.expect("it was begun")
+        call.reauthorize_read(Act::Txn(&request), read)?.expect("it was begun")
     } else {
-        // A recipe that finds its key already there takes the lock without a put. A recovery may have brought that key back.
+        // A client's lock recipe takes the lock without a put if its key already exists. A recovery may have restored that key,
+        // so refuse the transaction if its lease is frozen.
         if any_lease(&request, &|id| call.reader().leases().is_frozen(id)) {
             return Err(Error::LeaseNotFound.into());
         }
 
         let operation = Operation::Txn(request);
-        match txn_left_to_read(call, &operation).await? {
-            Some(answered) => answered,
+        match try_txn_as_read(call, &operation).await? {
+            Some(result) => result,
             None => write_txn(call, operation).await?,
         }
     };
 
-    call.request().note_txn(&answered);
-    let header = if is_read { call.header_of_read(answered.revision) } else { call.header(answered.revision) };
-    answer_fields(&header, answered.into_fields(), call.connection()).await
+    call.request().note_txn(&result);
+    let header = if is_read { call.header_of_read(result.revision) } else { call.header(result.revision) };
+    write_reply(&header, result.into_fields(), call.connection()).await
 }
 
-/// Returns whether a put in any branch names a lease for which `is_meant` holds.
-fn any_lease(txn: &TxnRequest, is_meant: &dyn Fn(i64) -> bool) -> bool {
+/// Returns whether a put in any branch names a lease for which `predicate` holds.
+fn any_lease(txn: &TxnRequest, predicate: &dyn Fn(i64) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
-        Some(request_op::Request::RequestPut(put)) => put.lease != 0 && is_meant(put.lease),
-        Some(request_op::Request::RequestTxn(nested)) => any_lease(nested, is_meant),
+        Some(request_op::Request::RequestPut(put)) => put.lease != 0 && predicate(put.lease),
+        Some(request_op::Request::RequestTxn(nested)) => any_lease(nested, predicate),
         _ => false,
     })
 }
@@ -198,7 +199,7 @@ fn any_lease(txn: &TxnRequest, is_meant: &dyn Fn(i64) -> bool) -> bool {
 ///
 /// Returns `None` if the caller must propose the transaction. A failed read of the store also gives `None`: the client
 /// sent a write, so it should not get a read error.
-async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
+async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
     // Do not try to serve an expensive transaction as a read, because that work is wasted if the transaction turns out
     // to write. The cost depends on the stored data, which may grow while this call waits for the read barrier. So
@@ -207,8 +208,8 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
         if !needs_allowance(operation) {
             return true;
         }
-        let cost = call.cost(operation, TRIED_WORK_MAX);
-        turns::made(cost.map_or(TRIED_WORK_MAX, |cost| cost.work));
+        let cost = call.cost(operation, TXN_AS_READ_WORK_MAX);
+        turns::made(cost.map_or(TXN_AS_READ_WORK_MAX, |cost| cost.work));
         cost.is_some()
     };
     if needs_allowance(operation) {
@@ -240,7 +241,7 @@ async fn read_txn<'a>(
     begin: impl Fn(&StoreReader) -> Option<TxnReading<'a>> + Send + Sync,
 ) -> Result<Option<TxnAnswer>, Error> {
     let (reader, connection) = (call.reader(), call.connection());
-    for _ in 0..READINGS_MAX {
+    for _ in 0..READ_ATTEMPTS_MAX {
         turns::next(connection).await;
         let Some(mut reading) = begin(reader) else { return Ok(None) };
         loop {
@@ -254,7 +255,7 @@ async fn read_txn<'a>(
 
             let _held = connection.waits(reading.held_bytes());
             match turn {
-                Turn::Done(answered) => return Ok(Some(answered)),
+                Turn::Done(result) => return Ok(Some(result)),
                 Turn::Overtaken => break,
                 Turn::Needs(long) => match read_long(call, long).await? {
                     Some(reply) => {
@@ -273,14 +274,15 @@ async fn read_txn<'a>(
 
 /// Proposes a valid transaction, and returns its result once it is applied.
 pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnAnswer, Status> {
-    // Lock recipes give up at an error, but expect to wait. The store refuses a transaction that slips past this.
+    // Wait while locks are paused, because clients' lock recipes expect to wait but give up on an error. If the pause begins
+    // after this check, the store refuses the transaction.
     while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().leases().are_locks_paused())) {
-        beat::next(PAUSE_LOOK_INTERVAL).await;
+        beat::next(PAUSE_POLL_INTERVAL).await;
     }
 
     match call.propose(txn).await?.body {
-        ReplyBody::Txn(answered) => Ok(*answered),
-        body => Err(unexpected(&body)),
+        ReplyBody::Txn(result) => Ok(*result),
+        body => Err(unexpected_reply(&body)),
     }
 }
 
@@ -289,15 +291,15 @@ pub(super) async fn compact(call: &Authorized, request: CompactionRequest) -> Re
     if request.physical {
         call.member().wait_compacted(request.revision).await?;
     }
-    Ok(done(call, &applied))
+    Ok(header_only_reply(call, &applied))
 }
 
 /// Builds the response for a command that returns nothing but a header.
-pub(super) fn done(call: &Authorized, applied: &Applied) -> Bytes {
+pub(super) fn header_only_reply(call: &Authorized, applied: &Applied) -> Bytes {
     header_only(&call.header(applied.revision))
 }
 
 /// Returns the error for a result of the store that does not match the command. Such a result is a bug in Quorate.
-pub(super) fn unexpected(body: &ReplyBody) -> Status {
+pub(super) fn unexpected_reply(body: &ReplyBody) -> Status {
     Status::new(Code::Internal, format!("quorate: the store gave an answer of another kind: {body:?}"))
 }

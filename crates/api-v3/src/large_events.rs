@@ -1,7 +1,7 @@
-//! Sends large batches of watch events piece by piece, as the client reads them.
+//! Sends large batches of watch events chunk by chunk, as the client reads them.
 
-use crate::range::{PIECE_BYTES, sendable};
-use crate::stalled_reply::guarded;
+use crate::range::{CHUNK_BYTES, check_reply_size};
+use crate::stalled_reply::with_watchdog;
 use crate::watch_response::{Fields, begin_response};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
@@ -39,13 +39,13 @@ pub(super) fn responses(request: Arc<Request>, mut batches: VecDeque<Batch>) -> 
 
         // A client that has stalled may be the last one to hold the events, so it is charged anew.
         let held = Mutex::new(connection.waits(bytes));
-        let is_costly = move || {
+        let pins_deleted_files = move || {
             *held.lock() = None;
             *held.lock() = connection.waits(holdings.iter().map(Holding::bytes).sum());
             holdings.iter().any(|holding| holding.files.pins_deleted_files())
         };
-        let pieces = stream::try_unfold(Sending { request, batches, missing_bytes: 0 }, Sending::next_piece);
-        guarded(pieces.boxed(), is_costly)
+        let chunks = stream::try_unfold(Sending { request, batches, missing_bytes: 0 }, Sending::next_chunk);
+        with_watchdog(chunks.boxed(), pins_deleted_files)
     };
     measured.flatten_stream().boxed()
 }
@@ -58,7 +58,7 @@ struct Sending {
 }
 
 impl Sending {
-    async fn next_piece(mut self) -> Result<Option<(Chunk, Self)>, Status> {
+    async fn next_chunk(mut self) -> Result<Option<(Chunk, Self)>, Status> {
         turns::next(self.request.connection()).await;
         let mut out = Vec::new();
         if self.missing_bytes == 0 && !self.begin_message(&mut out)? {
@@ -66,8 +66,8 @@ impl Sending {
         }
 
         let (events, mut repair) = (&mut self.batches[0].events, RepairWait::default());
-        out.reserve_exact(self.missing_bytes.min(PIECE_BYTES));
-        while self.missing_bytes > 0 && out.len() < PIECE_BYTES {
+        out.reserve_exact(self.missing_bytes.min(CHUNK_BYTES));
+        while self.missing_bytes > 0 && out.len() < CHUNK_BYTES {
             let before = out.len();
             match events.put_next(&mut out) {
                 Err(_) if repair.should_retry(events.awaits_repair()) => repair.wait().await,
@@ -76,7 +76,7 @@ impl Sending {
             self.missing_bytes -= out.len() - before;
         }
 
-        // The budget counts the length of a piece, so it must have no spare capacity.
+        // The budget counts the length of a chunk, so it must have no spare capacity.
         let chunk = Chunk { bytes: Bytes::from(out.into_boxed_slice()), messages: u64::from(self.missing_bytes == 0) };
         Ok(Some((chunk, self)))
     }
@@ -94,7 +94,7 @@ impl Sending {
             };
 
             let fields = Fields { fragment: portion.is_fragment, ..fields };
-            begin_response(out, &fields, sendable((fields.bytes() + portion.bytes) as u64)?);
+            begin_response(out, &fields, check_reply_size((fields.bytes() + portion.bytes) as u64)?);
             self.missing_bytes = portion.bytes;
             gate.metrics.counts.events_sent.add(portion.events as u64);
             self.request.count(&Counts { work: portion.events as u64, ..Counts::default() });

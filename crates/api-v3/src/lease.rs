@@ -1,13 +1,13 @@
 //! The handlers of the lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
 use crate::errors::decode_streamed;
-use crate::kv::{done, unexpected};
+use crate::kv::{header_only_reply, unexpected_reply};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use futures::{Stream, StreamExt};
 use http_body::Body;
-use quorate_api_core::{Authorized, Ending, Freshness, Reply, Request};
+use quorate_api_core::{AbortSignal, Authorized, Freshness, Reply, Request};
 use quorate_member::CallError;
 use quorate_member::Urgency;
 use quorate_net::grpc::body::Chunk;
@@ -35,7 +35,7 @@ use std::task::{Context, Poll};
 
 /// Maximum number of random ids that one grant tries. A few tries are enough, because the chance that a random id is
 /// already in use is only (number of leases) / 2^63.
-const DRAWS_MAX: usize = 4;
+const ID_ATTEMPTS_MAX: usize = 4;
 
 /// Maximum number of renewals that one stream has in flight.
 const RENEWALS_MAX: usize = 256;
@@ -55,14 +55,14 @@ pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Resu
 /// Grants a lease. If the requested id is 0, the member chooses a random id.
 pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     let ttl = request.ttl.max(call.member().limits().lease_ttl_s_min);
-    let mut draws = 0;
+    let mut attempts = 0;
     loop {
-        let drawn = request.id == 0;
-        let id = if drawn { call.member().new_lease_id() } else { request.id };
-        draws += 1;
+        let is_random_id = request.id == 0;
+        let id = if is_random_id { call.member().new_lease_id() } else { request.id };
+        attempts += 1;
 
         match call.propose(Operation::LeaseGrant(LeaseGrantRequest { ttl, id })).await {
-            Err(CallError::Store(Error::LeaseExists)) if drawn && draws < DRAWS_MAX => {}
+            Err(CallError::Store(Error::LeaseExists)) if is_random_id && attempts < ID_ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
             Ok(applied) => {
                 let header = Some(call.header(applied.revision));
@@ -71,7 +71,7 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
                         call.request().note_grant(id);
                         Ok(LeaseGrantResponse { header, id, ttl: ttl_s, error: String::new() })
                     }
-                    body => Err(unexpected(&body)),
+                    body => Err(unexpected_reply(&body)),
                 };
             }
         }
@@ -79,7 +79,8 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
 }
 
 pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
-    // Any user may revoke a lease without keys, but this one guards the locks of all. It needs root, as a compaction does.
+    // Any user may revoke a lease without keys. But revoking this one ends the pause of all locks, so it needs the role root, as
+    // a compaction does.
     if request.id == PAUSE_LEASE && call.reader().leases().are_locks_paused() {
         call.check(Act::Compact)?;
     }
@@ -87,7 +88,7 @@ pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Re
     let keys = call.reader().leases().key_count(request.id);
     let applied = call.propose(Operation::LeaseRevoke(request)).await?;
     call.request().note_keys_touched(keys as u64);
-    Ok(done(call, &applied))
+    Ok(header_only_reply(call, &applied))
 }
 
 /// Renews the lease that each message names, until the client closes its stream. The responses have the order of the
@@ -96,9 +97,9 @@ pub(super) fn keep_alive<B>(request: Arc<Request>, reader: MessageReader<B>) -> 
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    let ending = Ending::new(&request);
-    let renewals = Renewals { request, reader, under_way: FuturesOrdered::new(), urgency: Urgency::Awaited, end: None };
-    ending.limit(Box::pin(renewals))
+    let abort_signal = AbortSignal::new(&request);
+    let renewals = Renewals { request, reader, in_flight: FuturesOrdered::new(), urgency: Urgency::Awaited, end: None };
+    abort_signal.wrap(Box::pin(renewals))
 }
 
 /// The renewals of one LeaseKeepAlive call.
@@ -108,7 +109,7 @@ where
 struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
-    under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
     /// The urgency of the next renewal:
     /// - The stream's first renewal is `Awaited`, so the member processes it at once. It may be a one-off renewal for
     ///   which the application waits.
@@ -121,13 +122,13 @@ struct Renewals<B> {
 
 impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
     /// Reads the client's requests and starts their renewals, up to the limits of this stream and of the member.
-    fn take_requests(&mut self, cx: &mut Context<'_>) {
-        while self.end.is_none() && self.under_way.len() < RENEWALS_MAX {
+    fn read_requests(&mut self, cx: &mut Context<'_>) {
+        while self.end.is_none() && self.in_flight.len() < RENEWALS_MAX {
             let gate = self.request.gate();
             // The semaphore `gate.renewals` limits the renewals in flight on all streams together. A stream with no
             // renewal in flight needs no permit, so it makes progress even if other streams hold all permits.
             let Ok(permit) =
-                (!self.under_way.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
+                (!self.in_flight.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
             else {
                 return;
             };
@@ -140,7 +141,7 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
                     self.request.count_received(Method::LeaseKeepAlive, &bytes);
                     let request = self.request.clone();
                     let urgency = std::mem::replace(&mut self.urgency, Urgency::Background);
-                    self.under_way.push_back(Box::pin(async move {
+                    self.in_flight.push_back(Box::pin(async move {
                         let _permit = permit;
                         renew(&request, bytes, urgency).await
                     }));
@@ -160,27 +161,27 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let renewals = self.get_mut();
-        renewals.take_requests(cx);
+        renewals.read_requests(cx);
 
-        let mut answers: Vec<Bytes> = Vec::new();
-        while let Poll::Ready(Some(answer)) = renewals.under_way.poll_next_unpin(cx) {
-            match answer {
-                Ok(answer) => answers.push(answer),
+        let mut responses: Vec<Bytes> = Vec::new();
+        while let Poll::Ready(Some(response)) = renewals.in_flight.poll_next_unpin(cx) {
+            match response {
+                Ok(response) => responses.push(response),
                 Err(status) => {
-                    renewals.under_way.clear();
+                    renewals.in_flight.clear();
                     renewals.end = Some(Err(status));
                 }
             }
         }
-        if !answers.is_empty() {
-            let messages = answers.len() as u64;
-            let bytes = if messages == 1 { answers.remove(0) } else { answers.concat().into() };
+        if !responses.is_empty() {
+            let messages = responses.len() as u64;
+            let bytes = if messages == 1 { responses.remove(0) } else { responses.concat().into() };
             return Poll::Ready(Some(Ok(Chunk { bytes, messages })));
         }
 
         // Even after the client has closed its side, end the stream only when all renewals in flight are answered.
         match &mut renewals.end {
-            Some(end) if renewals.under_way.is_empty() => {
+            Some(end) if renewals.in_flight.is_empty() => {
                 let end = std::mem::replace(end, Ok(()));
                 Poll::Ready(end.err().map(Err))
             }
@@ -221,7 +222,7 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
 async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status> {
     match call.propose(Operation::LeaseRenew(LeaseRenew { id })).await.map(|applied| applied.body) {
         Ok(ReplyBody::Lease { ttl_s, .. }) => Ok(Some(ttl_s)),
-        Ok(body) => Err(unexpected(&body)),
+        Ok(body) => Err(unexpected_reply(&body)),
         Err(CallError::Store(Error::LeaseNotFound)) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -261,7 +262,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
 pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<Bytes, Status> {
     turns::next(call.connection()).await;
     let (revision, mut leases) =
-        call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
+        call.reauthorize_read(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
     turns::made((LISTING_WORK * leases.len()) as u64);
 
     // etcd sorts leases by their expiry time. Here only the leader knows the exact expiry times, and any member may

@@ -1,10 +1,9 @@
 //! The services of the v3 API.
 //!
-//! [`call()`] passes each call through the request layer. `action` validates the request and names the permission that
+//! [`call()`] passes each call through the request layer. `validate` validates the request and names the permission that
 //! it needs, and `dispatch` chooses the handler. So a handler always receives a valid request and an
 //! [`Authorized`](quorate_api_core::Authorized).
 
-mod action;
 mod auth;
 mod backup;
 mod call;
@@ -26,13 +25,14 @@ mod kv;
 mod large_events;
 mod lease;
 mod lock;
+mod lock_queue;
 pub mod maintenance;
 mod operator;
 mod promotion;
-mod queue;
 mod range;
 mod snapshot;
 mod stalled_reply;
+mod validate;
 mod watch;
 mod watch_response;
 

@@ -1,8 +1,8 @@
-//! The lock service: a lock is the oldest key of a queue.
+//! The lock service. The oldest key in a lock's queue holds the lock.
 
 use crate::header::header_only;
-use crate::kv::unexpected;
-use crate::queue::{CallPlace, session, take_place};
+use crate::kv::unexpected_reply;
+use crate::lock_queue::{Waiter, enqueue, lease_or_grant};
 use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_net::grpc::request::framed;
@@ -14,23 +14,25 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::kv::lock_queue::{Place, Queue, found, range, revision};
 
 pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
-    let lease = session(call, request.lease).await?;
+    let lease = lease_or_grant(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
-    let mut taking = Place::take(&key, Bytes::new(), lease);
-    // Who finds no older key there need not look again.
-    for operations in [&mut taking.success, &mut taking.failure] {
+    let mut txn = Place::take(&key, Bytes::new(), lease);
+    // Read the oldest key in the same transaction, so that an uncontended lock needs no further read.
+    for operations in [&mut txn.success, &mut txn.failure] {
         operations.push(range(queue.oldest()));
     }
-    let response = take_place(call, &queue, &key, taking).await?;
+
+    let response = enqueue(call, &queue, &key, txn).await?;
     let (place, _) = Place::taken(key.clone(), &response);
     let granted = |revision: i64| framed(&LockResponse { header: Some(call.header(revision)), key });
     if found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {
         return Ok(granted(revision(response.header.as_ref())));
     }
+
     drop(response);
-    let turn = CallPlace::new(call, &queue, place).wait().await?;
-    turn.map(granted).ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))
+    let acquired = Waiter::new(call, &queue, place).wait().await?;
+    acquired.map(granted).ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))
 }
 
 pub(super) async fn unlock(call: &Authorized, request: UnlockRequest) -> Result<Bytes, Status> {
@@ -41,6 +43,6 @@ pub(super) async fn unlock(call: &Authorized, request: UnlockRequest) -> Result<
             call.request().note_deleted(answer.deleted);
             Ok(header_only(&call.header(applied.revision)))
         }
-        body => Err(unexpected(&body)),
+        body => Err(unexpected_reply(&body)),
     }
 }

@@ -1,9 +1,9 @@
 //! The maintenance service.
 
 use crate::header::header_only;
-use crate::kv::unexpected;
+use crate::kv::unexpected_reply;
 use bytes::Bytes;
-use quorate_api_core::{Authorized, Obstacle};
+use quorate_api_core::{Authorized, WriteBlocker};
 use quorate_go_compat::duration_text;
 use quorate_member::Defragmented;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
@@ -26,13 +26,14 @@ use quorate_store::reader::upkeep::shown;
 use quorate_telemetry::metrics::Histogram;
 use std::time::{Duration, Instant};
 
-/// What an empty store reports: etcdctl divides by the size, and a zero is no field at all in JSON.
+/// The size that an empty store reports. etcdctl divides by the size, and JSON would omit a zero.
 const DATABASE_BYTES_MIN: u64 = 4096;
 
-/// What a change of leader may take beside two election timeouts.
-const TRANSFER_ALLOWANCE: Duration = Duration::from_secs(5);
+/// The time that a leader transfer may take in addition to two election timeouts.
+const TRANSFER_EXTRA_TIMEOUT: Duration = Duration::from_secs(5);
 
-const NO_ROOM_TO_DEFRAGMENT: &str = "no space left on device to rewrite the remaining files; free 32 MiB and try again";
+const NO_SPACE_TO_DEFRAGMENT: &str =
+    "no space left on device to rewrite the remaining files; free 32 MiB and try again";
 
 pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<Bytes, Status> {
     let Ok(action) = AlarmAction::try_from(request.action) else {
@@ -41,7 +42,8 @@ pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<By
     let Ok(kind) = AlarmType::try_from(request.alarm) else {
         return Err(Status::new(Code::InvalidArgument, format!("etcdserver: unknown alarm type {}", request.alarm)));
     };
-    let answer = |revision: i64, alarms: Vec<AlarmMember>| {
+
+    let response = |revision: i64, alarms: Vec<AlarmMember>| {
         framed(&AlarmResponse { header: Some(call.header(revision)), alarms })
     };
     let reader = call.reader();
@@ -52,30 +54,30 @@ pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<By
             call.member().write_barrier().await?;
             let alarms = reader.health().alarms().into_iter();
             let wanted = |alarm: &AlarmMember| kind == AlarmType::None || alarm.alarm == kind as i32;
-            Ok(answer(reader.revision(), alarms.filter(wanted).collect()))
+            Ok(response(reader.revision(), alarms.filter(wanted).collect()))
         }
         AlarmAction::Activate | AlarmAction::Deactivate if kind == AlarmType::None => {
             Ok(header_only(&call.header(reader.revision())))
         }
         AlarmAction::Activate | AlarmAction::Deactivate => {
             let mut applied = call.propose(Operation::Alarm(request)).await?;
-            // What clients know as NOSPACE may stand in the log as either of two.
-            let shortage = AlarmRequest { alarm: SHORTAGE, ..request };
+            // Clients see both etcd's NOSPACE and Quorate's own quota alarm as NOSPACE, so deactivate both.
+            let quota_alarm = AlarmRequest { alarm: SHORTAGE, ..request };
             if action == AlarmAction::Deactivate && kind == AlarmType::Nospace && reader.space().is_short() {
-                let further = call.propose(Operation::Alarm(shortage)).await?;
+                let further = call.propose(Operation::Alarm(quota_alarm)).await?;
                 if let (ReplyBody::Alarms(alarms), ReplyBody::Alarms(more)) = (&mut applied.body, further.body) {
                     alarms.extend(more);
                 }
             }
             match applied.body {
-                ReplyBody::Alarms(alarms) => Ok(answer(applied.revision, shown(alarms))),
-                body => Err(unexpected(&body)),
+                ReplyBody::Alarms(alarms) => Ok(response(applied.revision, shown(alarms))),
+                body => Err(unexpected_reply(&body)),
             }
         }
     }
 }
 
-/// The store's size, or the part of it in use, as users are shown it.
+/// Returns the value that users see for the store's size, or for its size in use.
 pub fn shown_size(bytes: u64) -> u64 {
     bytes.max(DATABASE_BYTES_MIN)
 }
@@ -85,7 +87,7 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
     let RevisionQuestion { unix_s, release, revision } = question;
     let reader = call.reader();
     if unix_s != 0 {
-        // A member that lags would take its last revision for that of the time.
+        // Without the barrier, a lagging member would return its own last revision for a later time.
         call.member().read_barrier().await?;
         let mut answer = RevisionAnswer::default();
         match reader.times().revision_at(unix_s) {
@@ -95,30 +97,33 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         }
         return Ok(framed(&answer));
     }
+
     if revision != 0 {
         return Ok(framed(&RevisionAnswer {
             unix_s: reader.times().time_of(revision).unwrap_or(0),
             ..RevisionAnswer::default()
         }));
     }
+
     if release {
         let release = version::QUORATE.to_owned();
         let peers = call.peers().config();
         let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
         return Ok(framed(&RevisionAnswer { release, warnings, ..RevisionAnswer::default() }));
     }
+
     let stats = reader.stats();
-    // Before the commit index, which must not lie behind it.
+    // Read the applied index before the commit index, so that it never exceeds the commit index in the response.
     let applied_index = reader.applied_index();
     let node = call.member().status();
     let downgrade_target = reader.cluster().downgrade_target();
-    let text = |obstacle| match obstacle {
-        Obstacle::NoLeader => NO_LEADER.message.into_owned(),
-        Obstacle::Stall => "quorate: this member's disk or store hangs".to_owned(),
-        Obstacle::Alarm(alarm) => alarm_text(&alarm),
-        Obstacle::Refusal(status) => status.message.into_owned(),
+    let text = |blocker| match blocker {
+        WriteBlocker::NoLeader => NO_LEADER.message.into_owned(),
+        WriteBlocker::Stall => "quorate: this member's disk or store hangs".to_owned(),
+        WriteBlocker::Alarm(alarm) => alarm_text(&alarm),
+        WriteBlocker::Refusal(status) => status.message.into_owned(),
     };
-    let errors = call.gate().obstacles().into_iter().map(text).collect();
+    let errors = call.gate().write_blockers().into_iter().map(text).collect();
     Ok(framed(&StatusResponse {
         header: Some(call.header(stats.revision)),
         version: version::reported().to_owned(),
@@ -155,7 +160,7 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
     }
     match call.member().defragment().await? {
         Defragmented::Wholly => {}
-        Defragmented::AsFarAsItFits => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
+        Defragmented::AsFarAsItFits => return Err(Status::new(Code::ResourceExhausted, NO_SPACE_TO_DEFRAGMENT)),
         Defragmented::ExceptForDamage => return Err(quorate_store::error::Error::Corrupt.into()),
     }
 
@@ -166,7 +171,7 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
     Ok(framed(&DefragmentResponse::default()))
 }
 
-/// Hashes the history aside, since it reads all of it.
+/// Hashes the history on a blocking thread, because this reads all of it.
 async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
     let reader = call.reader().clone();
     let started = Instant::now();
@@ -181,7 +186,7 @@ pub(super) async fn hash(call: &Authorized, _: HashRequest) -> Result<Bytes, Sta
 }
 
 pub(super) async fn hash_kv(call: &Authorized, request: HashKvRequest) -> Result<Bytes, Status> {
-    // What a compaction hashes answers for its revision, so one that is under way is waited for.
+    // A compaction computes the hash for its own revision, so wait for a compaction that is still running.
     if request.revision <= call.reader().compact_revision() {
         call.member().wait_compacted(request.revision).await?;
     }
@@ -204,12 +209,13 @@ pub(super) async fn move_leader(call: &Authorized, request: MoveLeaderRequest) -
     if !members.iter().any(|member| member.id == target && !member.is_learner) {
         return Err(BAD_TRANSFEREE);
     }
+
     if target != own_id {
         let mut changes = call.member().subscribe_status();
         call.member().transfer_leader(target);
-        let timeout = 2 * call.gate().settings.election_timeout + TRANSFER_ALLOWANCE;
-        let led = tokio::time::timeout(timeout, changes.wait_for(|status| status.leader == target)).await;
-        if !matches!(led, Ok(Ok(_))) {
+        let timeout = 2 * call.gate().settings.election_timeout + TRANSFER_EXTRA_TIMEOUT;
+        let transferred = tokio::time::timeout(timeout, changes.wait_for(|status| status.leader == target)).await;
+        if !matches!(transferred, Ok(Ok(_))) {
             return Err(Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long"));
         }
     }

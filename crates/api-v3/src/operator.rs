@@ -1,6 +1,6 @@
 //! The handlers of Activity, Kill and Limit, with which an operator finds a client and stops it.
 
-use crate::kv::unexpected;
+use crate::kv::unexpected_reply;
 use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_api_core::activity::Client;
@@ -59,8 +59,8 @@ pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
     framed(&response)
 }
 
-/// Closes the connections that the request names, except for the caller's own. A user does not name a connection that it
-/// shares with others, such as a proxy's.
+/// Closes the connections that the request selects, except for the caller's own. Selecting a user does not close connections that
+/// the user shares with others, such as a proxy's.
 pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, Status> {
     if [request.id != 0, !request.user.is_empty(), !request.address.is_empty()].iter().filter(|&&is_set| is_set).count()
         != 1
@@ -68,7 +68,7 @@ pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, St
         return Err(invalid("name exactly one of a connection, a user and an address"));
     }
     let ip = (!request.address.is_empty()).then(|| parse_ip(request.address.as_bytes())).transpose()?;
-    let is_named = |client: &&Client| {
+    let is_target = |client: &&Client| {
         client.id == request.id
             || (ip.is_some() && client.ip() == ip)
             || (!request.user.is_empty() && client.user().as_deref() == Some(&request.user) && !client.is_shared())
@@ -76,7 +76,7 @@ pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, St
 
     let mut response = KillResponse { header: Some(call.gate().newest_header()), ..KillResponse::default() };
     for connection in call.gate().activity.connections() {
-        if let Some(client) = Client::of(&connection).filter(is_named)
+        if let Some(client) = Client::of(&connection).filter(is_target)
             && connection.number() != call.connection().number()
         {
             connection.close("an operator killed it");
@@ -96,19 +96,19 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
         return Err(invalid("a limit with an end lasts at most ten years"));
     }
 
-    // The clock is cut to whole seconds, so one more makes a limit last at least as long as was asked.
+    // The clock is truncated to whole seconds, so add one second to make the limit last at least as long as requested.
     let now_unix_s = call.gate().activity.unix_s();
     let until_unix_s = if request.seconds == 0 { 0 } else { now_unix_s + request.seconds.cast_signed() + 1 };
     let mut change = LimitChange { now_unix_s, ..LimitChange::default() };
     for limit in request.set {
-        let limit = Limit { until_unix_s, ..with_target_checked(limit)? };
+        let limit = Limit { until_unix_s, ..normalize_target(limit)? };
         check_restriction(call, &limit)?;
         if change.set.iter().any(|earlier| is_same_limit(earlier, &limit)) {
             return Err(invalid("the request sets one limit twice"));
         }
         change.set.push(limit);
     }
-    change.remove = request.remove.into_iter().map(with_target_checked).collect::<Result<_, _>>()?;
+    change.remove = request.remove.into_iter().map(normalize_target).collect::<Result<_, _>>()?;
 
     // A cluster that has just started raises its feature level within moments.
     let operation = Operation::LimitChange(Box::new(change));
@@ -118,7 +118,7 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
         ReplyBody::Limits(response) => {
             Ok(framed(&LimitResponse { header: Some(call.header(applied.revision)), ..*response }))
         }
-        body => Err(unexpected(&body)),
+        body => Err(unexpected_reply(&body)),
     }
 }
 
@@ -129,8 +129,8 @@ fn parse_ip(text: &[u8]) -> Result<IpAddr, Status> {
         .ok_or_else(|| invalid(&format!("\"{}\" is not an IP address without a port", escape(shown))))
 }
 
-/// Checks the target of a limit, and gives an address its one spelling.
-fn with_target_checked(limit: Limit) -> Result<Limit, Status> {
+/// Checks the target of a limit, and converts an address to its canonical form.
+fn normalize_target(limit: Limit) -> Result<Limit, Status> {
     if limit.name.len() > NAME_BYTES_MAX {
         return Err(invalid(&format!("the name of a limit has at most {NAME_BYTES_MAX} bytes")));
     }

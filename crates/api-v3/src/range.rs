@@ -1,5 +1,5 @@
 //! Encodes replies that contain stored records. A small reply is built in one buffer, and a large one is sent in
-//! pieces.
+//! chunks.
 //!
 //! A large reply is still a single gRPC message. Its length is known from the key index and is sent before any record
 //! is read, so the server never holds the whole message in memory. The server must then send exactly that many bytes.
@@ -8,7 +8,7 @@
 use crate::header::{
     begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
 };
-use crate::stalled_reply::guarded;
+use crate::stalled_reply::with_watchdog;
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_api_core::RepairWait;
@@ -24,22 +24,22 @@ use quorate_store::error::Error;
 use quorate_store::reader::{RangeItems, RangeReply};
 
 /// A reply with at most this many bytes of records is built in one buffer.
-const WHOLE_BYTES_MAX: u64 = 256 << 10;
+const BUFFERED_BYTES_MAX: u64 = 256 << 10;
 
-/// A reply is also sent in pieces if fetching its records is more work than this, which is that of about 1,000 records.
-const WHOLE_WORK_MAX: u64 = 4 << 20;
+/// A reply is also sent in chunks if fetching its records is more work than this, which is that of about 1,000 records.
+const BUFFERED_WORK_MAX: u64 = 4 << 20;
 
-/// The work of fetching records for one piece. Small records reach it long before they fill [`PIECE_BYTES`].
-const PIECE_WORK: u64 = 1 << 20;
+/// The work of fetching records for one chunk. Small records reach it long before they fill [`CHUNK_BYTES`].
+const CHUNK_WORK: u64 = 1 << 20;
 
 /// Bytes of records that are read and passed to the connection in one step. Other calls can run between steps.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Bytes of records in one message of a RangeStream reply.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// Maximum size of a reply message, in bytes. It is the default send limit of gRPC-Go, the library that etcd uses.
-const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
+const REPLY_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// The protobuf tag (field number and wire type) of `RangeStreamResponse.range_response`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
@@ -58,8 +58,8 @@ trait Records: Send + 'static {
     fn awaits_repair(&self) -> bool;
 
     /// Returns whether the records are too large or too many for one step. It must be called before any is read.
-    fn need_pieces(&self) -> bool {
-        self.encoded_bytes() > WHOLE_BYTES_MAX || self.reading_work() > WHOLE_WORK_MAX
+    fn needs_chunks(&self) -> bool {
+        self.encoded_bytes() > BUFFERED_BYTES_MAX || self.reading_work() > BUFFERED_WORK_MAX
     }
 }
 
@@ -123,10 +123,10 @@ impl<R: Records> Unsent<R> {
         Self { bytes: records.encoded_bytes(), _held: connection.waits(records.held_bytes()), records }
     }
 
-    /// Returns the size of the next piece, judging by the average size of the records that are left.
-    fn piece_bytes(&self) -> usize {
-        let pieces = self.records.reading_work().div_ceil(PIECE_WORK).max(1);
-        self.bytes.div_ceil(pieces).min(PIECE_BYTES as u64) as usize
+    /// Returns the size of the next chunk, judging by the average size of the records that are left.
+    fn chunk_bytes(&self) -> usize {
+        let chunks = self.records.reading_work().div_ceil(CHUNK_WORK).max(1);
+        self.bytes.div_ceil(chunks).min(CHUNK_BYTES as u64) as usize
     }
 
     /// Appends records until `out` holds at least `bytes_max` bytes or no record is left. Charges the connection for
@@ -141,10 +141,10 @@ impl<R: Records> Unsent<R> {
             }
 
             let taken = (out.len() - before) as u64;
-            self.bytes = self.bytes.checked_sub(taken).ok_or_else(miscounted)?;
+            self.bytes = self.bytes.checked_sub(taken).ok_or_else(size_mismatch)?;
             outcome?;
             if taken == 0 {
-                return Err(miscounted());
+                return Err(size_mismatch());
             }
         }
         Ok(())
@@ -182,8 +182,8 @@ impl Tail {
 }
 
 /// Builds the reply to a write or a transaction. Such a reply can contain stored records: previous values and the
-/// results of ranges. If they are large, they are read piece by piece while the reply is sent.
-pub(super) async fn answer_fields(
+/// results of ranges. If they are large, they are read chunk by chunk while the reply is sent.
+pub(super) async fn write_reply(
     header: &ResponseHeader,
     fields: AnswerFields,
     connection: &Opened,
@@ -193,9 +193,9 @@ pub(super) async fn answer_fields(
     let files = fields.kept_files();
     let mut fields = Unsent::new(fields, connection);
 
-    if fields.records.need_pieces() {
-        let pieces = in_pieces(header, fields, nothing, total, connection);
-        return Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files())));
+    if fields.records.needs_chunks() {
+        let chunks = stream_in_chunks(header, fields, nothing, total, connection);
+        return Ok(Reply::Stream(with_watchdog(chunks, move || files.pins_deleted_files())));
     }
 
     let mut out = begin_framed(header, fields.bytes as usize);
@@ -208,31 +208,36 @@ pub(super) async fn answer_fields(
 
 /// Returns the size of a response with `records_bytes` of records.
 fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Result<usize, Status> {
-    sendable(header_bytes(header) as u64 + records_bytes + tail.bytes() as u64)
+    check_reply_size(header_bytes(header) as u64 + records_bytes + tail.bytes() as u64)
 }
 
 /// Returns `total`, or gRPC-Go's error if a message of that size is too large to send.
-pub(super) fn sendable(total: u64) -> Result<usize, Status> {
-    if total > ANSWER_BYTES_MAX {
+pub(super) fn check_reply_size(total: u64) -> Result<usize, Status> {
+    if total > REPLY_BYTES_MAX {
         return Err(Status::new(
             Code::ResourceExhausted,
-            format!("grpc: trying to send message larger than max ({total} vs. {ANSWER_BYTES_MAX})"),
+            format!("grpc: trying to send message larger than max ({total} vs. {REPLY_BYTES_MAX})"),
         ));
     }
     Ok(total as usize)
 }
 
 /// Builds the reply to a Range call.
-pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
-    let files = reply.items.need_pieces().then(|| reply.items.kept_files());
-    match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?, files) {
-        (Reply::Stream(pieces), Some(files)) => Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files()))),
-        (answer, _) => Ok(answer),
+pub(super) fn range_reply(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
+    let files = reply.items.needs_chunks().then(|| reply.items.kept_files());
+    match (
+        encode_range_response(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?,
+        files,
+    ) {
+        (Reply::Stream(chunks), Some(files)) => {
+            Ok(Reply::Stream(with_watchdog(chunks, move || files.pins_deleted_files())))
+        }
+        (reply, _) => Ok(reply),
     }
 }
 
-/// Encodes a `RangeResponse`: in one buffer if it is small, and as a stream of pieces otherwise.
-fn answer_records<R: Records>(
+/// Encodes a `RangeResponse`: in one buffer if it is small, and as a stream of chunks otherwise.
+fn encode_range_response<R: Records>(
     header: &ResponseHeader,
     records: R,
     tail: Tail,
@@ -240,14 +245,14 @@ fn answer_records<R: Records>(
 ) -> Result<Reply, Status> {
     let mut records = Unsent::new(records, connection);
     let total = total_bytes(header, records.bytes, tail)?;
-    if records.records.need_pieces() {
-        return Ok(Reply::Stream(in_pieces(header, records, tail, total, connection)));
+    if records.records.needs_chunks() {
+        return Ok(Reply::Stream(stream_in_chunks(header, records, tail, total, connection)));
     }
 
     let mut out = begin_framed(header, records.bytes as usize + tail.bytes());
     records.take(&mut out, usize::MAX)?;
     if records.bytes > 0 {
-        return Err(miscounted());
+        return Err(size_mismatch());
     }
     tail.put(&mut out);
     Ok(Reply::Message(Bytes::from(out)))
@@ -255,12 +260,12 @@ fn answer_records<R: Records>(
 
 /// Returns the error for a reply whose records differ in size from the length that was computed for the message. Such a
 /// mismatch is a bug in Quorate. The call must fail, or the client would misread where the message ends.
-fn miscounted() -> Status {
+fn size_mismatch() -> Status {
     Status::new(Code::DataLoss, "quorate: an answer's records are not of the size that the index says")
 }
 
-/// Streams one gRPC message of `total` bytes in pieces. Each piece is read when the connection asks for it.
-fn in_pieces<R: Records>(
+/// Streams one gRPC message of `total` bytes in chunks. Each chunk is read when the connection asks for it.
+fn stream_in_chunks<R: Records>(
     header: &ResponseHeader,
     records: Unsent<R>,
     tail: Tail,
@@ -268,7 +273,7 @@ fn in_pieces<R: Records>(
     connection: &Opened,
 ) -> ChunkStream {
     // Allocate only the start of the message here: the gRPC length prefix and the response header. The buffer for
-    // records is allocated later, because a slow client may not ask for the first piece for a long time.
+    // records is allocated later, because a slow client may not ask for the first chunk for a long time.
     let mut head = Vec::with_capacity(FRAME_HEAD_BYTES + header_bytes(header));
     put_frame_head(&mut head, total);
     put_header(&mut head, header);
@@ -280,14 +285,14 @@ fn in_pieces<R: Records>(
         };
 
         if out.is_empty() {
-            // Let other calls run between two pieces.
+            // Let other calls run between two chunks.
             tokio::task::yield_now().await;
         }
         turns::next(&connection).await;
 
-        let piece_bytes = records.piece_bytes();
-        out.reserve(piece_bytes);
-        let bytes_max = out.len() + piece_bytes;
+        let chunk_bytes = records.chunk_bytes();
+        out.reserve(chunk_bytes);
+        let bytes_max = out.len() + chunk_bytes;
         records.take_awaiting_repair(&mut out, bytes_max).await?;
         turns::made(out.len() as u64);
 
@@ -302,26 +307,26 @@ fn in_pieces<R: Records>(
 }
 
 /// Builds the reply to a RangeStream call. Only the last message carries the header, `count` and `more`.
-pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
+pub(super) fn range_stream_reply(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
     let files = reply.items.kept_files();
-    let messages = in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
-    Reply::Stream(guarded(messages, move || files.pins_deleted_files()))
+    let messages = stream_in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
+    Reply::Stream(with_watchdog(messages, move || files.pins_deleted_files()))
 }
 
 /// Streams the records as `RangeStreamResponse` messages of about [`MESSAGE_BYTES`] each.
-fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
+fn stream_in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
     let connection = connection.clone();
     futures::stream::try_unfold(Some((Unsent::new(records, &connection), connection)), move |state| async move {
         let Some((mut records, connection)) = state else {
             return Ok(None);
         };
 
-        // Read the records of one message piece by piece, so that other calls can run in between.
+        // Read the records of one message chunk by chunk, so that other calls can run in between.
         let mut fields = Vec::new();
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
             turns::next_piece(&connection, !fields.is_empty()).await;
             let before = fields.len();
-            let bytes_max = (before + records.piece_bytes()).min(MESSAGE_BYTES);
+            let bytes_max = (before + records.chunk_bytes()).min(MESSAGE_BYTES);
             records.take_awaiting_repair(&mut fields, bytes_max).await?;
             turns::made((fields.len() - before) as u64);
             tokio::task::yield_now().await;

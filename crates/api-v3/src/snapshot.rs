@@ -1,6 +1,6 @@
 //! Maintenance.Snapshot: streams the store at one revision as etcd's backend file, followed by its SHA-256.
 //!
-//! Helper threads produce the file piece by piece as the caller reads it. Snapshots share a bound of memory
+//! Helper threads produce the file chunk by chunk as the caller reads it. Snapshots share a bound of memory
 //! ([`SNAPSHOTS_KIB_MAX`]). A caller may pause for minutes, as backups to slow storage do. Meanwhile, files that the store
 //! has replaced stay on the disk, so a paused snapshot is cancelled when disk space runs low.
 
@@ -19,54 +19,56 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// What one snapshot takes, KiB: pieces that are made and wait.
+/// The memory that one snapshot needs for its queued chunks, in KiB.
 const MEMORY_KIB: u32 = 1 << 10;
-/// Leases whose list takes a KiB.
+/// The number of leases that need 1 KiB in the snapshot's list of leases.
 const LEASES_PER_KIB: u64 = 64;
-/// How long a caller may take none of the pieces that wait for it.
+/// A snapshot is aborted if its client reads nothing for this long.
 const STALL_MAX: Duration = Duration::from_secs(20 * 60);
-/// The same while the disk has less room than the store takes there.
-const STALL_MAX_TIGHT: Duration = Duration::from_secs(30);
-/// Of one message at the most, bytes (etcd's number).
+/// The timeout that applies instead while the disk has less free space than the size of the store.
+const STALL_MAX_LOW_DISK: Duration = Duration::from_secs(30);
+/// Maximum bytes of data in one message. etcd uses the same value.
 const BLOB_BYTES: usize = 32 << 10;
-/// Made at once, bytes.
-const PIECE_BYTES: usize = 8 * BLOB_BYTES;
-/// Pieces that wait for the caller at the most.
-const PIECES_AHEAD_MAX: usize = 2;
+/// Bytes of the snapshot that are produced in one step.
+const CHUNK_BYTES: usize = 8 * BLOB_BYTES;
+/// Maximum number of chunks that wait for the client.
+const QUEUED_CHUNKS_MAX: usize = 2;
 
-/// A piece, and whether the stream is complete with it.
-type Piece = (Result<Chunk, Status>, bool);
+/// A chunk, and whether it is the last one.
+type QueuedChunk = (Result<Chunk, Status>, bool);
 
-fn broken(error: &DiskError) -> Status {
+fn read_error(error: &DiskError) -> Status {
     tracing::error!(error = error.to_string(), "cannot read the store for a snapshot");
     Status::new(Code::DataLoss, "etcdserver: corrupt cluster")
 }
 
-fn ended_early(error: &tokio::task::JoinError) -> Status {
+fn task_error(error: &tokio::task::JoinError) -> Status {
     Status::new(Code::Internal, format!("quorate: making the snapshot failed: {error}"))
 }
 
 pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Reply, Status> {
     let leases = call.reader().stats().leases;
     let memory_kib = MEMORY_KIB.saturating_add(u32::try_from(leases / LEASES_PER_KIB).unwrap_or(u32::MAX));
-    // A single one is always made.
+    // Cap the amount, so that even a very large snapshot can be sent if it is the only one.
     let memory_kib = memory_kib.min(SNAPSHOTS_KIB_MAX as u32);
     let Ok(permit) = call.gate().snapshots.clone().try_acquire_many_owned(memory_kib) else {
         return Err(TOO_MANY_REQUESTS);
     };
+
     let point_in_time = call.member().point_in_time().await?;
     let revision = point_in_time.checkpoint().revision;
     let version = version::storage(&point_in_time.checkpoint().cluster_version).into();
     let export = tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await;
-    let export = export.map_err(|error| ended_early(&error))?.map_err(|error| broken(&error))?;
+    let export = export.map_err(|error| task_error(&error))?.map_err(|error| read_error(&error))?;
     tracing::info!("total-bytes" = export.total_bytes(), revision, "sending database snapshot to client");
-    let (pieces, taken) = mpsc::channel::<Piece>(PIECES_AHEAD_MAX);
-    let pieces = Pieces { sender: pieces, call: call.clone() };
-    tokio::spawn(produce(export, version, pieces, permit));
-    Ok(Reply::Stream(Box::pin(futures::stream::unfold(Some(taken), |taken| async {
-        let mut taken = taken?;
-        match taken.recv().await {
-            Some((piece, is_last)) => Some((piece, (!is_last).then_some(taken))),
+
+    let (chunks, receiver) = mpsc::channel::<QueuedChunk>(QUEUED_CHUNKS_MAX);
+    let chunks = ChunkSender { sender: chunks, call: call.clone() };
+    tokio::spawn(produce(export, version, chunks, permit));
+    Ok(Reply::Stream(Box::pin(futures::stream::unfold(Some(receiver), |receiver| async {
+        let mut receiver = receiver?;
+        match receiver.recv().await {
+            Some((chunk, is_last)) => Some((chunk, (!is_last).then_some(receiver))),
             None => {
                 let text = "quorate: the snapshot was given up: nothing of it was taken for too long";
                 Some((Err(Status::new(Code::Aborted, text)), None))
@@ -75,31 +77,31 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
     }))))
 }
 
-/// Makes pieces for as long as they are taken in time.
-async fn produce(mut export: Export, version: Arc<str>, pieces: Pieces, permit: OwnedSemaphorePermit) {
+/// Produces chunks until the snapshot is complete or the client stalls.
+async fn produce(mut export: Export, version: Arc<str>, chunks: ChunkSender, permit: OwnedSemaphorePermit) {
     let started = Instant::now();
     let total_bytes = export.total_bytes();
     loop {
-        let its_version = version.clone();
+        let task_version = version.clone();
         let made = tokio::task::spawn_blocking(move || {
-            let piece = export.next(PIECE_BYTES);
-            let piece = piece.map(|piece| piece.map(|piece| encode(&piece, export.remaining_bytes(), &its_version)));
-            (export, piece)
+            let chunk = export.next(CHUNK_BYTES);
+            let chunk = chunk.map(|chunk| chunk.map(|chunk| encode(&chunk, export.remaining_bytes(), &task_version)));
+            (export, chunk)
         });
-        let (piece, is_last) = match made.await {
-            Err(error) => (Err(ended_early(&error)), true),
-            Ok((_, Err(error))) => (Err(broken(&error)), true),
-            Ok((going_on, Ok(Some(chunk)))) => {
-                export = going_on;
-                if !pieces.hand_over((Ok(chunk), false)).await {
+        let (chunk, is_last) = match made.await {
+            Err(error) => (Err(task_error(&error)), true),
+            Ok((_, Err(error))) => (Err(read_error(&error)), true),
+            Ok((unfinished, Ok(Some(chunk)))) => {
+                export = unfinished;
+                if !chunks.send_in_time((Ok(chunk), false)).await {
                     return;
                 }
                 continue;
             }
             Ok((complete, Ok(None))) => (Ok(encode(&complete.sum(), 0, &version)), true),
         };
-        let is_complete = piece.is_ok();
-        if pieces.hand_over((piece, is_last)).await && is_complete {
+        let is_complete = chunk.is_ok();
+        if chunks.send_in_time((chunk, is_last)).await && is_complete {
             let took = format!("{:?}", started.elapsed());
             tracing::info!("total-bytes" = total_bytes, took, "successfully sent database snapshot to client");
         }
@@ -108,51 +110,52 @@ async fn produce(mut export: Export, version: Arc<str>, pieces: Pieces, permit: 
     }
 }
 
-/// What waits for the caller.
-struct Pieces {
-    sender: mpsc::Sender<Piece>,
+/// The sending side of the queue of chunks.
+struct ChunkSender {
+    sender: mpsc::Sender<QueuedChunk>,
     call: Authorized,
 }
 
-impl Pieces {
-    /// Whether the caller took a piece, or left room for it, in time.
-    async fn hand_over(&self, piece: Piece) -> bool {
-        hand_over(&self.sender, piece, [STALL_MAX_TIGHT, STALL_MAX], || self.is_disk_tight()).await
+impl ChunkSender {
+    /// Queues a chunk. Returns false if the client has stalled or disconnected.
+    async fn send_in_time(&self, chunk: QueuedChunk) -> bool {
+        send_in_time(&self.sender, chunk, [STALL_MAX_LOW_DISK, STALL_MAX], || self.is_disk_low()).await
     }
 
-    fn is_disk_tight(&self) -> bool {
+    fn is_disk_low(&self) -> bool {
         let free_bytes = u64::try_from(self.call.gate().metrics.counts.disk_free_bytes.get()).unwrap_or(0);
-        // Zero: nobody knows.
+        // Zero means that the free space is unknown.
         (1..self.call.reader().stats().disk_bytes).contains(&free_bytes)
     }
 }
 
-/// Waits until there is room for a piece: for the shorter time while `is_tight`, else for the longer one.
-async fn hand_over(
-    pieces: &mpsc::Sender<Piece>,
-    piece: Piece,
+/// Waits for capacity in the queue, and queues a chunk. The shorter timeout applies while `is_disk_low`, and the longer one
+/// otherwise.
+async fn send_in_time(
+    chunks: &mpsc::Sender<QueuedChunk>,
+    chunk: QueuedChunk,
     [shorter, longer]: [Duration; 2],
-    is_tight: impl Fn() -> bool,
+    is_disk_low: impl Fn() -> bool,
 ) -> bool {
     let started = Instant::now();
-    let room = loop {
-        match tokio::time::timeout(shorter, pieces.reserve()).await {
-            Ok(room) => break room,
-            Err(_) if is_tight() || started.elapsed() >= longer => {
+    let slot = loop {
+        match tokio::time::timeout(shorter, chunks.reserve()).await {
+            Ok(slot) => break slot,
+            Err(_) if is_disk_low() || started.elapsed() >= longer => {
                 tracing::warn!("a client takes nothing of its snapshot: given up");
                 return false;
             }
             Err(_) => {}
         }
     };
-    room.map(|room| room.send(piece)).is_ok()
+    slot.map(|slot| slot.send(chunk)).is_ok()
 }
 
-/// The messages of a piece, behind which `remaining_bytes` follow.
-fn encode(piece: &[u8], remaining_bytes: u64, version: &str) -> Chunk {
-    let mut out = Vec::with_capacity(piece.len() + piece.len() / BLOB_BYTES * 64 + 64);
-    let (mut messages, mut left) = (0, piece.len());
-    for blob in piece.chunks(BLOB_BYTES) {
+/// Encodes a chunk as messages. `remaining_bytes` is the number of bytes that follow the chunk.
+fn encode(chunk: &[u8], remaining_bytes: u64, version: &str) -> Chunk {
+    let mut out = Vec::with_capacity(chunk.len() + chunk.len() / BLOB_BYTES * 64 + 64);
+    let (mut messages, mut left) = (0, chunk.len());
+    for blob in chunk.chunks(BLOB_BYTES) {
         left -= blob.len();
         let response = SnapshotResponse {
             header: None,
@@ -172,9 +175,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_becomes_messages_that_count_down() {
-        let piece = vec![7; BLOB_BYTES + 5];
-        let chunk = encode(&piece, 100, "3.7.0");
+    fn a_chunk_becomes_messages_that_count_down() {
+        let chunk = vec![7; BLOB_BYTES + 5];
+        let chunk = encode(&chunk, 100, "3.7.0");
         assert_eq!(chunk.messages, 2);
         let mut rest = &chunk.bytes[..];
         let mut seen = Vec::new();
@@ -190,14 +193,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_that_takes_nothing_is_given_up() {
-        let (pieces, mut taken) = mpsc::channel::<Piece>(1);
-        let piece = || (Ok(encode(b"a", 0, "3.7.0")), false);
+        let (chunks, mut receiver) = mpsc::channel::<QueuedChunk>(1);
+        let chunk = || (Ok(encode(b"a", 0, "3.7.0")), false);
         let (short, long) = (Duration::from_millis(1), Duration::from_secs(3600));
-        assert!(hand_over(&pieces, piece(), [short, long], || false).await);
-        assert!(!hand_over(&pieces, piece(), [short, short], || false).await, "the first one still waits");
-        assert!(!hand_over(&pieces, piece(), [short, long], || true).await, "the disk is tight");
-        drop(pieces);
-        assert!(taken.recv().await.is_some());
-        assert!(taken.recv().await.is_none());
+        assert!(send_in_time(&chunks, chunk(), [short, long], || false).await);
+        assert!(!send_in_time(&chunks, chunk(), [short, short], || false).await, "the first one still waits");
+        assert!(!send_in_time(&chunks, chunk(), [short, long], || true).await, "the disk is tight");
+        drop(chunks);
+        assert!(receiver.recv().await.is_some());
+        assert!(receiver.recv().await.is_none());
     }
 }

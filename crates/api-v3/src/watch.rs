@@ -16,7 +16,7 @@ use futures::task::AtomicWaker;
 use futures::{FutureExt, Stream};
 use http_body::Body;
 use quorate_api_core::activity::Client;
-use quorate_api_core::{Admission, Authorized, Ending, Reply, Request, every};
+use quorate_api_core::{AbortSignal, Admission, Authorized, Reply, Request, periodic_timer};
 use quorate_net::fair::CALL_WORK;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
@@ -110,7 +110,7 @@ struct WatchCall<B> {
     unsent_held: Option<MemoryPermit>,
     /// Set while the stream waits for the thread's scheduler (`turns::next`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
-    ending: Ending,
+    abort_signal: AbortSignal,
 }
 
 /// A request to create a watcher. It is put aside until a rate limit admits it, or until this member has caught up with
@@ -167,7 +167,7 @@ where
         large: None,
         unsent_held: None,
         turn: None,
-        ending: Ending::of_events(&request),
+        abort_signal: AbortSignal::for_events(&request),
         request,
     }))
 }
@@ -177,7 +177,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let call = self.get_mut();
-        if let Poll::Ready(status) = call.ending.poll(cx) {
+        if let Poll::Ready(status) = call.abort_signal.poll(cx) {
             return Poll::Ready(Some(Err(status)));
         }
 
@@ -185,7 +185,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             if let Some(large) = &mut call.large {
                 match ready!(large.as_mut().poll_next(cx)) {
                     None => call.large = None,
-                    piece => return Poll::Ready(piece),
+                    item => return Poll::Ready(item),
                 }
             }
             let chunk = ready!(call.poll_chunk(cx))?;
@@ -205,12 +205,12 @@ impl<B> Drop for WatchCall<B> {
 /// A buffer of watch responses, each in its gRPC frame. Its contents are passed to the connection at once, as one
 /// `Chunk`.
 #[derive(Default)]
-struct Gathered {
+struct ResponseBuffer {
     bytes: Vec<u8>,
     messages: u64,
 }
 
-impl Gathered {
+impl ResponseBuffer {
     fn is_empty(&self) -> bool {
         self.messages == 0
     }
@@ -223,14 +223,14 @@ impl Gathered {
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Gathers the next responses. The result is empty only if large events come first.
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Gathered, Status>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<ResponseBuffer, Status>> {
         ready!(self.poll_turn(cx));
 
         // Handle new requests only when all pending events are sent. A request may cancel a watcher, and the client
         // must get no event of that watcher after the cancellation.
-        let mut chunk = Gathered::default();
+        let mut chunk = ResponseBuffer::default();
         if self.unsent.is_empty() {
-            self.take_requests(cx, &mut chunk)?;
+            self.handle_requests(cx, &mut chunk)?;
         } else {
             self.deliver(&mut chunk, Instant::now());
         }
@@ -274,7 +274,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Takes the stream's deliveries (events and notifications) from the store's watch hub, and appends responses for
     /// them to `chunk`. Deliveries that do not fit are kept in `unsent` and `large` for a later poll.
-    fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
+    fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut ResponseBuffer) -> Poll<Result<(), Status>> {
         debug_assert!(self.unsent.is_empty() && self.large.is_none(), "pending deliveries must be sent first");
 
         // Register the waker before reading the flag, so that a signal between the two steps is not lost.
@@ -311,14 +311,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Handles the client's requests, and appends their responses to `chunk`. Stops when no request is ready, when
     /// `chunk` is full, or after [`REQUESTS_PER_CHUNK`] requests.
-    fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
+    fn handle_requests(&mut self, cx: &mut Context<'_>, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_CHUNK {
             while let Some(DeferredRequest { wait, stage, bytes }) = &mut self.deferred {
                 let Poll::Ready(waited) = wait.as_mut().poll(cx) else { return Ok(()) };
                 let (stage, bytes) = (*stage, bytes.clone());
                 self.deferred = None;
                 waited?;
-                self.take_request(bytes, stage, chunk)?;
+                self.handle_request(bytes, stage, chunk)?;
             }
             if self.half_closed {
                 return Ok(());
@@ -337,7 +337,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
                 Poll::Ready(Some(Ok(bytes))) => {
                     self.request.count_received(Method::Watch, &bytes);
-                    self.take_request(bytes, Stage::New, chunk)?;
+                    self.handle_request(bytes, Stage::New, chunk)?;
                 }
             }
         }
@@ -350,7 +350,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Handles one request of the client. A request to create a watcher may have to wait, for example for a rate limit,
     /// and is then passed to this method again. `stage` tells which waits are already over.
-    fn take_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut Gathered) -> Result<(), Status> {
+    fn handle_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         let started = Instant::now();
         turns::made(CALL_WORK + bytes.len() as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
@@ -380,7 +380,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Asks the watch hub which revision all watchers of the stream have reached, and appends a progress notification
     /// with that revision to `chunk`. If a watcher still has events to receive, the hub delivers the notification
     /// later, after those events.
-    fn request_progress(&mut self, chunk: &mut Gathered, started: Instant) {
+    fn request_progress(&mut self, chunk: &mut ResponseBuffer, started: Instant) {
         self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
         self.deliver(chunk, started);
     }
@@ -419,7 +419,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Registers a watcher with the store's watch hub. Appends a response to `chunk` that confirms or refuses the
     /// watcher.
-    fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut Gathered) {
+    fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut ResponseBuffer) {
         // Count `key` and `range_end` twice, because both this module and the store's watch hub may keep a copy.
         let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
         if !self.held.grow_by(bytes) {
@@ -456,7 +456,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.fragmented.insert(watch_id);
         }
         if request.progress_notify {
-            self.progress.get_or_insert_with(|| every(call.gate().limits().progress_interval));
+            self.progress.get_or_insert_with(|| periodic_timer(call.gate().limits().progress_interval));
             self.eager.subscribe(watch_id);
         }
         if call.is_identified() {
@@ -467,7 +467,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
-    fn refuse(&self, create: &WatchCreateRequest, reason: &str, chunk: &mut Gathered) {
+    fn refuse(&self, create: &WatchCreateRequest, reason: &str, chunk: &mut ResponseBuffer) {
         self.request.note_watch(create, Some(reason));
         let header = self.request.gate().newest_header();
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
@@ -479,7 +479,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Call this after taking events from the watch hub, and before sending them. The check then sees every change of
     /// permissions that preceded those events. So a watcher gets no event that was written after its user lost the
     /// permission.
-    fn reauthorize(&mut self, large: &mut Vec<LargeEvents>, chunk: &mut Gathered) -> Result<(), Status> {
+    fn reauthorize(&mut self, large: &mut Vec<LargeEvents>, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         // A block does not close a connection that its user shares with others, so it ends the stream here.
         let Some(any) = self.authorized.values().next() else { return Ok(()) };
         any.call.check_unblocked()?;
@@ -505,7 +505,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Cancels a watcher and notifies the client. An unknown watch id is ignored.
-    fn cancel(&mut self, watch_id: i64, reason: &str, chunk: &mut Gathered) {
+    fn cancel(&mut self, watch_id: i64, reason: &str, chunk: &mut ResponseBuffer) {
         let Some(stream) = self.stream.as_ref().filter(|_| self.sizes.contains_key(&watch_id)) else { return };
         stream.cancel(watch_id);
         self.forget(watch_id);
@@ -528,7 +528,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Turns the events and notifications in `unsent` into responses, and appends them to `chunk`. Stops when none is
     /// left, or when `chunk` reaches twice `CHUNK_BYTES`. Records the time since `started` in the watch latency
     /// metrics.
-    fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
+    fn deliver(&mut self, chunk: &mut ResponseBuffer, started: Instant) {
         let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
         while let Some(delivery) = self.unsent.pop_front() {

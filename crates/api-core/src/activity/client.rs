@@ -22,7 +22,7 @@ const USER_BYTES_MAX: usize = 128;
 /// connects again for each call would otherwise be thousands of small clients.
 const BRIEF_CALLS: u64 = 1_000;
 
-/// Returns a user's name as lists and authors hold it.
+/// Truncates a user's name to the length that the statistics and the authors of writes store.
 pub(crate) fn short_name(user: &str) -> &str {
     shortened(user, USER_BYTES_MAX)
 }
@@ -51,7 +51,7 @@ struct LastAuthor {
     encoded: Bytes,
 }
 
-/// The record of a connection. It is attached to the connection's [`Opened`].
+/// The statistics of a connection. They are attached to the connection's [`Opened`].
 pub struct Client {
     /// Unique in the cluster, with a very high probability.
     pub id: u64,
@@ -59,7 +59,7 @@ pub struct Client {
     socket: Option<SocketAddr>,
     address: Box<str>,
     pub watchers: AtomicU64,
-    /// Whether it has made a call that a block would refuse.
+    /// Whether the connection has made a call that a block would refuse.
     pub(crate) uses_data: AtomicBool,
     pub opened: Instant,
     opened_unix_s: i64,
@@ -72,16 +72,16 @@ pub struct Client {
 }
 
 struct State {
-    /// The last user that the connection named. Calls without a user, such as logins, count for this one.
+    /// The connection's most recent user. Calls without a user, such as logins, are attributed to this user.
     user: Option<Arc<str>>,
     total: Counts,
     /// The part of `total` that is not in the rankings yet.
     unranked: Counts,
     /// The totals at the last two ticks, the older one first.
-    marks: [(Instant, Counts); 2],
+    samples: [(Instant, Counts); 2],
     /// See [`BRIEF_CALLS`].
     is_brief: bool,
-    /// Whether the connection has named more than one user.
+    /// Whether more than one user has made calls on the connection.
     is_shared: bool,
     /// Whether the last user that used data is one of the v2 API.
     is_v2: bool,
@@ -94,9 +94,9 @@ impl Client {
         let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
 
         let (none, now) = (Counts::default(), Instant::now());
-        let marks = [(now, none); 2];
+        let samples = [(now, none); 2];
         let state =
-            State { user: None, total: none, unranked: none, marks, is_brief: false, is_shared: false, is_v2: false };
+            State { user: None, total: none, unranked: none, samples, is_brief: false, is_shared: false, is_v2: false };
         Self {
             id,
             socket,
@@ -152,7 +152,7 @@ impl Client {
     /// Adds counts. They usually reach the rankings at the next tick, so `tables` is rarely locked.
     pub fn count(&self, user: Option<&Arc<str>>, counts: &Counts) {
         let mut state = self.state.lock();
-        self.name_user(&mut state, user);
+        self.set_user(&mut state, user);
         add(&mut state.total, counts);
         add(&mut state.unranked, counts);
     }
@@ -162,12 +162,12 @@ impl Client {
         self.uses_data.store(true, Relaxed);
         if user.is_some() {
             let mut state = self.state.lock();
-            self.name_user(&mut state, user);
+            self.set_user(&mut state, user);
             state.is_v2 = is_v2;
         }
     }
 
-    fn name_user(&self, state: &mut State, user: Option<&Arc<str>>) {
+    fn set_user(&self, state: &mut State, user: Option<&Arc<str>>) {
         if user.is_some() && user != state.user.as_ref() {
             if state.user.is_some() {
                 state.is_shared = true;
@@ -191,7 +191,7 @@ impl Client {
         let mut state = self.state.lock();
         self.rank(&mut state);
         if let Some(now) = tick {
-            state.marks = [state.marks[1], (now, state.total)];
+            state.samples = [state.samples[1], (now, state.total)];
         }
     }
 
@@ -226,13 +226,13 @@ impl Client {
     /// Returns the calls per second since the tick before the last one.
     pub(super) fn rate(&self, now: Instant) -> f64 {
         let state = self.state.lock();
-        let (since, before) = state.marks[0];
+        let (since, before) = state.samples[0];
         (state.total.calls - before.calls) as f64 / now.duration_since(since).as_secs_f64().max(1.0)
     }
 
     pub(super) fn describe(&self, now: Instant) -> Connection {
         let state = self.state.lock();
-        let (total, (since, before)) = (state.total, state.marks[0]);
+        let (total, (since, before)) = (state.total, state.samples[0]);
         let recent = Counts {
             calls: total.calls - before.calls,
             bytes_in: total.bytes_in - before.bytes_in,

@@ -1,7 +1,7 @@
-//! Tells operators who does what at this member: the connections, the heaviest keys and clients, and calls that stood out.
+//! Collects statistics about this member's clients: the connections, the busiest keys and clients, and notable calls.
 //!
-//! Everything here is in memory, belongs to one member, and has a fixed bound whatever clients send. The tools ask each member and add
-//! the answers up. A call costs one lock of its connection's record, and one of its thread's tables.
+//! The statistics are in memory, cover one member, and have a fixed maximum size. The tools query each member and add up the
+//! results. Counting a call takes two locks: that of its connection's statistics, and that of its thread's tables.
 
 mod client;
 mod events;
@@ -34,15 +34,15 @@ const TICK_S: u64 = 5;
 const CLOSED_MAX: usize = 1_024;
 const NOTABLE_MAX: usize = 128;
 const EVENTS_MAX: usize = 64;
-/// The most calls of a connection that counts as a short visit.
-const SHORT_VISIT_CALLS: u64 = 10;
+/// A connection with at most this many calls counts as short-lived.
+const SHORT_LIVED_CALLS_MAX: u64 = 10;
 /// The most connections of each state in one response.
 const LISTED_MAX: usize = 1_024;
-/// The most leases whose connection is known.
+/// Maximum number of leases for which the connection is recorded.
 const LEASES_MAX: usize = 100_000;
-/// The cause of a slow call begins like this if it waited for a rate limit.
-pub(crate) const DELAYED: &str = "a limit delayed it";
-/// A longer cause is cut.
+/// The prefix of a slow call's cause if the call waited for a rate limit.
+pub(crate) const RATE_LIMITED_CAUSE: &str = "a limit delayed it";
+/// Maximum length of a cause, a close reason or an event's text. A longer text is truncated.
 const CAUSE_BYTES_MAX: usize = 200;
 
 /// The ids of connections have this many bits, so that they are short enough to type.
@@ -90,9 +90,9 @@ impl Activity {
             known = facts;
 
             if second % TICK_S == 0 {
-                self.gather(true);
+                self.flush_counts(true);
                 if self.leases.lock().len() > LEASES_MAX / 2 && second % (12 * TICK_S) == 0 {
-                    self.forget_ended_leases();
+                    self.prune_leases();
                 }
             }
         }
@@ -103,22 +103,23 @@ impl Activity {
         self.handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
     }
 
-    /// Begins the record of a connection.
+    /// Starts the statistics of a connection.
     pub fn open(&self, connection: &Opened) {
         // The highest bit gives every id the same number of digits.
         let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
         connection.attach(Client::new(id, connection, self.unix_s(), self.shards.own().clone()));
     }
 
-    /// Ends the record of a connection. A short visit that used no data is not listed, so that probes and tools do not displace clients.
+    /// Ends the statistics of a connection. A short-lived connection that used no data is not listed, so that probes and tools do
+    /// not push real clients out of the list.
     pub fn close(&self, connection: &Opened, reason: &str) {
         let Some(client) = Client::of(connection) else { return };
         client.close();
 
         let described = client.describe(Instant::now());
-        let is_long = described.total.is_some_and(|total| total.calls > SHORT_VISIT_CALLS);
+        let is_long = described.total.is_some_and(|total| total.calls > SHORT_LIVED_CALLS_MAX);
         if is_long || client.uses_data.load(Relaxed) || connection.close_reason().is_some() {
-            let close_reason = cut(connection.close_reason().unwrap_or(reason)).to_owned();
+            let close_reason = truncate_text(connection.close_reason().unwrap_or(reason)).to_owned();
             let closed = Connection { closed_unix_s: self.unix_s(), close_reason, ..described };
             push(&mut self.closed.lock(), closed, CLOSED_MAX);
         }
@@ -143,30 +144,35 @@ impl Activity {
         }
     }
 
-    /// Keeps a call that stood out. A client's refusals for one cause share an entry, and so do its delays by a limit.
-    /// An overload of either therefore displaces no others.
-    pub(crate) fn note_call(&self, call: NotableCall) {
+    /// Adds a call to the list of notable calls. A client's refusals with the same cause share one entry, and so do its calls
+    /// that a rate limit delayed. So a burst of either kind does not push other entries out.
+    pub(crate) fn add_notable_call(&self, call: NotableCall) {
         let key = call.key[..call.key.len().min(NAME_BYTES_MAX)].to_vec().into();
-        let mut call = NotableCall { key, cause: cut(&call.cause).to_owned(), unix_s: self.unix_s(), count: 1, ..call };
+        let mut call =
+            NotableCall { key, cause: truncate_text(&call.cause).to_owned(), unix_s: self.unix_s(), count: 1, ..call };
 
         fn host(call: &NotableCall) -> Option<&str> {
             call.address.rsplit_once(':').map(|(host, _)| host)
         }
         let ring = &mut self.notable.lock()[call.kind() as usize];
-        let is_like = |known: &NotableCall| {
+        let is_duplicate = |known: &NotableCall| {
             let has_same_cause = match call.kind() {
                 Kind::Refused => known.cause == call.cause,
-                _ => known.cause.starts_with(DELAYED) && call.cause.starts_with(DELAYED),
+                _ => known.cause.starts_with(RATE_LIMITED_CAUSE) && call.cause.starts_with(RATE_LIMITED_CAUSE),
             };
             has_same_cause && (&known.user, &known.method, host(known)) == (&call.user, &call.method, host(&call))
         };
-        let earlier = ring.iter().rposition(is_like);
+        let earlier = ring.iter().rposition(is_duplicate);
         call.count += earlier.and_then(|position| ring.remove(position)).map_or(0, |earlier| earlier.count);
         push(ring, call, NOTABLE_MAX);
     }
 
     fn note_event(&self, text: String) {
-        push(&mut self.events.lock(), ClusterEvent { unix_s: self.unix_s(), text: cut(&text).to_owned() }, EVENTS_MAX);
+        push(
+            &mut self.events.lock(),
+            ClusterEvent { unix_s: self.unix_s(), text: truncate_text(&text).to_owned() },
+            EVENTS_MAX,
+        );
     }
 
     /// Returns the open connections.
@@ -177,11 +183,11 @@ impl Activity {
     /// Returns the busiest open connections and the newest closed ones, at most `count` of each.
     pub fn clients(&self, count: usize) -> Vec<Connection> {
         let (count, now, connections) = (count.min(LISTED_MAX), Instant::now(), self.connections());
-        self.forget_ended_leases();
+        self.prune_leases();
         let mut leases = HashMap::<u64, u64>::new();
         self.leases.lock().values().for_each(|id| *leases.entry(*id).or_default() += 1);
 
-        // A connection that only holds much must not drop out of a short list.
+        // Memory counts too, so that an idle connection that holds much memory appears in a short list.
         let weight = |connection: &Opened, client: &Client| {
             client.rate(now) + (connection.unread() + connection.held(Resource::Watchers)) as f64 / 65_536.0
         };
@@ -201,7 +207,7 @@ impl Activity {
     }
 
     pub fn ranking(&self, by: By, window: Window) -> Ranking {
-        self.gather(false);
+        self.flush_counts(false);
         self.windows.lock().ranking(Instant::now(), by, window)
     }
 
@@ -216,7 +222,7 @@ impl Activity {
     }
 
     /// Moves all counts to the windows.
-    fn gather(&self, is_tick: bool) {
+    fn flush_counts(&self, is_tick: bool) {
         let tick = is_tick.then(Instant::now);
         self.connections().iter().filter_map(Client::of).for_each(|client| client.flush(tick));
 
@@ -227,7 +233,7 @@ impl Activity {
         }
     }
 
-    fn forget_ended_leases(&self) {
+    fn prune_leases(&self) {
         // The store's lock may take a while, and renewals must not wait for it.
         let mut known: Vec<i64> = self.leases.lock().keys().copied().collect();
         known.retain(|&lease| self.handle.reader().leases().ttl(lease).is_none());
@@ -246,12 +252,12 @@ fn push<T>(ring: &mut VecDeque<T>, entry: T, length_max: usize) {
     ring.push_back(entry);
 }
 
-fn cut(text: &str) -> &str {
+fn truncate_text(text: &str) -> &str {
     client::shortened(text, CAUSE_BYTES_MAX)
 }
 
-/// Returns the first two folders of a key, such as "/registry/" and "/registry/pods/". A key in no folder has one prefix, which ends
-/// before its first digit or after its first punctuation mark.
+/// Returns the prefixes that end at a key's first two path separators, such as "/registry/" and "/registry/pods/". A key without
+/// a separator has one prefix, which ends before its first digit or after its first punctuation mark.
 fn prefixes(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut ends = memchr::memchr_iter(b'/', key).filter(|&slash| slash > 0).map(|slash| slash + 1);
     let first = ends.next().unwrap_or_else(|| {
@@ -266,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_counts_for_its_first_two_folders() {
+    fn a_key_counts_for_its_first_two_path_segments() {
         let of = |key: &'static str| {
             prefixes(key.as_bytes()).map(|prefix| str::from_utf8(prefix).unwrap()).collect::<Vec<_>>()
         };

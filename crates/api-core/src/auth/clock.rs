@@ -7,7 +7,7 @@ use std::time::Instant;
 /// The time on each clock at one instant.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockReading {
-    /// On the clock that never goes back: for how long.
+    /// This process's monotonic clock, which measures durations.
     pub(crate) monotonic: Instant,
     /// The time of day that the members agree on, ms since 1970.
     pub(crate) wall_ms: u64,
@@ -18,13 +18,13 @@ pub struct ClockReading {
 /// A reading of the cluster's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterTime {
-    /// Names the clock: another one begins with each restart of all members.
+    /// Identifies the clock. A new clock starts whenever all members have restarted.
     pub(crate) origin_ms: u64,
     pub(crate) age_ms: u64,
 }
 
 impl ClockReading {
-    /// This one.
+    /// Reads all clocks.
     pub fn now(handle: &MemberHandle) -> Self {
         let (monotonic, clock) = (Instant::now(), handle.cluster_clock());
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);

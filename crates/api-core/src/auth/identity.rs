@@ -7,10 +7,10 @@ use std::sync::Arc;
 /// The identity of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The user; nobody may be called so.
+    /// The user's name. Such a user need not exist.
     pub name: Arc<str>,
-    /// The auth revision at which it was proven.
-    pub(crate) proven: u64,
+    /// The auth revision at which the user was authenticated.
+    pub(crate) auth_revision: u64,
     /// Whether the identity stays valid when the user's permissions change.
     pub revision_policy: RevisionPolicy,
 }
@@ -26,17 +26,18 @@ pub enum RevisionPolicy {
 }
 
 impl Identity {
-    /// Whether the user still exists, with the password by which this identity was proven.
+    /// Returns whether the user still exists, and still has the password with which it was authenticated.
     pub fn is_current(&self, view: &AuthView) -> bool {
-        view.user(&self.name).is_some_and(|user| user.identity_revision() <= self.proven)
+        view.user(&self.name).is_some_and(|user| user.identity_revision() <= self.auth_revision)
     }
 
-    /// Whom the store is to judge, as of a view. Another password, or another user of the same name, ends it.
+    /// Returns the `Caller` for the store's permission checks. If the password has changed or the user was recreated, the caller
+    /// keeps its old auth revision, so the store refuses it.
     pub fn caller(&self, view: &AuthView) -> Caller {
-        let holds = || view.user(&self.name).is_none_or(|user| user.identity_revision() <= self.proven);
+        let is_unchanged = || view.user(&self.name).is_none_or(|user| user.identity_revision() <= self.auth_revision);
         let auth_revision = match self.revision_policy {
-            RevisionPolicy::Follows if holds() => view.revision().max(self.proven),
-            RevisionPolicy::Follows | RevisionPolicy::Pinned => self.proven,
+            RevisionPolicy::Follows if is_unchanged() => view.revision().max(self.auth_revision),
+            RevisionPolicy::Follows | RevisionPolicy::Pinned => self.auth_revision,
         };
         Caller { user: self.name.as_ref().to_owned(), auth_revision, cluster: false }
     }

@@ -6,28 +6,28 @@
 
 use crate::auth::clock::ClockReading;
 use crate::auth::jwt_key::{IssueError, JwtKey};
-use crate::auth::sessions::{Session, Sessions, Use};
+use crate::auth::token_cache::{OnHit, Session, TokenCache};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a token that names no end is remembered before its signature is checked again.
-const REMEMBERED_MAX: Duration = Duration::from_secs(300);
+/// How long a token without an expiry is cached before its signature is checked again.
+const CACHE_TTL_MAX: Duration = Duration::from_secs(300);
 
 /// Issues and checks JSON Web Tokens.
 #[derive(Debug)]
 pub struct JwtTokens {
     key: JwtKey,
     ttl: Duration,
-    sessions: Sessions,
+    cache: TokenCache,
 }
 
 impl JwtTokens {
     /// Tokens under a key that live for `ttl`.
     pub(crate) fn new(key: JwtKey, ttl: Duration) -> Self {
-        Self { key, ttl, sessions: Sessions::default() }
+        Self { key, ttl, cache: TokenCache::default() }
     }
 
     /// A new token.
@@ -44,20 +44,20 @@ impl JwtTokens {
         Ok(token)
     }
 
-    /// What a good token says; `None`: forged, malformed, or not valid at this moment.
+    /// Returns the session of a valid token, or `None` if the token is forged, malformed, expired or not yet valid.
     pub(crate) fn check(&self, token: &[u8], now: ClockReading) -> Option<Session> {
         let key = Bytes::new();
-        let known = self.sessions.find(&key, token, now.monotonic, Use::Leaves);
+        let known = self.cache.find(&key, token, now.monotonic, OnHit::KeepExpiry);
         if known.is_some() {
             return known;
         }
-        // Without the lock: others' tokens are looked up while a signature is checked.
+        // Verify the signature without holding the cache's lock, so that other tokens can be looked up meanwhile.
         let (session, left) = self.read(token, now)?;
-        self.sessions.enter(&key, token, session.clone(), now.monotonic + left);
+        self.cache.insert(&key, token, session.clone(), now.monotonic + left);
         Some(session)
     }
 
-    /// A token's claims, and for how long they hold at the least.
+    /// Verifies a token. Returns its session, and the minimum time for which it stays valid.
     fn read(&self, token: &[u8], now: ClockReading) -> Option<(Session, Duration)> {
         let last = token.iter().rposition(|&byte| byte == b'.')?;
         let (message, signature) = (&token[..last], URL_SAFE_NO_PAD.decode(&token[last + 1..]).ok()?);
@@ -74,13 +74,13 @@ impl JwtTokens {
         let name = claims.get("username").and_then(Value::as_str)?;
         let revision = claims.get("revision").and_then(Value::as_f64)?;
         let seconds = now.wall_ms as f64 / 1_000.0;
-        if moment(&claims, "nbf")?.is_some_and(|begin| seconds < begin) {
+        if time_claim(&claims, "nbf")?.is_some_and(|begin| seconds < begin) {
             return None;
         }
-        let left = match moment(&claims, "exp")? {
-            None => REMEMBERED_MAX,
+        let left = match time_claim(&claims, "exp")? {
+            None => CACHE_TTL_MAX,
             Some(end) if seconds < end => {
-                Duration::try_from_secs_f64(end - seconds).unwrap_or(REMEMBERED_MAX).min(REMEMBERED_MAX)
+                Duration::try_from_secs_f64(end - seconds).unwrap_or(CACHE_TTL_MAX).min(CACHE_TTL_MAX)
             }
             Some(_) => return None,
         };
@@ -88,8 +88,8 @@ impl JwtTokens {
     }
 }
 
-/// A claim that is a time, seconds since 1970. `None`: it is there and no number.
-fn moment(claims: &Value, name: &str) -> Option<Option<f64>> {
+/// Reads a claim that holds seconds since 1970. Returns `Some(None)` if it is missing, and `None` if it is not a number.
+fn time_claim(claims: &Value, name: &str) -> Option<Option<f64>> {
     match claims.get(name) {
         None | Some(Value::Null) => Some(None),
         Some(value) => value.as_f64().map(Some),

@@ -5,18 +5,18 @@
 //! is hashed or checked. No password, token or key is logged or replicated, except for the key that seals simple tokens,
 //! which is part of the auth state.
 
-mod checks;
 mod clock;
 mod credentials;
 mod ecdsa;
 mod identity;
 mod jwt;
 mod jwt_key;
-mod lines;
-mod logins;
+mod login_cache;
+mod password_queue;
 mod passwords;
-mod sessions;
 mod simple;
+mod single_flight;
+mod token_cache;
 mod tokens;
 
 pub use clock::ClockReading;
@@ -24,9 +24,9 @@ pub(crate) use credentials::Credentials;
 pub use identity::{Identity, RevisionPolicy};
 pub use jwt_key::IssueError;
 pub use passwords::{PasswordError, Passwords};
-pub use sessions::Session;
 pub use simple::KEY_BYTES as TOKEN_KEY_BYTES;
-pub(crate) use tokens::{Tokens, Unidentified, fingerprint};
+pub use token_cache::Session;
+pub(crate) use tokens::{TokenError, Tokens, fingerprint};
 
 use quorate_server_config::auth_token::TokenOptions;
 
@@ -38,8 +38,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Reads the keys that the options name and starts the threads that hash passwords. `bcrypt_cost`:
-    /// `--bcrypt-cost`.
+    /// Loads the token keys that the options name, and starts the threads that hash passwords.
     pub fn start(options: &TokenOptions, bcrypt_cost: u64) -> anyhow::Result<Self> {
         Ok(Self { tokens: Tokens::load(options)?, passwords: Passwords::start(bcrypt_cost)? })
     }

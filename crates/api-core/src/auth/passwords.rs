@@ -1,12 +1,12 @@
 //! Hashes and checks passwords on dedicated threads, because bcrypt is slow by design.
 //!
-//! [`Lines`] decides which check is next. There are at most half as many threads as processors, so that an overload of
+//! [`PasswordQueue`] decides which check is next. There are at most half as many threads as processors, so that an overload of
 //! logins starves neither consensus nor other calls. The threads have normal priority, so that logins still get CPU time on
 //! a busy machine.
 
-use crate::auth::checks::{Checks, Joined};
-use crate::auth::lines::{Asker, Lines};
-use crate::auth::logins::Logins;
+use crate::auth::login_cache::LoginCache;
+use crate::auth::password_queue::{PasswordQueue, Requester};
+use crate::auth::single_flight::{InFlightChecks, JoinResult};
 use parking_lot::{Condvar, Mutex};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::status::{Code, Status};
@@ -17,28 +17,28 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// Passwords that wait to be hashed or checked at the most; more are refused.
+/// Maximum number of passwords that wait to be hashed or checked. More are refused.
 const WAITING_MAX: usize = 1_024;
 
-/// Threads at the most.
+/// Maximum number of hashing threads.
 const THREADS_MAX: usize = 4;
 
 /// The costs that bcrypt allows.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 
-/// What `--bcrypt-cost` becomes when it is none of them.
+/// The cost that is used if `--bcrypt-cost` is out of range.
 const COST_DEFAULT: u32 = 10;
 
-/// The longest password that can be set, bytes; bcrypt looks at no more.
+/// Maximum length of a new password, in bytes. bcrypt ignores any further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// Why there is no answer.
+/// The reason why a password could not be hashed or checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
-    /// More than bcrypt looks at.
+    /// The password is longer than bcrypt supports.
     #[error("bcrypt: password length exceeds 72 bytes")]
     TooLong,
-    /// Too many wait.
+    /// The queue is full.
     #[error("etcdserver: too many requests")]
     Full,
     /// The random source or a thread failed.
@@ -56,13 +56,13 @@ impl From<PasswordError> for Status {
     }
 }
 
-type Work = Box<dyn FnOnce() + Send>;
+type Job = Box<dyn FnOnce() + Send>;
 
-/// What the threads have to do.
+/// The job queue that the hashing threads share.
 struct Queue {
-    /// `None`: the service ended.
-    lines: Mutex<Option<Lines<Work>>>,
-    came: Condvar,
+    /// `None` after the service has stopped.
+    jobs: Mutex<Option<PasswordQueue<Job>>>,
+    job_added: Condvar,
 }
 
 impl fmt::Debug for Queue {
@@ -73,29 +73,29 @@ impl fmt::Debug for Queue {
 
 impl Queue {
     fn new(waiting_max: usize) -> Arc<Self> {
-        Arc::new(Self { lines: Mutex::new(Some(Lines::new(waiting_max))), came: Condvar::new() })
+        Arc::new(Self { jobs: Mutex::new(Some(PasswordQueue::new(waiting_max))), job_added: Condvar::new() })
     }
 
-    /// Lines up. Whoever is refused for it hears that by its answer, which is dropped.
-    fn push(&self, asker: Asker, work: Work) {
-        let refused = self.lines.lock().as_mut().and_then(|lines| lines.push(asker, work));
-        self.came.notify_one();
+    /// Queues a job. If the queue is full, one job is dropped, and its caller sees a closed channel.
+    fn push(&self, requester: Requester, work: Job) {
+        let refused = self.jobs.lock().as_mut().and_then(|jobs| jobs.push(requester, work));
+        self.job_added.notify_one();
         drop(refused);
     }
 
-    /// Does all that comes, until the service ends.
+    /// Runs jobs until the service stops.
     fn run(&self) {
         while let Some(work) = self.next() {
             work();
         }
     }
 
-    fn next(&self) -> Option<Work> {
-        let mut lines = self.lines.lock();
+    fn next(&self) -> Option<Job> {
+        let mut jobs = self.jobs.lock();
         loop {
-            match lines.as_mut()?.pop() {
+            match jobs.as_mut()?.pop() {
                 Some(work) => return Some(work),
-                None => self.came.wait(&mut lines),
+                None => self.job_added.wait(&mut jobs),
             }
         }
     }
@@ -106,17 +106,17 @@ impl Queue {
 pub struct Passwords {
     cost: u32,
     queue: Arc<Queue>,
-    logins: Arc<Mutex<Logins>>,
-    checks: Checks,
+    logins: Arc<Mutex<LoginCache>>,
+    checks: InFlightChecks,
 }
 
-/// A hash of nothing that anybody knows, of a cost: what the password of an unknown user is compared with, so that the
-/// time of the answer does not tell who exists.
-fn decoy(cost: u32) -> String {
+/// Returns a hash of the given cost that matches no known password. The password of an unknown user is checked against it, so
+/// that the response time does not reveal which users exist.
+fn dummy_hash(cost: u32) -> String {
     format!("$2a${cost:02}$abcdefghijklmnopqrstuuABCDEFGHIJKLMNOPQRSTUVWXYZ01342")
 }
 
-/// How many passwords are hashed at a time: the other processors are left to everything else.
+/// Returns the number of hashing threads. The other processors stay free for the rest of the server.
 fn threads(processors: usize) -> usize {
     (processors / 2).clamp(1, THREADS_MAX)
 }
@@ -132,17 +132,19 @@ impl Passwords {
             );
             COST_DEFAULT
         });
+
         let queue = Queue::new(WAITING_MAX);
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         for number in 0..threads(processors) {
             let queue = queue.clone();
             std::thread::Builder::new().name(format!("passwords-{number}")).spawn(move || queue.run())?;
         }
-        let logins = Arc::new(Mutex::new(Logins::new(rand::random())));
-        Ok(Self { cost, queue, logins, checks: Checks::default() })
+
+        let logins = Arc::new(Mutex::new(LoginCache::new(rand::random())));
+        Ok(Self { cost, queue, logins, checks: InFlightChecks::default() })
     }
 
-    /// Whether a password can be set, as far as its length decides.
+    /// Checks that a new password is not too long.
     pub fn check_length(password: &str) -> Result<(), PasswordError> {
         if password.len() > PASSWORD_BYTES_MAX { Err(PasswordError::TooLong) } else { Ok(()) }
     }
@@ -151,24 +153,25 @@ impl Passwords {
     pub async fn hash(&self, password: String) -> Result<String, PasswordError> {
         Self::check_length(&password)?;
         let cost = self.cost;
-        let (answer, answered) = oneshot::channel();
-        // A line for whoever administers users: none of them has an empty name.
-        let asker = Asker { user: Some("".into()), connection: NO_CONNECTION };
+        let (sender, receiver) = oneshot::channel();
+        // All hashing jobs are queued under the empty name, which no user has.
+        let requester = Requester { user: Some("".into()), connection: NO_CONNECTION };
         let work = move || {
-            // Nobody waits any more: the work would be for nothing.
-            if answer.is_closed() {
+            // Skip the work if the caller was cancelled.
+            if sender.is_closed() {
                 return;
             }
-            let hashed = bcrypt::hash_with_result(wiped(password).as_bytes(), cost);
+            let hashed = bcrypt::hash_with_result(zeroize_on_drop(password).as_bytes(), cost);
             let hashed = hashed.map(|parts| parts.format_for_version(bcrypt::Version::TwoA));
-            let _ = answer.send(hashed.map_err(|_| PasswordError::Failed));
+            let _ = sender.send(hashed.map_err(|_| PasswordError::Failed));
         };
-        self.queue.push(asker, Box::new(work));
-        answered.await.unwrap_or(Err(PasswordError::Full))
+        self.queue.push(requester, Box::new(work));
+        receiver.await.unwrap_or(Err(PasswordError::Full))
     }
 
-    /// Whether a password is the one of a bcrypt hash. Without a hash (nobody of that name) the answer is no, and takes
-    /// as long. Who asks the same while it is checked waits for that check. `connection`: the number of the one that asks.
+    /// Returns whether a password matches a bcrypt hash. `hash` is `None` for an unknown user; the result is then false, and
+    /// takes equally long. Concurrent calls with the same name, hash and password share one check. `connection` is the number of
+    /// the caller's connection.
     pub async fn verify(
         &self,
         connection: u32,
@@ -176,75 +179,78 @@ impl Passwords {
         hash: Option<&[u8]>,
         password: String,
     ) -> Result<bool, PasswordError> {
-        let password = wiped(password);
-        let question = {
+        let password = zeroize_on_drop(password);
+        let check_key = {
             let mut logins = self.logins.lock();
             if let Some(hash) = hash
-                && logins.knows(name, hash, password.as_bytes(), Instant::now())
+                && logins.contains(name, hash, password.as_bytes(), Instant::now())
             {
                 return Ok(true);
             }
-            logins.question(name, hash, password.as_bytes())
+            logins.check_key(name, hash, password.as_bytes())
         };
-        let (answer, answered) = oneshot::channel();
-        let mut check = match self.checks.join(question, answer) {
-            Joined::Leads(check) => check,
-            Joined::Follows => return answered.await.map_err(|_| PasswordError::Full),
-            Joined::Full => return Err(PasswordError::Full),
+
+        let (sender, receiver) = oneshot::channel();
+        let mut check = match self.checks.join(check_key, sender) {
+            JoinResult::Started(check) => check,
+            JoinResult::Joined => return receiver.await.map_err(|_| PasswordError::Full),
+            JoinResult::Full => return Err(PasswordError::Full),
         };
-        let asker = Asker { user: hash.map(|_| name.into()), connection };
+
+        let requester = Requester { user: hash.map(|_| name.into()), connection };
         let name = name.to_owned();
         let hash = hash.map(<[u8]>::to_vec);
-        let decoy = decoy(self.cost);
+        let dummy_hash = dummy_hash(self.cost);
         let (logins, queue) = (self.logins.clone(), self.queue.clone());
         let work = move || {
-            if !check.is_wanted() {
+            if !check.has_waiters() {
                 return;
             }
             let text = hash.as_deref().and_then(|hash| std::str::from_utf8(hash).ok());
             let is_text = text.is_some();
-            let matches = bcrypt::verify(password.as_bytes(), text.unwrap_or(&decoy)).unwrap_or(false);
+            let matches = bcrypt::verify(password.as_bytes(), text.unwrap_or(&dummy_hash)).unwrap_or(false);
             match hash {
                 Some(hash) if matches && is_text => {
-                    logins.lock().remember(&name, &hash, password.as_bytes(), Instant::now());
-                    check.conclude(true);
+                    logins.lock().insert(&name, &hash, password.as_bytes(), Instant::now());
+                    check.complete(true);
                 }
-                // A user's turn comes sooner than nobody's. So that it does not tell who exists, a refusal waits for both.
-                Some(_) => queue.push(Asker { user: None, connection }, Box::new(move || check.conclude(false))),
-                None => check.conclude(false),
+                // An existing user's queue may be shorter than the one that all unknown users share. So a failed check waits in
+                // both, and the response time does not reveal which users exist.
+                Some(_) => queue.push(Requester { user: None, connection }, Box::new(move || check.complete(false))),
+                None => check.complete(false),
             }
         };
-        self.queue.push(asker, Box::new(work));
-        answered.await.map_err(|_| PasswordError::Full)
+        self.queue.push(requester, Box::new(work));
+        receiver.await.map_err(|_| PasswordError::Full)
     }
 }
 
 impl Drop for Passwords {
     fn drop(&mut self) {
-        drop(self.queue.lines.lock().take());
-        self.queue.came.notify_all();
+        drop(self.queue.jobs.lock().take());
+        self.queue.job_added.notify_all();
     }
 }
 
-/// A password that is overwritten when it is dropped: as much of it as bcrypt looks at.
-struct Wiped(Vec<u8>);
+/// A password that is overwritten with zeros when it is dropped. It holds only the bytes that bcrypt uses.
+struct ZeroizedPassword(Vec<u8>);
 
-fn wiped(password: String) -> Wiped {
-    let whole = Wiped(password.into_bytes());
+fn zeroize_on_drop(password: String) -> ZeroizedPassword {
+    let whole = ZeroizedPassword(password.into_bytes());
     if whole.0.len() <= PASSWORD_BYTES_MAX {
         return whole;
     }
-    // What waits in the queue is small, however much a caller sent.
-    Wiped(whole.0[..PASSWORD_BYTES_MAX].to_vec())
+    // Truncate the password, so that a queued job is small however much the client has sent.
+    ZeroizedPassword(whole.0[..PASSWORD_BYTES_MAX].to_vec())
 }
 
-impl Wiped {
+impl ZeroizedPassword {
     fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Wiped {
+impl Drop for ZeroizedPassword {
     fn drop(&mut self) {
         self.0.fill(0);
         std::hint::black_box(&self.0);
@@ -256,14 +262,14 @@ mod tests {
     use super::*;
     use tokio::task::unconstrained;
 
-    /// Passwords that nobody checks but the test.
+    /// Returns a service without threads. The test runs the jobs itself.
     fn idle(queue: &Arc<Queue>) -> Passwords {
-        let logins = Arc::new(Mutex::new(Logins::new([0; 32])));
-        Passwords { cost: 4, queue: queue.clone(), logins, checks: Checks::default() }
+        let logins = Arc::new(Mutex::new(LoginCache::new([0; 32])));
+        Passwords { cost: 4, queue: queue.clone(), logins, checks: InFlightChecks::default() }
     }
 
-    fn next(queue: &Queue) -> Option<Work> {
-        queue.lines.lock().as_mut()?.pop()
+    fn next(queue: &Queue) -> Option<Job> {
+        queue.jobs.lock().as_mut()?.pop()
     }
 
     fn block_on<F: Future>(future: F) -> F::Output {
@@ -287,15 +293,15 @@ mod tests {
     }
 
     #[test]
-    fn hashing_leaves_processors_and_yields_to_nobody() {
+    fn hashing_uses_half_of_the_processors_at_normal_priority() {
         assert_eq!([1, 2, 3, 4, 8, 64].map(threads), [1, 1, 1, 2, 4, 4]);
-        // Of the thread that asks.
+        // Returns the priority of the calling thread.
         let niceness = || rustix::process::getpriority_process(None).expect("a priority");
         let passwords = Passwords::start(4).unwrap();
-        let (tell, told) = std::sync::mpsc::channel();
-        let work = Box::new(move || tell.send(niceness()).expect("somebody listens"));
-        passwords.queue.push(Asker { user: None, connection: 1 }, work);
-        assert_eq!(told.recv(), Ok(niceness()));
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let work = Box::new(move || sender.send(niceness()).expect("somebody listens"));
+        passwords.queue.push(Requester { user: None, connection: 1 }, work);
+        assert_eq!(receiver.recv(), Ok(niceness()));
     }
 
     #[test]
@@ -310,7 +316,7 @@ mod tests {
     const FOREIGN_HASH: &str = "$2a$04$abcdefghijklmnopqrstuu3ymjToNpY3HIoI9.gZb.bImrUTZHUmy";
 
     #[test]
-    fn bcrypts_bound_is_told() {
+    fn a_password_over_72_bytes_is_refused() {
         let passwords = Passwords::start(4).unwrap();
         block_on(async {
             assert_eq!(passwords.hash("x".repeat(73)).await, Err(PasswordError::TooLong));
@@ -321,15 +327,15 @@ mod tests {
     }
 
     #[test]
-    fn the_decoy_is_a_hash() {
+    fn the_dummy_hash_is_well_formed() {
         for cost in [4, 10] {
-            let parts: bcrypt::HashParts = decoy(cost).parse().expect("a hash");
+            let parts: bcrypt::HashParts = dummy_hash(cost).parse().expect("a hash");
             assert_eq!(parts.get_cost(), cost);
         }
     }
 
     #[test]
-    fn costs_that_bcrypt_has_not_become_etcds_default() {
+    fn an_invalid_cost_becomes_etcds_default() {
         for cost in [0, 3, 32, u64::MAX] {
             assert_eq!(Passwords::start(cost).unwrap().cost, COST_DEFAULT);
         }
@@ -352,17 +358,18 @@ mod tests {
     }
 
     #[test]
-    fn what_bcrypt_does_not_look_at_does_not_wait() {
-        assert_eq!(wiped("x".repeat(1 << 20)).0.capacity(), PASSWORD_BYTES_MAX);
+    fn a_queued_password_is_truncated_to_72_bytes() {
+        assert_eq!(zeroize_on_drop("x".repeat(1 << 20)).0.capacity(), PASSWORD_BYTES_MAX);
     }
 
     #[test]
-    fn a_full_queue_refuses_the_newest_of_the_longest_line() {
+    fn a_full_queue_refuses_the_newest_check_of_the_busiest_connection() {
         let queue = Queue::new(2);
         let passwords = idle(&queue);
         block_on(async {
-            let ask = |connection, text: &str| Box::pin(passwords.verify(connection, "nobody", None, text.to_owned()));
-            let (mut first, mut second, mut third) = (ask(1, "a"), ask(1, "b"), ask(2, "c"));
+            let verify =
+                |connection, text: &str| Box::pin(passwords.verify(connection, "nobody", None, text.to_owned()));
+            let (mut first, mut second, mut third) = (verify(1, "a"), verify(1, "b"), verify(2, "c"));
             assert!(futures::poll!(first.as_mut()).is_pending() && futures::poll!(second.as_mut()).is_pending());
             assert!(futures::poll!(third.as_mut()).is_pending());
             assert_eq!(second.await, Err(PasswordError::Full));
@@ -373,10 +380,10 @@ mod tests {
         });
     }
 
-    /// A thousand wrong logins wait when somebody comes whose password is right. Its check is among the next ones, by whomever
-    /// the others were asked for.
+    /// A correct login arrives while a thousand wrong ones wait. It is among the next checks, whichever user the wrong logins
+    /// name.
     #[test]
-    fn wrong_log_ins_push_nobody_back() {
+    fn failed_logins_do_not_delay_a_correct_one() {
         let hash = FOREIGN_HASH.as_bytes();
         for (flooded, known) in [("nobody", None), ("other", Some(hash)), ("root", Some(hash))] {
             let queue = Queue::new(WAITING_MAX);

@@ -1,13 +1,12 @@
-//! Simple tokens: who logged in and when, sealed with the cluster's token key.
+//! Simple tokens, which hold the user and the time of the login, and are signed with the cluster's token key.
 //!
-//! The key is part of the replicated auth state, so each member accepts what any member issued: also one that was
-//! restarted, or that joined after the login; and a login costs no entry in the log. A token lives for a TTL after it was
-//! issued, or after the member that is asked saw it last. It ends sooner when its user's password changes or the user goes
-//! (the caller compares [`Session::revision`] with the user's), and when authentication is turned off, which takes the key
-//! away.
+//! The key is part of the replicated auth state. So every member accepts the tokens of every other member, even if it has
+//! restarted or joined since the login, and a login needs no log entry. A token expires one TTL after it was issued, or after its
+//! last use at the member that checks it. It becomes invalid earlier if its user is deleted or changes the password (the caller
+//! compares [`Session::revision`] with the user's), or if authentication is turned off, which removes the key.
 
 use crate::auth::clock::{ClockReading, ClusterTime};
-use crate::auth::sessions::{Session, Sessions, Use};
+use crate::auth::token_cache::{OnHit, Session, TokenCache};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -31,12 +30,12 @@ const CLUSTER_TIME_BYTES: usize = 8 + 8;
 #[derive(Debug)]
 pub struct SimpleTokens {
     ttl: Duration,
-    sessions: Sessions,
+    cache: TokenCache,
     /// The origin of the monotonic clock by which the sessions were admitted; 0: there was none yet.
     origin_ms: AtomicU64,
 }
 
-/// What a token's first part says, whether its seal is good or not.
+/// The signed part of a token. Its signature may not have been verified yet.
 struct Body<'a> {
     revision: u64,
     issued_ms: u64,
@@ -58,7 +57,7 @@ impl Body<'_> {
 impl SimpleTokens {
     /// Tokens that live for `ttl` after each use.
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self { ttl, sessions: Sessions::default(), origin_ms: AtomicU64::new(0) }
+        Self { ttl, cache: TokenCache::default(), origin_ms: AtomicU64::new(0) }
     }
 
     /// A new token for a user whose password was checked at an auth revision.
@@ -81,24 +80,25 @@ impl SimpleTokens {
         token
     }
 
-    /// A member that starts cut off judges tokens by its own wall clock. It judges them again when it gets the cluster's clock.
+    /// A member that starts without contact to the cluster checks tokens by its own wall clock. So the cache is cleared when the
+    /// member gets the cluster's clock.
     fn follow_clock(&self, now: ClockReading) {
         if let Some(ClusterTime { origin_ms, .. }) = now.cluster
             && self.origin_ms.load(Ordering::Relaxed) != origin_ms
             && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
         {
-            self.sessions.clear();
+            self.cache.clear();
         }
     }
 
-    /// What a good token says; `None`: forged, or over.
+    /// Returns the session of a valid token, or `None` if the token is forged or has expired.
     pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: ClockReading) -> Option<Session> {
         self.follow_clock(now);
-        let known = self.sessions.find(key, token, now.monotonic, Use::Renews(self.ttl));
+        let known = self.cache.find(key, token, now.monotonic, OnHit::Renew(self.ttl));
         if known.is_some() {
             return known;
         }
-        // Without the lock, as with JSON Web Tokens.
+        // Verify the signature without holding the cache's lock.
         let (body, seal) = split(token)?;
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
         let said = read(&body)?;
@@ -106,12 +106,12 @@ impl SimpleTokens {
             return None;
         }
         let session = Session { name: said.name.into(), revision: said.revision };
-        self.sessions.enter(key, token, session.clone(), now.monotonic + self.ttl);
+        self.cache.insert(key, token, session.clone(), now.monotonic + self.ttl);
         Some(session)
     }
 }
 
-/// The auth revision that a token claims, its seal unseen.
+/// Returns the auth revision that a token claims, without verifying its signature.
 pub(crate) fn claimed_revision(token: &[u8]) -> Option<u64> {
     let (body, _) = split(token)?;
     read(&body).map(|body| body.revision)

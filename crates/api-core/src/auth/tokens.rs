@@ -5,8 +5,8 @@ use crate::auth::identity::{Identity, RevisionPolicy};
 use crate::auth::jwt::JwtTokens;
 use crate::auth::jwt_key::IssueError;
 use crate::auth::jwt_key::JwtKey;
-use crate::auth::sessions::Session;
 use crate::auth::simple::{SimpleTokens, claimed_revision};
+use crate::auth::token_cache::Session;
 use bytes::Bytes;
 use quorate_server_config::auth_token::TokenOptions;
 use quorate_store::auth::AuthView;
@@ -17,21 +17,21 @@ use ring::digest;
 pub enum Tokens {
     Simple(SimpleTokens),
     Jwt(Box<JwtTokens>),
-    /// No token is ever good.
+    /// Tokens are disabled, so every token is invalid.
     None,
 }
 
-/// Why a token stands for nobody.
+/// The reason why a token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unidentified {
-    /// It is forged, over, or its user's password changed.
+pub(crate) enum TokenError {
+    /// The token is forged or has expired, or its user's password has changed.
     Invalid,
-    /// It says that it was issued at an auth revision that this member has not applied: to be asked again when it has.
-    Ahead,
+    /// The token claims an auth revision that this member has not applied yet. The caller should catch up and try again.
+    FutureRevision,
 }
 
 impl Tokens {
-    /// Reads what keys there are to read.
+    /// Loads the key files, if the kind of token has any.
     pub(crate) fn load(options: &TokenOptions) -> anyhow::Result<Self> {
         match options {
             TokenOptions::Simple { ttl } => Ok(Self::Simple(SimpleTokens::new(*ttl))),
@@ -41,11 +41,11 @@ impl Tokens {
     }
 
     /// Whether the auth state must hold a key before a token can be issued.
-    pub fn need_key(&self) -> bool {
+    pub fn needs_key(&self) -> bool {
         matches!(self, Self::Simple(_))
     }
 
-    /// A new token for a user whose password was checked. `key` is the auth state's, where one is needed.
+    /// Issues a token for a user whose password was checked. `key` is the auth state's token key, which only simple tokens need.
     pub fn issue(&self, key: Option<&Bytes>, session: &Session, now: ClockReading) -> Result<String, IssueError> {
         match self {
             Self::Simple(tokens) => Ok(tokens.issue(key.ok_or(IssueError::Failed)?, session, now)),
@@ -54,30 +54,37 @@ impl Tokens {
         }
     }
 
-    /// Who a token stands for.
-    pub(crate) fn identify(&self, token: &[u8], view: &AuthView, now: ClockReading) -> Result<Identity, Unidentified> {
+    /// Verifies a token, and returns the identity of its user.
+    pub(crate) fn identify(&self, token: &[u8], view: &AuthView, now: ClockReading) -> Result<Identity, TokenError> {
         match self {
             Self::Simple(tokens) => {
                 let checked = view.token_key().and_then(|key| tokens.check(key, token, now));
                 let claimed = checked.as_ref().map(|session| session.revision).or_else(|| claimed_revision(token));
                 if claimed.is_some_and(|revision| revision > view.revision()) {
-                    return Err(Unidentified::Ahead);
+                    return Err(TokenError::FutureRevision);
                 }
-                let session = checked.ok_or(Unidentified::Invalid)?;
-                let identity =
-                    Identity { name: session.name, proven: session.revision, revision_policy: RevisionPolicy::Follows };
-                if identity.is_current(view) { Ok(identity) } else { Err(Unidentified::Invalid) }
+                let session = checked.ok_or(TokenError::Invalid)?;
+                let identity = Identity {
+                    name: session.name,
+                    auth_revision: session.revision,
+                    revision_policy: RevisionPolicy::Follows,
+                };
+                if identity.is_current(view) { Ok(identity) } else { Err(TokenError::Invalid) }
             }
             Self::Jwt(tokens) => {
-                let session = tokens.check(token, now).ok_or(Unidentified::Invalid)?;
-                Ok(Identity { name: session.name, proven: session.revision, revision_policy: RevisionPolicy::Pinned })
+                let session = tokens.check(token, now).ok_or(TokenError::Invalid)?;
+                Ok(Identity {
+                    name: session.name,
+                    auth_revision: session.revision,
+                    revision_policy: RevisionPolicy::Pinned,
+                })
             }
-            Self::None => Err(Unidentified::Invalid),
+            Self::None => Err(TokenError::Invalid),
         }
     }
 }
 
-/// What may be logged of a token: enough to find it again, nothing to use it with.
+/// Returns a short hash of a token for the log. It identifies the token, but cannot be used in its place.
 pub(crate) fn fingerprint(token: &[u8]) -> String {
     let hash = digest::digest(&digest::SHA256, token);
     quorate_go_compat::hex(&hash.as_ref()[..8])

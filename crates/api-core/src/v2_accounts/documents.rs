@@ -1,6 +1,6 @@
 //! Users and roles of the v2 API as documents: reading and writing them as etcd does, changing them, and what they allow.
 //!
-//! Owns no state. Invariant: what a document does not grant is denied, and a pattern without a letter grants nothing.
+//! Access that a document does not grant is denied. An empty pattern grants nothing.
 
 use super::json;
 use serde_json::{Map, Value};
@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 /// The role that may do everything, and the user who always holds it.
 pub const ROOT: &str = "root";
-/// The role of whoever says no name.
+/// The role of requests without credentials.
 pub const GUEST: &str = "guest";
 
-/// A list as JSON knows it: missing, or with so many entries. The two are written differently.
+/// A JSON list that may be missing. A missing list and an empty one are written differently.
 pub type List = Option<Vec<String>>;
 
-/// Why a document is not changed as asked: a status and a text without "auth: ".
+/// The reason why a change is refused: an HTTP status, and a text without the prefix "auth: ".
 pub type Refused = (u16, String);
 
 const BAD_REQUEST: u16 = 400;
@@ -31,7 +31,7 @@ pub struct Patterns {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     pub name: String,
-    pub held: Patterns,
+    pub permissions: Patterns,
     pub grant: Option<Patterns>,
     pub revoke: Option<Patterns>,
 }
@@ -46,11 +46,11 @@ pub struct User {
     pub revoke: List,
 }
 
-/// A document that is none of the kind that is read.
+/// The error for a document that is not valid JSON of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// The first JSON value of a text, an object or null. What follows it does not matter, as with Go.
+/// Parses the first JSON value of a text, which must be an object or null. As in Go, trailing text is ignored.
 fn object(text: &[u8]) -> Result<Map<String, Value>, Malformed> {
     let text = String::from_utf8_lossy(text);
     match serde_json::Deserializer::from_str(&text).into_iter::<Value>().next() {
@@ -60,7 +60,7 @@ fn object(text: &[u8]) -> Result<Map<String, Value>, Malformed> {
     }
 }
 
-/// A field, in whatever letters it is written; null is as good as missing.
+/// Looks up a field, ignoring case. A null value counts as missing.
 pub fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let found = fields.get(name).or_else(|| {
         let same = fields.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
@@ -156,19 +156,19 @@ impl Patterns {
 impl Role {
     /// The role that cannot be changed.
     pub fn root() -> Self {
-        Self { name: ROOT.to_owned(), held: Patterns::all(), ..Self::default() }
+        Self { name: ROOT.to_owned(), permissions: Patterns::all(), ..Self::default() }
     }
 
-    /// What is made when auth is turned on and nobody made one: as in etcd it may do everything with keys.
+    /// Returns the default guest role, which is created when auth is turned on. As in etcd, it may read and write all keys.
     pub fn guest() -> Self {
-        Self { name: GUEST.to_owned(), held: Patterns::all(), ..Self::default() }
+        Self { name: GUEST.to_owned(), permissions: Patterns::all(), ..Self::default() }
     }
 
     pub fn read(document: &[u8]) -> Result<Self, Malformed> {
         let fields = object(document)?;
         Ok(Self {
             name: text(&fields, "role")?,
-            held: patterns(&fields, "permissions")?.unwrap_or_default(),
+            permissions: patterns(&fields, "permissions")?.unwrap_or_default(),
             grant: patterns(&fields, "grant")?,
             revoke: patterns(&fields, "revoke")?,
         })
@@ -177,35 +177,35 @@ impl Role {
     pub fn text(&self) -> String {
         json::object([
             ("role", Some(json::string(&self.name))),
-            ("permissions", Some(self.held.text())),
+            ("permissions", Some(self.permissions.text())),
             ("grant", self.grant.as_ref().map(Patterns::text)),
             ("revoke", self.revoke.as_ref().map(Patterns::text)),
         ])
     }
 
-    /// With what a request grants and revokes.
+    /// Returns this role with the request's grants and revocations applied.
     pub fn merged(&self, request: &Self) -> Result<Self, Refused> {
         if self.name != request.name {
             let text = format!("Merging role with conflicting names: {} {}", self.name, request.name);
             return Err((CONFLICT, text));
         }
-        let mut held = self.held.clone();
+        let mut permissions = self.permissions.clone();
         if let Some(more) = &request.grant {
-            held = held.granted(more)?;
+            permissions = permissions.granted(more)?;
         }
         if let Some(less) = &request.revoke {
-            held = held.revoked(less);
+            permissions = permissions.revoked(less);
         }
-        let merged = Self { name: self.name.clone(), held, grant: None, revoke: None };
+        let merged = Self { name: self.name.clone(), permissions, grant: None, revoke: None };
         if merged == *self {
             return Err((BAD_REQUEST, "Role not updated. Use grant/revoke to update the role.".to_owned()));
         }
         Ok(merged)
     }
 
-    /// Whether it allows something to be done with a key, or with all keys below.
+    /// Returns whether the role may read or write a key or, with `recursive`, all keys below it.
     pub fn allows(&self, key: &[u8], write: bool, recursive: bool) -> bool {
-        self.name == ROOT || self.held.allow(key, write, recursive)
+        self.name == ROOT || self.permissions.allow(key, write, recursive)
     }
 }
 
@@ -221,7 +221,7 @@ impl User {
         })
     }
 
-    /// Without its password unless it is for the store.
+    /// Returns the user as JSON. Only the stored form includes the password hash.
     pub fn text(&self, with_password: bool) -> String {
         // An empty list is left out.
         let filled = |list: &List| (!is_empty(list)).then(|| list_text(list));
@@ -234,19 +234,19 @@ impl User {
         ])
     }
 
-    pub fn holds(&self, role: &str) -> bool {
+    pub fn has_role(&self, role: &str) -> bool {
         entries(&self.roles).any(|own| own == role)
     }
 
-    /// The user of that name holds that role, whatever is stored.
+    /// Adds the role root if this is the user root, which always has that role.
     pub fn with_root_role(mut self) -> Self {
-        if self.name == ROOT && !self.holds(ROOT) {
+        if self.name == ROOT && !self.has_role(ROOT) {
             self.roles.get_or_insert_default().push(ROOT.to_owned());
         }
         self
     }
 
-    /// With what a request grants, revokes, and the hash of its password, if it brings one.
+    /// Returns this user with the request's grants and revocations applied, and with `hash` as its new password, if given.
     pub fn merged(&self, request: &Self, hash: Option<&str>) -> Result<Self, Refused> {
         let Self { name, .. } = request;
         if self.name != *name {
@@ -292,9 +292,9 @@ mod tests {
         }
         assert_eq!(Role::read(b"null"), Ok(Role::default()));
         let user = User { password: "hash".to_owned(), ..User::read(br#"{"user":"u","roles":[]}"#).unwrap() };
-        let (stored, told) = (user.text(true).into_bytes(), user.text(false).into_bytes());
+        let (stored, shown) = (user.text(true).into_bytes(), user.text(false).into_bytes());
         assert_eq!(stored, br#"{"user":"u","password":"hash","roles":[]}"#);
-        assert_eq!(told, br#"{"user":"u","roles":[]}"#);
+        assert_eq!(shown, br#"{"user":"u","roles":[]}"#);
         assert_eq!(User::read(&stored), Ok(user));
     }
 
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_are_sorted_and_told_once() {
+    fn grants_are_sorted_and_duplicates_are_refused() {
         let role = Role::read(br#"{"role":"r"}"#).unwrap();
         let request = |text: &str| Role::read(text.as_bytes()).unwrap();
         let grant = request(r#"{"role":"r","grant":{"kv":{"read":["/b","/a"]}}}"#);
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(merged.text(), r#"{"role":"r","permissions":{"kv":{"read":["/a","/b"],"write":[]}}}"#);
         assert_eq!(merged.merged(&grant).unwrap_err(), (409, "Granting duplicate read permission /b".to_owned()));
         let revoke = request(r#"{"role":"r","revoke":{"kv":{"read":["/a","/none"]}}}"#);
-        assert_eq!(merged.merged(&revoke).unwrap().held.read, Some(vec!["/b".to_owned()]));
+        assert_eq!(merged.merged(&revoke).unwrap().permissions.read, Some(vec!["/b".to_owned()]));
         let nothing = request(r#"{"role":"r","revoke":{"kv":{"write":["/none"]}}}"#);
         assert_eq!(merged.merged(&nothing).unwrap_err().0, 400);
     }
@@ -345,6 +345,6 @@ mod tests {
         assert_eq!(merged.merged(&request(r#"{"user":"u"}"#), None).unwrap_err().0, 400);
         assert_eq!(merged.merged(&request(r#"{"user":"u"}"#), Some("i")).unwrap().password, "i");
         let root = User { name: ROOT.to_owned(), ..User::default() };
-        assert!(root.with_root_role().holds(ROOT) && !user.with_root_role().holds(ROOT));
+        assert!(root.with_root_role().has_role(ROOT) && !user.with_root_role().has_role(ROOT));
     }
 }

@@ -1,6 +1,7 @@
 //! Users and roles of the v2 API. As in etcd they are documents in the replicated tree beside the keys.
 //!
-//! Owns their paths, and reading them. The request layer authorizes by them, and the crate `v2` changes them.
+//! This module defines their paths and reads them. The request layer uses them for authorization, and the crate `api-v2` changes
+//! them.
 
 pub mod documents;
 pub mod json;
@@ -14,49 +15,49 @@ use quorate_net::grpc::status::Status;
 use quorate_store::v2::Fault;
 use std::time::Instant;
 
-/// The clock that times to live are counted by, ns since 1970.
+/// Returns the time on the clock by which v2 keys expire, in nanoseconds since 1970.
 pub fn now_ns(handle: &MemberHandle) -> i64 {
     handle.cluster_clock().v2_ns(Instant::now())
 }
 
-/// Why there is no answer.
+/// The reason why a request about users or roles failed.
 #[derive(Debug)]
-pub enum Failure {
-    /// A request that is malformed, with a text that is its page's own.
-    Request(&'static str),
-    /// Told as `auth: …` with a status.
+pub enum AccountError {
+    /// The request is malformed. The text is sent as it is.
+    BadRequest(&'static str),
+    /// The request is refused with this HTTP status. The text is sent with the prefix `auth: `.
     Refused(u16, String),
-    /// The tree's.
+    /// An operation on the v2 tree failed.
     Fault(Fault),
-    /// Of this member, the cluster or the threads that hash passwords, or a stored document that cannot be read.
+    /// The member, the cluster or the password hashing failed, or a stored document cannot be parsed.
     Internal(String),
 }
 
-impl From<Refused> for Failure {
+impl From<Refused> for AccountError {
     fn from((status, text): Refused) -> Self {
         Self::Refused(status, text)
     }
 }
 
-impl From<CallError> for Failure {
+impl From<CallError> for AccountError {
     fn from(error: CallError) -> Self {
         Self::Internal(Status::from(error).message.into_owned())
     }
 }
 
-impl From<PasswordError> for Failure {
+impl From<PasswordError> for AccountError {
     fn from(error: PasswordError) -> Self {
         Self::Internal(error.to_string())
     }
 }
 
-pub fn refused(status: u16, text: String) -> Failure {
-    Failure::Refused(status, text)
+pub fn refused(status: u16, text: String) -> AccountError {
+    AccountError::Refused(status, text)
 }
 
 /// The two kinds of documents.
 pub trait Document: Sized {
-    /// What messages call it.
+    /// The name of this kind of document in error messages.
     const NOUN: &str;
     /// The directory of all documents of the kind.
     const DIRECTORY: &[u8];
@@ -64,7 +65,7 @@ pub trait Document: Sized {
     fn from_stored(text: &[u8]) -> Result<Self, Malformed>;
     fn to_stored(&self) -> String;
 
-    /// A document's path; `None` for what is no name, so that none leads elsewhere.
+    /// Returns a document's path. Returns `None` for an invalid name, so that no name can escape the directory.
     fn path(name: &str) -> Option<Bytes> {
         let is_name = !name.is_empty() && name != "." && name != ".." && !name.contains('/');
         is_name.then(|| [Self::DIRECTORY, b"/", name.as_bytes()].concat().into())
@@ -97,11 +98,11 @@ impl Document for Role {
     }
 }
 
-/// Users and roles, as this member knows them.
+/// Reads users and roles from this member's store, which may be stale.
 #[derive(Clone, Copy)]
-pub struct Lookup<'a>(pub &'a MemberHandle);
+pub struct AccountReader<'a>(pub &'a MemberHandle);
 
-impl Lookup<'_> {
+impl AccountReader<'_> {
     /// Whether auth is on.
     pub fn enabled(self) -> bool {
         self.0.reader().v2().value(b"/2/enabled").is_some_and(|text| &text[..] == b"true")
@@ -121,12 +122,12 @@ impl Lookup<'_> {
         children.iter().map(|child| name(&child.path)).collect()
     }
 
-    /// Ascending.
+    /// Returns the names of all users, in ascending order.
     pub fn users(self) -> Vec<String> {
         self.names(User::DIRECTORY)
     }
 
-    /// Ascending, root's among them.
+    /// Returns the names of all roles, including root, in ascending order.
     pub fn roles(self) -> Vec<String> {
         let mut names = self.names(Role::DIRECTORY);
         names.push(ROOT.to_owned());
@@ -135,20 +136,20 @@ impl Lookup<'_> {
     }
 
     /// A document and the index of its last change.
-    pub fn read<T: Document>(self, name: &str) -> Result<(T, u64), Failure> {
+    pub fn read<T: Document>(self, name: &str) -> Result<(T, u64), AccountError> {
         let unknown = || refused(404, format!("{} {name} does not exist.", T::NOUN));
         let (text, index) = T::path(name).and_then(|path| self.file(&path)).ok_or_else(unknown)?;
-        let broken = |Malformed| Failure::Internal(format!("the record of {} {name} cannot be read", T::NOUN));
+        let broken = |Malformed| AccountError::Internal(format!("the record of {} {name} cannot be read", T::NOUN));
         Ok((T::from_stored(&text).map_err(broken)?, index))
     }
 
-    /// A user; root holds root's role.
-    pub fn user(self, name: &str) -> Result<User, Failure> {
+    /// Returns a user. The user root always has the role root.
+    pub fn user(self, name: &str) -> Result<User, AccountError> {
         Ok(self.read(name)?.0)
     }
 
-    /// A role; root's is always there.
-    pub fn role(self, name: &str) -> Result<Role, Failure> {
+    /// Returns a role. The role root always exists.
+    pub fn role(self, name: &str) -> Result<Role, AccountError> {
         if name == ROOT {
             return Ok(Role::root());
         }

@@ -148,19 +148,19 @@ fn simple_requests_are_checked_in_etcds_order() {
 
 #[test]
 fn reads_are_distinguished_from_writes() {
-    assert!(writes_nothing(&TxnRequest::default()));
-    assert!(writes_nothing(&both(vec![get("a")], vec![nested(then(vec![get("b")]))])));
-    assert!(!writes_nothing(&both(vec![get("a")], vec![nested(both(vec![], vec![put("b")]))])));
-    assert!(!writes_nothing(&then(vec![delete("a", "")])));
+    assert!(is_read_only_txn(&TxnRequest::default()));
+    assert!(is_read_only_txn(&both(vec![get("a")], vec![nested(then(vec![get("b")]))])));
+    assert!(!is_read_only_txn(&both(vec![get("a")], vec![nested(both(vec![], vec![put("b")]))])));
+    assert!(!is_read_only_txn(&then(vec![delete("a", "")])));
 
-    assert!(!reads_own_copy(&then(vec![get("a")])));
-    assert!(!reads_own_copy(&TxnRequest::default()), "comparisons alone are read linearizably");
+    assert!(!is_serializable(&then(vec![get("a")])));
+    assert!(!is_serializable(&TxnRequest::default()), "comparisons alone are read linearizably");
     let mut own_copy = get("a");
     if let Some(Request::RequestRange(range)) = &mut own_copy.request {
         range.serializable = true;
     }
-    assert!(reads_own_copy(&then(vec![own_copy.clone(), nested(then(vec![own_copy.clone()]))])));
-    assert!(!reads_own_copy(&then(vec![own_copy, nested(then(vec![get("a")]))])));
+    assert!(is_serializable(&then(vec![own_copy.clone(), nested(then(vec![own_copy.clone()]))])));
+    assert!(!is_serializable(&then(vec![own_copy, nested(then(vec![get("a")]))])));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 const WIRE_VARINT: u32 = 0;
 const WIRE_BYTES: u32 = 2;
 
-/// The bytes of the message that a JSON value describes, or what is wrong in Go's words.
+/// Converts a JSON value into an encoded message. The error is the text that Go would return.
 pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result<Vec<u8>, String> {
     let mut reader = Reader { text: json, at: 0 };
     let mut writer = Writer::default();
@@ -101,7 +101,7 @@ fn put_scalar(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescrip
         Kind::String => token.text.as_deref().and_then(integer::of_string),
         _ => None,
     };
-    // Without presence of its own, a field of no value is not written.
+    // A field without explicit presence is omitted if it has its default value.
     let keep_empty = field.repeated || field.oneof.is_some();
     let mut number = |value: u64| {
         if value != 0 || keep_empty {
@@ -181,7 +181,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// The first byte of the next token.
     fn peek(&mut self) -> Option<u8> {
-        // Commas and colons stand where they must: what was let through needs no second look.
+        // Commas and colons can be skipped, because the scanner has checked the syntax.
         while let Some(&byte) = self.text.get(self.at) {
             if !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b',' | b':') {
                 return Some(byte);
@@ -334,21 +334,21 @@ fn hexadecimal(digits: &[u8]) -> Option<u32> {
     u32::from_str_radix(text, 16).ok()
 }
 
-/// Writes fields; the lengths of inner messages, which are not known before their ends, are put in at last.
+/// Encodes fields. The length of a nested message is unknown until it ends, so all lengths are inserted in a final pass.
 #[derive(Default)]
 struct Writer {
-    /// All but the lengths.
+    /// The encoded message, without the lengths of nested messages.
     bytes: Vec<u8>,
     /// Inner messages in the order of their beginnings.
     inner: Vec<Inner>,
-    /// Those that are open, by their place in `inner`.
+    /// The indexes in `inner` of the messages that have not ended yet.
     open: Vec<usize>,
 }
 
 struct Inner {
     /// Where in `bytes` the content begins.
     start: usize,
-    /// Of the content, lengths of inner messages included.
+    /// The length of the content, including the length prefixes of nested messages.
     length: usize,
 }
 
@@ -381,7 +381,7 @@ impl Writer {
         let Some(at) = self.open.pop() else { return };
         self.inner[at].length += self.bytes.len() - self.inner[at].start;
         let length_bytes = encoded_len_varint(self.inner[at].length as u64);
-        // What was put into inner messages lengthens every message around them.
+        // The length prefixes of nested messages add to the length of every enclosing message.
         let grown = length_bytes + self.inner[at].length - (self.bytes.len() - self.inner[at].start);
         if let Some(&parent) = self.open.last() {
             self.inner[parent].length += grown;

@@ -1,7 +1,7 @@
 //! A request's HTTP headers as the metadata of its call.
 //!
-//! `Grpc-Metadata-NAME` becomes NAME and `Authorization` stays what it is; HTTP's permanent headers get the prefix
-//! `grpcgateway-`; all else stays outside. What a call makes of its metadata is none of this module's business.
+//! `Grpc-Metadata-NAME` becomes NAME, `Authorization` is passed unchanged, and HTTP's permanent headers get the prefix
+//! `grpcgateway-`. All other headers are dropped.
 
 use super::base64;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
@@ -11,8 +11,7 @@ use std::time::Duration;
 const PREFIX: &str = "grpc-metadata-";
 const TIMEOUT: &str = "grpc-timeout";
 
-/// HTTP headers that a call may look at under a prefix: those that are registered as permanent and that etcd's gateway
-/// hands on.
+/// The permanent HTTP headers that etcd's gateway forwards with a prefix.
 const PERMANENT: [&str; 24] = [
     "accept",
     "accept-charset",
@@ -40,7 +39,7 @@ const PERMANENT: [&str; 24] = [
     "warning",
 ];
 
-/// What a gRPC client would have sent.
+/// Returns the metadata that a gRPC client would have sent for these headers.
 pub(super) fn of_headers(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     let mut metadata = HeaderMap::new();
     if let Some(timeout) = headers.get(TIMEOUT).filter(|text| !text.is_empty()) {
@@ -61,7 +60,7 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<HeaderMap, Status> {
         } else if !value.as_bytes().iter().all(|byte| (0x20..=0x7e).contains(byte)) {
             continue;
         }
-        // What gRPC itself says in headers is not the caller's to say here.
+        // The client may not set the headers that gRPC reserves.
         let reserved = own.starts_with("grpc-") || own == "content-type" || own == "te";
         if let Ok(own) = HeaderName::try_from(own)
             && !reserved
@@ -88,7 +87,7 @@ fn check_binary(name: &str, value: &HeaderValue) -> Result<(), Status> {
     ))
 }
 
-/// A number and a unit, as in gRPC but of any size; none is no bound.
+/// Converts a timeout into gRPC's format. The input is a number of any length and a unit. Zero means no timeout.
 fn put_timeout(text: &HeaderValue, metadata: &mut HeaderMap) -> Result<(), Status> {
     let shown = String::from_utf8_lossy(text.as_bytes());
     let invalid = || Status::new(Code::InvalidArgument, format!("invalid grpc-timeout: {shown}"));
@@ -108,7 +107,7 @@ fn put_timeout(text: &HeaderValue, metadata: &mut HeaderMap) -> Result<(), Statu
         return Ok(());
     }
     let nanoseconds = unit.as_nanos().saturating_mul(u128::try_from(amount).unwrap_or(0));
-    // gRPC has eight digits: the smallest unit that holds it, rounded up.
+    // gRPC allows eight digits. Use the smallest unit in which the value fits, and round up.
     let units = [(1, 'n'), (1_000, 'u'), (1_000_000, 'm'), (1_000_000_000, 'S'), (60_000_000_000, 'M')];
     let fitting = units.into_iter().map(|(size, unit)| (nanoseconds.div_ceil(size), unit));
     let (amount, unit) = fitting.into_iter().find(|(amount, _)| *amount < 100_000_000).unwrap_or((99_999_999, 'H'));

@@ -1,18 +1,18 @@
 //! The JSON gateway: the client API as POST requests under `/v3`.
 //!
-//! A codec around [`crate::call()`]: JSON becomes a message's bytes, the call is the one that gRPC makes, and its
-//! answer becomes JSON. No request is judged here but for being JSON of the right types; texts and bytes are those of
-//! etcd's gateway (Go's `encoding/json` and `protojson` behind grpc-gateway).
+//! The gateway is a codec around [`crate::call()`]. It converts JSON into a protobuf message, makes the same call as gRPC, and
+//! converts the reply into JSON. It validates only the JSON syntax and the field types. Its output and its error texts match
+//! etcd's gateway (grpc-gateway with Go's `encoding/json` and `protojson`).
 
-mod answer;
 mod base64;
 mod decode;
 #[cfg(test)]
 mod fuzz;
+mod handler;
 mod integer;
 mod metadata;
 mod requests;
 pub mod scan;
 pub mod socket;
 
-pub use answer::answer;
+pub use handler::answer;

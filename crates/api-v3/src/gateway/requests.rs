@@ -15,43 +15,42 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// Bytes of a body that are read and thrown away, so that its sender takes the answer and the connection can go on.
+/// Maximum bytes of a body that are read and discarded, so that the client gets the response and the connection stays usable.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 /// The most memory of the scanner's stack.
 const SCANNER_BYTES_MAX: usize = 16 << 10;
 
-/// What a body holds next.
+/// The result of reading the next JSON value from a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
-    /// A value.
+pub(super) enum NextValue {
     Value(Bytes),
-    /// Nothing more.
+    /// The body has ended.
     End,
-    /// Something that is no JSON; why, in Go's words.
-    Broken(String),
-    /// A value that is longer than its bound; how long it is at least.
+    /// The input is not valid JSON. The text is Go's error message.
+    InvalidJson(String),
+    /// The value exceeds the size limit. The number is a lower bound on its length.
     TooLong(usize),
-    /// There is no room for the value, or it took too long.
+    /// The memory budget has no capacity for the value, or the value arrived too slowly.
     Refused(Status),
 }
 
-/// The values of a body.
-pub(super) struct Values<B> {
+/// Reads the JSON values of a request body, one at a time.
+pub(super) struct JsonValues<B> {
     body: B,
     value_bytes_max: usize,
     buffer: BytesMut,
     /// How many bytes of the buffer the scanner saw.
     scanned: usize,
     scanner: Scanner,
-    /// The client whose values these are.
+    /// The connection that is charged for the buffered bytes.
     connection: Opened,
     arriving: Option<Arriving>,
     ended: bool,
-    /// The body ended before its end: what was not said is no empty request.
-    broke_off: bool,
+    /// Whether the body was cut off. A truncated body must not count as an empty request.
+    disconnected: bool,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Values<B> {
+impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
     pub(super) fn new(body: B, value_bytes_max: usize, connection: Opened) -> Self {
         let scanner = Scanner::default();
         Self {
@@ -63,12 +62,12 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             connection,
             arriving: None,
             ended: false,
-            broke_off: false,
+            disconnected: false,
         }
     }
 
-    /// The next value. After anything but a value nothing more comes.
-    pub(super) fn poll_value(&mut self, cx: &mut Context<'_>) -> Poll<Taken> {
+    /// Polls for the next value. Any result other than a value is final.
+    pub(super) fn poll_value(&mut self, cx: &mut Context<'_>) -> Poll<NextValue> {
         loop {
             while let Some(&byte) = self.buffer.get(self.scanned) {
                 match self.scanner.step(byte) {
@@ -80,7 +79,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
                     Step::EndedBefore => return Poll::Ready(self.take()),
                     Step::Failed(reason) => {
                         self.ended = true;
-                        return Poll::Ready(Taken::Broken(reason));
+                        return Poll::Ready(NextValue::InvalidJson(reason));
                     }
                 }
             }
@@ -92,12 +91,12 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
                 self.ended = true;
                 let length = self.buffer.len() + usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
                 self.buffer = BytesMut::new();
-                return Poll::Ready(Taken::TooLong(length));
+                return Poll::Ready(NextValue::TooLong(length));
             }
             if self.ended {
                 return Poll::Ready(self.at_end());
             }
-            // What came behind the last value counts, too. So does the scanner's stack, with a byte for each level.
+            // Charge for the whole buffer, and for the scanner's stack, which has one byte for each nesting level.
             let bytes = self.buffer.capacity() + self.buffer.len().min(SCANNER_BYTES_MAX);
             if !Arriving::hold_text(&mut self.arriving, &self.connection, bytes) {
                 return Poll::Ready(self.refuse(NO_ROOM));
@@ -112,19 +111,19 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
                         self.buffer.extend_from_slice(&data);
                     }
                 }
-                Some(Err(_)) => (self.ended, self.broke_off) = (true, true),
+                Some(Err(_)) => (self.ended, self.disconnected) = (true, true),
                 None => self.ended = true,
             }
         }
     }
 
-    fn refuse(&mut self, status: Status) -> Taken {
+    fn refuse(&mut self, status: Status) -> NextValue {
         (self.buffer, self.scanned, self.arriving, self.ended) = (BytesMut::new(), 0, None, true);
         self.scanner = Scanner::default();
-        Taken::Refused(status)
+        NextValue::Refused(status)
     }
 
-    fn take(&mut self) -> Taken {
+    fn take(&mut self) -> NextValue {
         let mut value = self.buffer.split_to(std::mem::take(&mut self.scanned)).freeze();
         if self.buffer.len() < value.len() {
             // The rest must not keep the value's buffer alive.
@@ -137,14 +136,18 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
         if value.len() > self.value_bytes_max {
             self.ended = true;
             self.buffer.clear();
-            return Taken::TooLong(value.len());
+            return NextValue::TooLong(value.len());
         }
-        self.connection.keep_request(value).map_or_else(|| self.refuse(NO_ROOM), Taken::Value)
+        self.connection.keep_request(value).map_or_else(|| self.refuse(NO_ROOM), NextValue::Value)
     }
 
-    fn at_end(&mut self) -> Taken {
+    fn at_end(&mut self) -> NextValue {
         if self.scanner.is_at_start() {
-            return if self.broke_off { Taken::Broken("unexpected EOF".to_owned()) } else { Taken::End };
+            return if self.disconnected {
+                NextValue::InvalidJson("unexpected EOF".to_owned())
+            } else {
+                NextValue::End
+            };
         }
         // A bare value may end with the body.
         match self.scanner.step(b' ') {
@@ -152,32 +155,32 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             _ => {
                 self.scanner = Scanner::default();
                 self.buffer.clear();
-                Taken::Broken("unexpected EOF".to_owned())
+                NextValue::InvalidJson("unexpected EOF".to_owned())
             }
         }
     }
 
-    /// The first value, with the rest of the body thrown away.
-    pub(super) async fn only(mut self) -> Taken {
+    /// Returns the first value, and discards the rest of the body.
+    pub(super) async fn first_value(mut self) -> NextValue {
         let announced = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
         if announced > DISCARDED_BYTES_MAX {
-            return Taken::TooLong(announced);
+            return NextValue::TooLong(announced);
         }
         let first = poll_fn(|cx| self.poll_value(cx)).await;
-        if first != Taken::Refused(TOO_SLOW) {
-            // Whoever does not send the rest has its answer without.
+        if first != NextValue::Refused(TOO_SLOW) {
+            // If the client does not send the rest in time, respond without it.
             let _ = tokio::time::timeout(ARRIVAL_TIMEOUT, self.discard()).await;
         }
-        // Nobody is left to be answered, and a call that waits, for a lock, would never learn that.
-        if self.broke_off { Taken::Broken("unexpected EOF".to_owned()) } else { first }
+        // Do not start a call for a client that has disconnected. A call that waits, such as Lock, would never notice.
+        if self.disconnected { NextValue::InvalidJson("unexpected EOF".to_owned()) } else { first }
     }
 
     async fn discard(&mut self) {
         let mut discarded = 0;
-        while discarded < DISCARDED_BYTES_MAX && !self.broke_off {
+        while discarded < DISCARDED_BYTES_MAX && !self.disconnected {
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(Ok(frame)) => discarded += frame.data_ref().map_or(0, Bytes::len),
-                Some(Err(_)) => self.broke_off = true,
+                Some(Err(_)) => self.disconnected = true,
                 None => break,
             }
         }
@@ -186,48 +189,48 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
 
 /// The connection ended within a request.
 #[derive(Debug)]
-pub(super) struct BrokeOff;
+pub(super) struct Disconnected;
 
-/// A stream of JSON values as gRPC's body: framed messages. It ends where the values do, or at the first that is no
-/// message; it fails if the connection ended before.
-pub(super) struct Messages<B> {
-    values: Option<Values<B>>,
+/// Converts a stream of JSON values into a gRPC body of framed messages. The body ends after the last value, or at the first
+/// value that is not a valid message. It fails if the client disconnects before that.
+pub(super) struct FramedMessages<B> {
+    values: Option<JsonValues<B>>,
     message: &'static MessageDescriptor,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Messages<B> {
-    pub(super) fn new(values: Values<B>, message: &'static MessageDescriptor) -> Self {
+impl<B: Body<Data = Bytes> + Unpin> FramedMessages<B> {
+    pub(super) fn new(values: JsonValues<B>, message: &'static MessageDescriptor) -> Self {
         Self { values: Some(values), message }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Messages<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for FramedMessages<B> {
     type Data = Bytes;
-    type Error = BrokeOff;
+    type Error = Disconnected;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BrokeOff>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Disconnected>>> {
         let Some(values) = &mut self.values else {
             return Poll::Ready(None);
         };
         match ready!(values.poll_value(cx)) {
-            Taken::Value(json) => {
+            NextValue::Value(json) => {
                 if let Ok(message) = decode::decode(&json, self.message) {
                     return Poll::Ready(Some(Ok(Frame::data(framed_bytes(&message)))));
                 }
                 self.values = None;
                 Poll::Ready(None)
             }
-            Taken::TooLong(length) => {
-                // The head alone: who reads it refuses the message by its length.
+            NextValue::TooLong(length) => {
+                // Send only the frame's header. The message reader then refuses the message because of its length.
                 let mut framed = Vec::new();
                 put_frame_head(&mut framed, length.min(u32::MAX as usize));
                 self.values = None;
                 Poll::Ready(Some(Ok(Frame::data(framed.into()))))
             }
-            Taken::End | Taken::Broken(_) | Taken::Refused(_) => {
-                let broke_off = values.broke_off;
+            NextValue::End | NextValue::InvalidJson(_) | NextValue::Refused(_) => {
+                let disconnected = values.disconnected;
                 self.values = None;
-                Poll::Ready(broke_off.then_some(Err(BrokeOff)))
+                Poll::Ready(disconnected.then_some(Err(Disconnected)))
             }
         }
     }
@@ -246,77 +249,86 @@ mod tests {
         StreamBody::new(futures::stream::iter(frames))
     }
 
-    async fn all(mut values: Values<impl Body<Data = Bytes> + Unpin>) -> Vec<Taken> {
+    async fn all(mut values: JsonValues<impl Body<Data = Bytes> + Unpin>) -> Vec<NextValue> {
         let mut taken = Vec::new();
         loop {
             taken.push(poll_fn(|cx| values.poll_value(cx)).await);
-            if !matches!(taken.last(), Some(Taken::Value(_))) {
+            if !matches!(taken.last(), Some(NextValue::Value(_))) {
                 return taken;
             }
         }
     }
 
-    fn room() -> Opened {
+    fn connection() -> Opened {
         Loads::new().unattributed()
     }
 
-    fn value(text: &'static str) -> Taken {
-        Taken::Value(Bytes::from_static(text.as_bytes()))
+    fn value(text: &'static str) -> NextValue {
+        NextValue::Value(Bytes::from_static(text.as_bytes()))
     }
 
     #[tokio::test]
     async fn values_come_whole_in_whatever_pieces_they_arrive() {
         let wire: &'static [u8] = b" {\"a\" : 1}{}\r\n\t12 [true]3";
-        let expected = vec![value("{\"a\" : 1}"), value("{}"), value("12"), value("[true]"), value("3"), Taken::End];
+        let expected =
+            vec![value("{\"a\" : 1}"), value("{}"), value("12"), value("[true]"), value("3"), NextValue::End];
         for cut in 0..=wire.len() {
             assert_eq!(
-                all(Values::new(body(vec![&wire[..cut], &wire[cut..]]), 100, room())).await,
+                all(JsonValues::new(body(vec![&wire[..cut], &wire[cut..]]), 100, connection())).await,
                 expected,
                 "cut at {cut}"
             );
         }
         let bytes = (0..wire.len()).map(|at| &wire[at..=at]).collect();
-        assert_eq!(all(Values::new(body(bytes), 100, room())).await, expected);
+        assert_eq!(all(JsonValues::new(body(bytes), 100, connection())).await, expected);
     }
 
     #[tokio::test]
-    async fn what_is_no_value_ends_the_values() {
+    async fn invalid_json_ends_the_values() {
         for (wire, expected) in [
-            (&b""[..], vec![Taken::End]),
-            (b" \n", vec![Taken::End]),
-            (b"{", vec![Taken::Broken("unexpected EOF".to_owned())]),
-            (b"{} -", vec![value("{}"), Taken::Broken("unexpected EOF".to_owned())]),
+            (&b""[..], vec![NextValue::End]),
+            (b" \n", vec![NextValue::End]),
+            (b"{", vec![NextValue::InvalidJson("unexpected EOF".to_owned())]),
+            (b"{} -", vec![value("{}"), NextValue::InvalidJson("unexpected EOF".to_owned())]),
             (
                 b"{}}",
-                vec![value("{}"), Taken::Broken("invalid character '}' looking for beginning of value".to_owned())],
+                vec![
+                    value("{}"),
+                    NextValue::InvalidJson("invalid character '}' looking for beginning of value".to_owned()),
+                ],
             ),
-            (b"[1,2,3,4,5,6,7,8,9]", vec![Taken::TooLong(19)]),
+            (b"[1,2,3,4,5,6,7,8,9]", vec![NextValue::TooLong(19)]),
         ] {
-            assert_eq!(all(Values::new(body(vec![wire]), 10, room())).await, expected, "{}", wire.escape_ascii());
+            assert_eq!(
+                all(JsonValues::new(body(vec![wire]), 10, connection())).await,
+                expected,
+                "{}",
+                wire.escape_ascii()
+            );
         }
     }
 
     #[tokio::test]
     async fn a_body_that_breaks_off_is_no_empty_one() {
-        for (said, expected) in [("", vec![]), (" ", vec![]), ("{} ", vec![value("{}")])] {
-            let pieces = [Ok(Frame::data(Bytes::from_static(said.as_bytes()))), Err("the connection is gone")];
+        for (sent, expected) in [("", vec![]), (" ", vec![]), ("{} ", vec![value("{}")])] {
+            let pieces = [Ok(Frame::data(Bytes::from_static(sent.as_bytes()))), Err("the connection is gone")];
             let body = StreamBody::new(futures::stream::iter(pieces));
-            let expected = [expected, vec![Taken::Broken("unexpected EOF".to_owned())]].concat();
-            assert_eq!(all(Values::new(body, 100, room())).await, expected, "{said:?}");
+            let expected = [expected, vec![NextValue::InvalidJson("unexpected EOF".to_owned())]].concat();
+            assert_eq!(all(JsonValues::new(body, 100, connection())).await, expected, "{sent:?}");
         }
     }
 
     /// Neither a call that waits nor a watch may go on for a client that has gone.
     #[tokio::test]
-    async fn what_breaks_off_behind_a_value_ends_the_call() {
-        let said = || {
+    async fn a_disconnect_after_a_value_ends_the_call() {
+        let sent = || {
             let pieces = [Ok(Frame::data(Bytes::from_static(b"{}"))), Err("the connection is gone")];
-            Values::new(StreamBody::new(futures::stream::iter(pieces)), 100, room())
+            JsonValues::new(StreamBody::new(futures::stream::iter(pieces)), 100, connection())
         };
-        assert_eq!(said().only().await, Taken::Broken("unexpected EOF".to_owned()));
-        let mut messages = Messages::new(said(), &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
+        assert_eq!(sent().first_value().await, NextValue::InvalidJson("unexpected EOF".to_owned()));
+        let mut messages = FramedMessages::new(sent(), &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
         assert!(matches!(messages.frame().await, Some(Ok(_))));
-        assert!(matches!(messages.frame().await, Some(Err(BrokeOff))));
+        assert!(matches!(messages.frame().await, Some(Err(Disconnected))));
         assert!(messages.frame().await.is_none());
     }
 
@@ -325,26 +337,32 @@ mod tests {
         let blanks: &'static [u8] = &[b' '; 1000];
         let mut pieces = vec![blanks; 100];
         pieces.push(b"{}");
-        assert_eq!(all(Values::new(body(pieces), 1000, room())).await, [value("{}"), Taken::End]);
+        assert_eq!(all(JsonValues::new(body(pieces), 1000, connection())).await, [value("{}"), NextValue::End]);
     }
 
     #[tokio::test]
-    async fn a_value_without_its_bound_is_refused_by_what_is_announced() {
+    async fn an_oversized_value_is_refused_by_its_announced_length() {
         let whole = Full::new(Bytes::from(vec![b'['; 1000]));
-        assert_eq!(Values::new(whole, 10, room()).only().await, Taken::TooLong(1000));
+        assert_eq!(JsonValues::new(whole, 10, connection()).first_value().await, NextValue::TooLong(1000));
         let announced = Full::new(Bytes::from_static(&[b' '; DISCARDED_BYTES_MAX + 1]));
-        assert_eq!(Values::new(announced, 10, room()).only().await, Taken::TooLong(DISCARDED_BYTES_MAX + 1));
-        assert_eq!(Values::new(body(vec![b"{} trai", b"ling"]), 100, room()).only().await, value("{}"));
+        assert_eq!(
+            JsonValues::new(announced, 10, connection()).first_value().await,
+            NextValue::TooLong(DISCARDED_BYTES_MAX + 1)
+        );
+        assert_eq!(
+            JsonValues::new(body(vec![b"{} trai", b"ling"]), 100, connection()).first_value().await,
+            value("{}")
+        );
     }
 
     #[tokio::test]
-    async fn messages_are_framed_until_one_is_none() {
+    async fn messages_are_framed_until_one_is_invalid() {
         let wire = b"{\"ID\":5} {\"ID\":\"6\"}[]{\"ID\":7}";
-        let values = Values::new(body(vec![wire]), 100, room());
-        let messages = Messages::new(values, &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
+        let values = JsonValues::new(body(vec![wire]), 100, connection());
+        let messages = FramedMessages::new(values, &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
         assert_eq!(messages.collect().await.unwrap().to_bytes(), &b"\0\0\0\0\x02\x08\x05\0\0\0\0\x02\x08\x06"[..]);
-        let long = Values::new(body(vec![b"{\"ID\":5}     {\"ID\":66}"]), 8, room());
-        let messages = Messages::new(long, &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
+        let long = JsonValues::new(body(vec![b"{\"ID\":5}     {\"ID\":66}"]), 8, connection());
+        let messages = FramedMessages::new(long, &descriptor::ETCDSERVERPB_LEASEKEEPALIVEREQUEST);
         assert_eq!(messages.collect().await.unwrap().to_bytes(), &b"\0\0\0\0\x02\x08\x05\0\0\0\0\x09"[..]);
     }
 }

@@ -197,7 +197,7 @@ fn quoted(byte: u8) -> String {
 }
 
 /// Why a whole text is not one JSON value, if it is not.
-pub fn fault(text: &[u8]) -> Option<String> {
+pub fn syntax_error(text: &[u8]) -> Option<String> {
     let mut scanner = Scanner::default();
     for (at, &byte) in text.iter().chain(b" ").enumerate() {
         let rest = match scanner.step(byte) {

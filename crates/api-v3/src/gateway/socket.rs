@@ -1,9 +1,9 @@
-//! The gateway over WebSocket: what the client says is the request's body, message by message, and each line of the answer
-//! is a message.
+//! The JSON gateway over WebSocket. The client's messages form the request body, and each line of the response is sent as one
+//! message.
 //!
-//! As etcd serves it: whatever the path, the request is a POST, and since a browser can't set headers, the token comes as
-//! the subprotocol `Bearer, TOKEN` or in the cookie `token`. The connection ends with the answer. Invariant: neither side's
-//! messages are ever whole in memory here but for a client's, which are bounded.
+//! As in etcd, every request is treated as a POST. Browsers cannot set headers, so the token comes in the subprotocol `Bearer,
+//! TOKEN` or in the cookie `token`. The connection closes when the response ends. Only the client's messages, whose size is
+//! limited, are buffered whole.
 
 #[cfg(test)]
 mod fuzz;
@@ -40,14 +40,15 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, O
 use tokio_tungstenite::tungstenite::protocol::frame::{CloseFrame, Frame as SocketFrame};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
-/// A client's message may be so long. What streams are asked is short; and what arrives takes no room that is counted.
+/// Maximum size of a client's message. Requests on streams are short, and the memory budget does not count a message while it
+/// arrives.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// Of what follows behind a message that is too long, so much is passed over, and for so long, while the client learns why.
-const REST_BYTES_MAX: u64 = 16 << 20;
-const REST_TIMEOUT: Duration = Duration::from_secs(5);
+/// After an oversized message, the server discards input up to these limits, so that the client can receive the close reason.
+const DRAIN_BYTES_MAX: u64 = 16 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Read at once, bytes: what a connection costs while it rests.
+/// The size of the read buffer, which even an idle connection holds.
 const READ_BYTES: usize = 1 << 10;
 
 /// What a server adds to a client's key before it hashes it (RFC 6455).
@@ -55,17 +56,17 @@ const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 type Socket = WebSocketStream<Box<dyn Duplex>>;
 
-/// Whether a request wants to go on as a WebSocket.
+/// Returns whether the request is an upgrade to WebSocket.
 pub fn is_asked_for(headers: &HeaderMap) -> bool {
-    lists(headers, CONNECTION, "upgrade") && lists(headers, UPGRADE, "websocket")
+    header_contains(headers, CONNECTION, "upgrade") && header_contains(headers, UPGRADE, "websocket")
 }
 
-fn lists(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
+fn header_contains(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
     let texts = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     texts.flat_map(|text| text.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(word))
 }
 
-/// Answers a request that [asks](is_asked_for) for a WebSocket under a path of the gateway.
+/// Answers the WebSocket handshake for a path of the gateway. The call starts once the connection is upgraded.
 pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Request<B>) -> Response<ReplyBody> {
     let accept = match accept_key(request) {
         Ok(accept) => accept,
@@ -76,13 +77,15 @@ pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Req
             return response;
         }
     };
-    let mut asked = Request::new(());
-    *asked.method_mut() = Method::POST;
-    *asked.headers_mut() = headers_of_call(request.headers());
+
+    let mut call_request = Request::new(());
+    *call_request.method_mut() = Method::POST;
+    *call_request.headers_mut() = call_headers(request.headers());
     let (gate, path) = (gate.clone(), path.to_owned());
     let mut response = Response::new(ReplyBody::Switched(Box::new(move |connection| {
-        Box::pin(converse(gate, origin, path, asked, connection))
+        Box::pin(serve_socket(gate, origin, path, call_request, connection))
     })));
+
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
@@ -94,15 +97,15 @@ pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Req
     response
 }
 
-/// What proves to the client that its key was read, or why its handshake is none.
+/// Validates the handshake. Returns the value of `Sec-WebSocket-Accept`, or the HTTP status of the error.
 fn accept_key<B: Body>(request: &Request<B>) -> Result<HeaderValue, StatusCode> {
     if request.method() != Method::GET {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
     }
     let key = request.headers().get(SEC_WEBSOCKET_KEY).map_or(&b""[..], HeaderValue::as_bytes);
     let is_key = BASE64.decode(key).is_ok_and(|bytes| bytes.len() == 16);
-    let speaks = lists(request.headers(), SEC_WEBSOCKET_VERSION, "13");
-    if !is_key || !speaks || request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
+    let is_supported_version = header_contains(request.headers(), SEC_WEBSOCKET_VERSION, "13");
+    if !is_key || !is_supported_version || request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
         return Err(StatusCode::BAD_REQUEST);
     }
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &[key, KEY_SUFFIX].concat());
@@ -113,12 +116,12 @@ fn protocol(headers: &HeaderMap) -> Option<&str> {
     headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()
 }
 
-/// What the call is told of the handshake: whose it is, and where the page comes from.
-fn headers_of_call(headers: &HeaderMap) -> HeaderMap {
-    let mut told = HeaderMap::new();
+/// Returns the headers that are passed from the handshake to the call: the token, `Origin` and `Referer`.
+fn call_headers(headers: &HeaderMap) -> HeaderMap {
+    let mut forwarded = HeaderMap::new();
     for name in [ORIGIN, REFERER] {
         if let Some(value) = headers.get(&name) {
-            told.insert(name, value.clone());
+            forwarded.insert(name, value.clone());
         }
     }
     let listed = protocol(headers).filter(|protocol| !protocol.is_empty()).map(|protocol| {
@@ -126,11 +129,12 @@ fn headers_of_call(headers: &HeaderMap) -> HeaderMap {
     });
     let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    let kept = pairs.find(|(name, _)| *name == "token").map(|(_, token)| format!("Bearer {}", token.trim_matches('"')));
-    if let Some(Ok(value)) = kept.or(listed).map(HeaderValue::try_from) {
-        told.insert(AUTHORIZATION, value);
+    let from_cookie =
+        pairs.find(|(name, _)| *name == "token").map(|(_, token)| format!("Bearer {}", token.trim_matches('"')));
+    if let Some(Ok(value)) = from_cookie.or(listed).map(HeaderValue::try_from) {
+        forwarded.insert(AUTHORIZATION, value);
     }
-    told
+    forwarded
 }
 
 /// The library's buffer stays as large as the largest frame that it has sent.
@@ -146,51 +150,65 @@ fn settings() -> WebSocketConfig {
         .max_message_size(Some(MESSAGE_BYTES_MAX))
 }
 
-/// Makes the call, until it is answered in full or the client has gone.
-async fn converse(gate: Arc<Gate>, origin: Origin, path: String, asked: Request<()>, connection: Box<dyn Duplex>) {
-    let (mut answers, mut messages) = Socket::from_raw_socket(connection, Role::Server, Some(settings())).await.split();
-    let (said, mut pieces) = mpsc::channel(1);
-    // What the client says, as a body.
+/// Runs the call until its response is complete or the client disconnects.
+async fn serve_socket(
+    gate: Arc<Gate>,
+    origin: Origin,
+    path: String,
+    call_request: Request<()>,
+    connection: Box<dyn Duplex>,
+) {
+    let (mut outgoing, mut messages) =
+        Socket::from_raw_socket(connection, Role::Server, Some(settings())).await.split();
+
+    let (body_sender, mut pieces) = mpsc::channel(1);
+    // The client's messages form the request body.
     let body = StreamBody::new(poll_fn(move |cx| pieces.poll_recv(cx)).map(Frame::data).map(Ok::<_, Infallible>));
-    // Where there is one request, nothing more is waited for.
-    let asks_once = routes::find(&path).is_some_and(|method| method.kind() != Kind::BidiStream);
+
+    // If the method takes a single request, the body ends after the first message.
+    let is_single_request = routes::find(&path).is_some_and(|method| method.kind() != Kind::BidiStream);
     let is_too_long = tokio::select! {
-        is_too_long = hear(&mut messages, said, asks_once) => is_too_long,
+        is_too_long = forward_requests(&mut messages, body_sender, is_single_request) => is_too_long,
         () = async {
-            let response = answer(&gate, origin.clone(), &path, asked.map(|()| body)).await;
-            // Whoever has gone needs no answer.
-            let _ = say(&mut answers, response.into_body(), &origin.connection).await;
+            let response = answer(&gate, origin.clone(), &path, call_request.map(|()| body)).await;
+            // Sending fails only if the client has disconnected.
+            let _ = send_response(&mut outgoing, response.into_body(), &origin.connection).await;
         } => false,
     };
+
     if is_too_long {
         let reason = format!("a message is longer than {MESSAGE_BYTES_MAX} bytes");
-        let _ = answers.send(Message::Close(Some(CloseFrame { code: CloseCode::Size, reason: reason.into() }))).await;
+        let _ = outgoing.send(Message::Close(Some(CloseFrame { code: CloseCode::Size, reason: reason.into() }))).await;
     }
-    if let Ok(socket) = answers.reunite(messages) {
+    if let Ok(socket) = outgoing.reunite(messages) {
         let mut connection = socket.into_inner();
         let _ = connection.shutdown().await;
         if is_too_long {
             // To close with unread bytes resets the connection, and the client would never see the reason.
-            let _ = timeout(REST_TIMEOUT, copy(&mut connection.take(REST_BYTES_MAX), &mut sink())).await;
+            let _ = timeout(DRAIN_TIMEOUT, copy(&mut connection.take(DRAIN_BYTES_MAX), &mut sink())).await;
         }
     }
 }
 
-/// Hands on what the client says until it goes. Whether that is because it said too much at once.
-async fn hear(messages: &mut SplitStream<Socket>, said: mpsc::Sender<Bytes>, asks_once: bool) -> bool {
-    let mut said = Some(said);
+/// Forwards the client's messages to the request body until the connection ends. Returns true if a message was too long.
+async fn forward_requests(
+    messages: &mut SplitStream<Socket>,
+    body_sender: mpsc::Sender<Bytes>,
+    is_single_request: bool,
+) -> bool {
+    let mut body_sender = Some(body_sender);
     loop {
         match messages.next().await {
             Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
                 for piece in [message.into_data(), Bytes::from_static(b"\n")] {
-                    if let Some(said) = &said {
-                        // A call that has heard enough still answers.
-                        let _ = said.send(piece).await;
+                    if let Some(body_sender) = &body_sender {
+                        // The call may stop reading its body and still send a response.
+                        let _ = body_sender.send(piece).await;
                     }
                 }
-                said = said.filter(|_| !asks_once);
+                body_sender = body_sender.filter(|_| !is_single_request);
             }
-            // The library answers pings, and a farewell.
+            // The library answers ping and close frames.
             Some(Ok(_)) => {}
             Some(Err(Error::Capacity(_))) => return true,
             Some(Err(_)) | None => return false,
@@ -198,9 +216,14 @@ async fn hear(messages: &mut SplitStream<Socket>, said: mpsc::Sender<Bytes>, ask
     }
 }
 
-/// Sends each line of an answer as a message, in as many frames as it comes in pieces. What waits counts for the connection.
-async fn say(answers: &mut SplitSink<Socket, Message>, mut body: ReplyBody, connection: &Opened) -> Result<(), Error> {
-    // The newest piece of a line whose end is still to come.
+/// Sends each line of the response as one message, in several frames if necessary. Unsent bytes count against the connection's
+/// memory limit.
+async fn send_response(
+    outgoing: &mut SplitSink<Socket, Message>,
+    mut body: ReplyBody,
+    connection: &Opened,
+) -> Result<(), Error> {
+    // The last chunk of an unfinished line. It is held back until it is known whether its frame is the final one.
     let mut held: Option<Bytes> = None;
     let mut kind = Data::Text;
     while let Some(Ok(frame)) = body.frame().await {
@@ -211,7 +234,7 @@ async fn say(answers: &mut SplitSink<Socket, Message>, mut body: ReplyBody, conn
             let end = bytes[..most].iter().position(|byte| *byte == b'\n');
             let mut piece = bytes.split_to(end.map_or(most, |end| end + 1));
             if let Some(begun) = held.take() {
-                answers.send(part(begun, kind, false)).await?;
+                outgoing.send(fragment(begun, kind, false)).await?;
                 kind = Data::Continue;
             }
             let Some(end) = end else {
@@ -222,17 +245,17 @@ async fn say(answers: &mut SplitSink<Socket, Message>, mut body: ReplyBody, conn
             if piece.is_empty() && kind == Data::Text {
                 continue;
             }
-            answers.send(part(piece, kind, true)).await?;
+            outgoing.send(fragment(piece, kind, true)).await?;
             kind = Data::Text;
         }
     }
     match held {
-        Some(last) => answers.send(part(last, kind, true)).await,
+        Some(last) => outgoing.send(fragment(last, kind, true)).await,
         None => Ok(()),
     }
 }
 
-fn part(bytes: Bytes, kind: Data, is_last: bool) -> Message {
+fn fragment(bytes: Bytes, kind: Data, is_last: bool) -> Message {
     Message::Frame(SocketFrame::message(bytes, OpCode::Data(kind), is_last))
 }
 
@@ -266,7 +289,7 @@ mod tests {
     #[test]
     fn tokens_come_as_browsers_can_send_them() {
         let token = |pairs: &[(HeaderName, &'static str)]| {
-            headers_of_call(&headers(pairs)).get(AUTHORIZATION).map(|value| value.to_str().expect("text").to_owned())
+            call_headers(&headers(pairs)).get(AUTHORIZATION).map(|value| value.to_str().expect("text").to_owned())
         };
         assert_eq!(token(&[(AUTHORIZATION, "a")]), None);
         assert_eq!(token(&[(SEC_WEBSOCKET_PROTOCOL, "Bearer, a")]).as_deref(), Some("Bearer a"));
@@ -279,10 +302,10 @@ mod tests {
     async fn a_long_line_passes_a_bounded_buffer() {
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         let ours: Box<dyn Duplex> = Box::new(ours);
-        let (mut answers, _) = Socket::from_raw_socket(ours, Role::Server, Some(settings())).await.split();
+        let (mut outgoing, _) = Socket::from_raw_socket(ours, Role::Server, Some(settings())).await.split();
         let line = "x".repeat(20 * FRAME_BYTES_MAX);
         let body = ReplyBody::Content(format!("{line}\n").into());
-        say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
+        send_response(&mut outgoing, body, &Loads::new().unattributed()).await.expect("somebody listens");
 
         let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
         assert_eq!(client.next().await.expect("a message").expect("a whole one").into_data(), line);
@@ -295,22 +318,22 @@ mod tests {
         for size in 1..=text.len() {
             let (ours, theirs) = tokio::io::duplex(10);
             let ours: Box<dyn Duplex> = Box::new(ours);
-            let (mut answers, _) = Socket::from_raw_socket(ours, Role::Server, None).await.split();
+            let (mut outgoing, _) = Socket::from_raw_socket(ours, Role::Server, None).await.split();
             let pieces: Vec<Bytes> = text.chunks(size).map(Bytes::copy_from_slice).collect();
-            let saying = async {
+            let sending = async {
                 let body = ReplyBody::Text(Box::pin(futures::stream::iter(pieces)));
-                say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
+                send_response(&mut outgoing, body, &Loads::new().unattributed()).await.expect("somebody listens");
             };
             let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
-            let hearing = async {
-                let mut heard = Vec::new();
-                while heard.len() < 3 {
-                    heard.push(client.next().await.expect("a message").expect("a whole one").into_data());
+            let receiving = async {
+                let mut received = Vec::new();
+                while received.len() < 3 {
+                    received.push(client.next().await.expect("a message").expect("a whole one").into_data());
                 }
-                heard
+                received
             };
-            let ((), heard) = tokio::join!(saying, hearing);
-            assert_eq!(heard, ["one", "{\"two\":2}", "the last"], "{size} bytes at a time");
+            let ((), received) = tokio::join!(sending, receiving);
+            assert_eq!(received, ["one", "{\"two\":2}", "the last"], "{size} bytes at a time");
         }
     }
 }

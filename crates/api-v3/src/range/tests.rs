@@ -86,14 +86,14 @@ async fn an_answer_is_what_the_generated_code_writes_whatever_its_size() {
         for tail in [Tail { more: false, count: count as i64 }, Tail { more: true, count: 1 << 40 }] {
             let records: Vec<KeyValue> = (0..count).map(|number| record(number, value_bytes)).collect();
             let expected = framed(&response(records.clone(), tail));
-            let bytes = match answer_records(&header(), InMemory::new(records), tail, &connection()).unwrap() {
+            let bytes = match encode_range_response(&header(), InMemory::new(records), tail, &connection()).unwrap() {
                 Reply::Message(bytes) => {
-                    assert!(bytes.len() < WHOLE_BYTES_MAX as usize + 1_000);
+                    assert!(bytes.len() < BUFFERED_BYTES_MAX as usize + 1_000);
                     bytes
                 }
                 Reply::Stream(stream) => {
                     let chunks = collect(stream).await.unwrap();
-                    assert!(chunks.iter().all(|chunk| chunk.bytes.len() <= PIECE_BYTES + value_bytes + 200));
+                    assert!(chunks.iter().all(|chunk| chunk.bytes.len() <= CHUNK_BYTES + value_bytes + 200));
                     assert_eq!(chunks.iter().map(|chunk| chunk.messages).sum::<u64>(), 1);
                     chunks.iter().flat_map(|chunk| chunk.bytes.iter().copied()).collect()
                 }
@@ -107,7 +107,7 @@ async fn an_answer_is_what_the_generated_code_writes_whatever_its_size() {
 async fn a_list_of_small_values_is_charged_for_its_reads() {
     let list = |count: usize| {
         let records = InMemory::new((0..count).map(|number| record(number, 1)).collect());
-        answer_records(&header(), records, Tail { more: false, count: count as i64 }, &connection()).unwrap()
+        encode_range_response(&header(), records, Tail { more: false, count: count as i64 }, &connection()).unwrap()
     };
 
     (0..1_000).for_each(|_| drop(list(1)));
@@ -127,7 +127,7 @@ async fn a_record_that_cannot_be_read_ends_the_answer() {
     held.records = records.into_iter();
 
     let Reply::Stream(stream) =
-        answer_records(&header(), held, Tail { more: false, count: 1_000 }, &connection()).unwrap()
+        encode_range_response(&header(), held, Tail { more: false, count: 1_000 }, &connection()).unwrap()
     else {
         panic!("a megabyte is sent in pieces");
     };
@@ -143,12 +143,13 @@ async fn more_or_less_than_announced_is_never_sent_as_if_it_were_right() {
         for value_bytes in [10, 10_000] {
             let mut held = InMemory::new((0..100).map(|number| record(number, value_bytes)).collect());
             held.bytes = (held.bytes as i64 + wrong) as u64;
-            let outcome = match answer_records(&header(), held, Tail { more: false, count: 100 }, &connection()) {
+            let outcome = match encode_range_response(&header(), held, Tail { more: false, count: 100 }, &connection())
+            {
                 Ok(Reply::Stream(stream)) => collect(stream).await.map(drop),
                 Ok(Reply::Message(_)) => Ok(()),
                 Err(status) => Err(status),
             };
-            assert_eq!(outcome, Err(miscounted()));
+            assert_eq!(outcome, Err(size_mismatch()));
         }
     }
 }
@@ -158,7 +159,8 @@ async fn a_stream_of_messages_has_the_header_in_the_last() {
     for (count, value_bytes, messages) in [(0, 0, 1), (3, 10, 1), (30, 100_000, 3), (3, 3_000_000, 3)] {
         let records: Vec<KeyValue> = (0..count).map(|number| record(number, value_bytes)).collect();
         let tail = Tail { more: false, count: count as i64 };
-        let chunks = collect(in_messages(header(), InMemory::new(records.clone()), tail, &connection())).await.unwrap();
+        let chunks =
+            collect(stream_in_messages(header(), InMemory::new(records.clone()), tail, &connection())).await.unwrap();
         assert_eq!(chunks.len(), messages, "{count} records of {value_bytes} bytes");
 
         let mut kvs = Vec::new();

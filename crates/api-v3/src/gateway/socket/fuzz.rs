@@ -3,7 +3,7 @@
 
 use super::{
     AUTHORIZATION, COOKIE, Duplex, HeaderMap, HeaderValue, MESSAGE_BYTES_MAX, Role, SEC_WEBSOCKET_KEY,
-    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, Socket, accept_key, headers_of_call, hear, settings,
+    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, Socket, accept_key, call_headers, forward_requests, settings,
 };
 use crate::fuzz_mutate::Mutator;
 use bytes::Bytes;
@@ -38,20 +38,20 @@ fn stream() -> Vec<u8> {
     .concat()
 }
 
-/// What a call is told of these bytes, which come in pieces of this size, and whether a message was too long.
-async fn heard(wire: &[u8], size: usize) -> (Vec<Bytes>, bool) {
+/// Sends `wire` in chunks of `size` bytes. Returns the body that the call receives, and whether a message was too long.
+async fn forwarded(wire: &[u8], size: usize) -> (Vec<Bytes>, bool) {
     let (client, server) = tokio::io::duplex(size);
-    let (mut hears, mut says) = tokio::io::split(client);
-    let (said, mut body) = mpsc::channel(1);
-    let say = async {
-        // Whoever breaks the rules is not listened to any more.
-        let _ = says.write_all(wire).await;
-        let _ = says.shutdown().await;
+    let (mut client_reader, mut client_writer) = tokio::io::split(client);
+    let (body_sender, mut body) = mpsc::channel(1);
+    let write = async {
+        // The write may fail, because the server stops reading after a protocol error.
+        let _ = client_writer.write_all(wire).await;
+        let _ = client_writer.shutdown().await;
     };
     let listen = async move {
         let server: Box<dyn Duplex> = Box::new(server);
-        let (_answers, mut messages) = Socket::from_raw_socket(server, Role::Server, Some(settings())).await.split();
-        hear(&mut messages, said, false).await
+        let (_sink, mut messages) = Socket::from_raw_socket(server, Role::Server, Some(settings())).await.split();
+        forward_requests(&mut messages, body_sender, false).await
     };
     let take = async {
         let mut pieces = Vec::new();
@@ -60,8 +60,8 @@ async fn heard(wire: &[u8], size: usize) -> (Vec<Bytes>, bool) {
         }
         pieces
     };
-    let mut told = Vec::new();
-    let ((), is_too_long, pieces, _) = tokio::join!(say, listen, take, hears.read_to_end(&mut told));
+    let mut output = Vec::new();
+    let ((), is_too_long, pieces, _) = tokio::join!(write, listen, take, client_reader.read_to_end(&mut output));
     (pieces, is_too_long)
 }
 
@@ -74,11 +74,15 @@ fn damaged_messages_are_the_same_requests_in_any_pieces() {
         let mut mutator = Mutator::new(seed);
         let wire = mutator.mutate(&sample, &sample);
         let size = 1 + mutator.random.below(60) as usize;
-        let (pieces, is_too_long) = runtime.block_on(heard(&wire, 1 << 16));
+        let (pieces, is_too_long) = runtime.block_on(forwarded(&wire, 1 << 16));
         assert!(pieces.iter().all(|piece| piece.len() <= MESSAGE_BYTES_MAX), "seed {seed}");
         requests += pieces.len() / 2;
         too_long += usize::from(is_too_long);
-        assert_eq!(runtime.block_on(heard(&wire, size)), (pieces, is_too_long), "seed {seed}, {size} bytes at a time");
+        assert_eq!(
+            runtime.block_on(forwarded(&wire, size)),
+            (pieces, is_too_long),
+            "seed {seed}, {size} bytes at a time"
+        );
     }
     println!("{requests} requests, {too_long} too long");
     assert!(requests > 5_000 && too_long > 10, "{requests}, {too_long}");
@@ -103,7 +107,7 @@ fn damaged_handshakes_are_refused_or_answered() {
                 headers.append(name, value);
             }
         }
-        named += usize::from(headers_of_call(&headers).contains_key(AUTHORIZATION));
+        named += usize::from(call_headers(&headers).contains_key(AUTHORIZATION));
         let mut request = Request::new(Empty::<Bytes>::new());
         *request.headers_mut() = headers;
         accepted += usize::from(accept_key(&request).is_ok());

@@ -2,7 +2,7 @@
 //!
 //! A log line contains keys and sizes, but never a value, and never the content of a request to the auth service.
 
-use super::{Gate, Record};
+use super::{CallRecorder, Gate};
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
 use quorate_member::Stages;
@@ -36,15 +36,15 @@ pub(super) enum Outcome<'a> {
     /// The reply was a single message. The bytes include the header of its gRPC frame.
     Message(&'a Bytes),
     /// The reply was streamed in chunks. The number is its total size in bytes, including the gRPC frame header.
-    Pieces(u64),
+    Streamed(u64),
     /// The call failed with this error.
     Refused(&'a Status),
 }
 
 /// Logs a call that has ended, if it was slow or the log level is `debug`.
-pub(super) fn log_if_slow(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
-    if took > record.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
-        log(record, request, answer, took);
+pub(super) fn log_if_slow(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Duration) {
+    if took > recorder.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
+        log(recorder, request, outcome, took);
     }
 }
 
@@ -84,16 +84,16 @@ pub fn log_if_slow_range(gate: &Gate, request: &RangeRequest, reply: &Result<Ran
 
 /// Writes the "request stats" line of a call: as a warning if the call was slow, and at the level `debug` otherwise.
 #[cold]
-fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
-    let (gate, origin, method) = (record.request.gate(), record.request.origin(), record.method);
-    let stages = gate.handle.stages(record.request.command.load(Relaxed), record.started);
+fn log(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Duration) {
+    let (gate, origin, method) = (recorder.request.gate(), recorder.request.origin(), recorder.method);
+    let stages = gate.handle.stages(recorder.request.command.load(Relaxed), recorder.started);
     let remote = origin.connection.address().unwrap_or("No remote client info.");
     let description = describe(method, request, gate.txn_levels_max());
-    let (response_count, response_size, error) = match answer {
+    let (response_count, response_size, error) = match outcome {
         Outcome::Message(bytes) => {
             (response_count(method, bytes), bytes.len().saturating_sub(FRAME_HEAD_BYTES) as i64, String::new())
         }
-        Outcome::Pieces(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
+        Outcome::Streamed(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
         Outcome::Refused(status) => (0, 0, status.message.to_string()),
     };
 
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_sizes_are_told_and_values_are_not() {
+    fn keys_and_sizes_are_logged_but_values_are_not() {
         assert_eq!(content(Method::Put, &secret_put("a")), "key:\"a\" value_size:6 lease:7 ");
         let request =
             RangeRequest { key: "a".into(), range_end: b"b\x00".to_vec().into(), limit: 3, ..Default::default() };
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptions_are_bounded_and_others_say_nothing() {
+    fn descriptions_are_bounded_and_empty_for_other_methods() {
         let long = PutRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
         let put = RequestOp { request: Some(Operation::RequestPut(long.clone())) };
         let request = TxnRequest { success: vec![put; 128], ..Default::default() };
@@ -321,7 +321,7 @@ mod tests {
     /// Logging a slow request decodes it again, and the decoder recurses as deep as the request nests. Without the
     /// depth limit on this path, a refused request could overflow the stack and crash the process.
     #[test]
-    fn what_nests_too_deep_is_not_looked_into() {
+    fn a_transaction_that_nests_too_deep_is_not_decoded() {
         let mut nested = Vec::new();
         for _ in 0..100_000 {
             // Build the message backwards, from the innermost level outwards. Each level is a `success` field (0x12)

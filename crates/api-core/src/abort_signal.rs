@@ -1,7 +1,8 @@
-//! Ends calls that could otherwise run forever, such as watches. Such a call ends when the server stops, or when the
-//! client requires a leader and this member has none. A call that waits for events then also ends if the member is left behind.
+//! Aborts calls that could otherwise run forever, such as watches. Such a call is aborted when the server stops, or when the
+//! client requires a leader and this member has none. If that client waits for events, its call is also aborted when the member
+//! stops applying entries.
 
-use super::obstacle::LEFT_BEHIND;
+use super::write_blocker::APPLY_STALLED;
 use super::{Gate, Reply, Request};
 use futures::stream::poll_fn;
 use quorate_net::grpc::body::ChunkStream;
@@ -20,15 +21,15 @@ const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 
 /// Detects when a streaming call must end. It must end if the server stops, or if the client requires a leader and this
 /// member has had none for too long.
-pub struct Ending {
+pub struct AbortSignal {
     gate: Arc<Gate>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Timer for checking periodically that this member has a leader. It is `None` if the client does not require a
     /// leader.
     leader_checks: Option<Interval>,
     checks_without_leader: u32,
-    /// How many checks in a row have found this member left behind. It is `None` if the call needs no events.
-    checks_left_behind: Option<u32>,
+    /// The number of consecutive checks at which this member's apply loop was stalled. It is `None` if the call needs no events.
+    checks_while_stalled: Option<u32>,
 }
 
 /// Waits until the server stops.
@@ -38,61 +39,62 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
 }
 
 /// Returns a timer that ticks every `period`, starting one period from now. A late tick delays the following ticks.
-pub fn every(period: Duration) -> Interval {
+pub fn periodic_timer(period: Duration) -> Interval {
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
 impl Request {
-    /// Waits for `answer` without a timeout. Fails if the server stops first.
-    pub async fn unless_stopped<T>(&self, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    /// Waits for `future` without a timeout. Fails if the server stops first.
+    pub async fn unless_stopped<T>(&self, future: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::select! {
-            outcome = answer => outcome,
+            outcome = future => outcome,
             () = stopped(self.stopping()) => Err(STOPPED),
         }
     }
 }
 
-impl Ending {
+impl AbortSignal {
     /// Starts to monitor whether the server stops and, if `request` requires a leader, whether this member has one.
     pub fn new(request: &Request) -> Self {
         Self {
             gate: request.gate.clone(),
             stopped: Box::pin(stopped(request.stopping())),
-            leader_checks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
+            leader_checks: request.require_leader.then(|| periodic_timer(request.gate.settings.election_timeout)),
             checks_without_leader: 0,
-            checks_left_behind: None,
+            checks_while_stalled: None,
         }
     }
 
-    /// Works like [`Ending::new`], for a call that waits for events. A member that is left behind has none, so a client that
-    /// requires a leader is sent to another one. Renewals need no disk, and stay.
-    pub fn of_events(request: &Request) -> Self {
-        Self { checks_left_behind: Some(0), ..Self::new(request) }
+    /// Works like [`AbortSignal::new`], for a call that waits for events. A member that applies no entries has no events, so a
+    /// client that requires a leader gets an error and can try another member. Lease renewals do not use this, because they need
+    /// no disk.
+    pub fn for_events(request: &Request) -> Self {
+        Self { checks_while_stalled: Some(0), ..Self::new(request) }
     }
 
     /// Polls for the error that ends the call:
     /// - `STOPPED` when the server stops.
     /// - `NO_LEADER` when the client requires a leader and this member has had none for too long.
-    /// - `LEFT_BEHIND` when such a client waits for events, and this member has been left behind for as long.
+    /// - `APPLY_STALLED` when such a client waits for events, and this member has applied no entries for as long.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
         }
 
-        if let Some(looks) = &mut self.leader_checks {
-            while looks.poll_tick(cx).is_ready() {
+        if let Some(timer) = &mut self.leader_checks {
+            while timer.poll_tick(cx).is_ready() {
                 let leaderless = self.gate.handle.status().leader == 0;
                 self.checks_without_leader = if leaderless { self.checks_without_leader + 1 } else { 0 };
                 if self.checks_without_leader >= CHECKS_WITHOUT_LEADER_MAX {
                     return Poll::Ready(NO_LEADER);
                 }
 
-                if let Some(checks) = &mut self.checks_left_behind {
-                    *checks = if self.gate.is_left_behind() { *checks + 1 } else { 0 };
+                if let Some(checks) = &mut self.checks_while_stalled {
+                    *checks = if self.gate.is_apply_stalled() { *checks + 1 } else { 0 };
                     if *checks >= CHECKS_WITHOUT_LEADER_MAX {
-                        return Poll::Ready(LEFT_BEHIND);
+                        return Poll::Ready(APPLY_STALLED);
                     }
                 }
             }
@@ -102,7 +104,7 @@ impl Ending {
 
     /// Wraps a stream so that it fails when the server stops, or when the client requires a leader and this member has
     /// had none for too long.
-    pub fn limit(mut self, mut stream: ChunkStream) -> Reply {
+    pub fn wrap(mut self, mut stream: ChunkStream) -> Reply {
         Reply::Stream(Box::pin(poll_fn(move |cx| match self.poll(cx) {
             Poll::Ready(status) => Poll::Ready(Some(Err(status))),
             Poll::Pending => stream.as_mut().poll_next(cx),

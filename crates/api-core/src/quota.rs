@@ -1,6 +1,5 @@
-//! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store (its "room") until it is applied,
-//! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it
-//! also raises the space alarm.
+//! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store until it is applied, so that concurrent
+//! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
@@ -21,37 +20,41 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// The interval at which the first write in the queue (`Space::line`) tries again to reserve room. Room may become
-/// available when the writes in flight are applied and release their reservations.
-const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval at which the first write in the queue retries its reservation. Capacity may become available when the writes in
+/// flight are applied and release their reservations.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// A write up to this size may overtake the writes that are waiting for space, provided that it can reserve its own
 /// space at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
 /// Tracks how much of the storage quota is reserved for this member's writes in flight.
 #[derive(Default)]
-pub(super) struct Space {
+pub(super) struct QuotaReservations {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
     pending: Arc<AtomicU64>,
-    /// The queue of writes that wait for room. The first write in the queue holds the lock.
-    line: Mutex<()>,
+    /// The queue of writes that wait for capacity. The first write in the queue holds the lock.
+    queue: Mutex<()>,
 }
 
-impl Space {
-    /// Reserves room without waiting, if the store is far from its quota. A write that stores nothing always gets room.
+impl QuotaReservations {
+    /// Reserves `bytes` without waiting, if the store is far from its quota. Always succeeds for a write that stores nothing.
     pub(super) fn try_reserve(&self, member: &MemberHandle, bytes: u64) -> Option<PendingBytes> {
         if bytes == 0 {
             return Some(PendingBytes::add(&self.pending, 0).0);
         }
 
         let (quota, reader) = (member.limits().quota, member.reader());
-        let is_roomy = !reader.space().is_short() && quota.has_room(reader.space().live_bytes() + bytes);
-        if is_roomy && self.may_skip_line(bytes) { self.take(member, quota, bytes).ok() } else { None }
+        let is_far_from_quota = !reader.space().is_short() && quota.has_room(reader.space().live_bytes() + bytes);
+        if is_far_from_quota && self.may_skip_queue(bytes) {
+            self.reserve_within(member, quota, bytes).ok()
+        } else {
+            None
+        }
     }
 
     /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
     ///
-    /// `ceiling` is asked only when the store is full, and says whether this write may exceed the quota.
+    /// `ceiling` is called only when the store is full, and returns whether this write may exceed the quota.
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
@@ -67,61 +70,62 @@ impl Space {
         let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
         let mut attempt = move || {
             if may_grow(member, bytes) {
-                return self.take(member, limits.quota, bytes);
+                return self.reserve_within(member, limits.quota, bytes);
             }
             match *ceiling {
                 Ceiling::Quota => Err(Admission::Never),
-                Ceiling::Reserve => self.take(member, limits.quota.with_reserve(), bytes),
-                Ceiling::Unlimited => self.take(member, Quota { bytes: 0 }, bytes),
+                Ceiling::Reserve => self.reserve_within(member, limits.quota.with_reserve(), bytes),
+                Ceiling::Unlimited => self.reserve_within(member, Quota { bytes: 0 }, bytes),
             }
         };
 
         let reserving = async {
-            if let Some(reserved) = self.wait_in_line(bytes, &mut attempt).await {
+            if let Some(reserved) = self.wait_in_queue(bytes, &mut attempt).await {
                 return Ok(Some(reserved));
             }
 
-            // This member may lag behind the deletion and the compaction that have made room. Only current data may refuse a write.
+            // This member may not yet have applied a deletion and a compaction that freed space. So catch up with the leader
+            // before refusing the write.
             member.read_barrier().await?;
-            Ok::<_, CallError>(self.wait_in_line(bytes, &mut attempt).await)
+            Ok::<_, CallError>(self.wait_in_queue(bytes, &mut attempt).await)
         };
         match timeout(member.call_timeout(), reserving).await {
             Ok(Ok(Some(reserved))) => Ok(reserved),
-            Ok(Ok(None)) => Err(raise_alarm(member).await.into()),
+            Ok(Ok(None)) => Err(raise_quota_alarm(member).await.into()),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(CallError::Refused(Refusal::TooManyRequests)),
         }
     }
 
     /// Calls `attempt` repeatedly until it has reserved `bytes` of the quota. Returns `None` if waiting cannot help:
-    /// the write would not fit even with no other write in flight, or a space alarm forbids it.
-    async fn wait_in_line(
+    /// the write would not fit even with no other write in flight, or a quota alarm forbids it.
+    async fn wait_in_queue(
         &self,
         bytes: u64,
         mut attempt: impl FnMut() -> Result<PendingBytes, Admission>,
     ) -> Option<PendingBytes> {
-        let mut first_in_line = if self.may_skip_line(bytes) { None } else { Some(self.line.lock().await) };
+        let mut queue_head = if self.may_skip_queue(bytes) { None } else { Some(self.queue.lock().await) };
         loop {
             match attempt() {
                 Err(Admission::Later) => {}
                 outcome => return outcome.ok(),
             }
 
-            if first_in_line.is_none() {
-                first_in_line = Some(self.line.lock().await);
+            if queue_head.is_none() {
+                queue_head = Some(self.queue.lock().await);
             } else {
-                sleep(CHECK_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    /// Returns whether a write may try to reserve room without queueing: it is small, or no other write waits.
-    fn may_skip_line(&self, bytes: u64) -> bool {
-        bytes <= SMALL_BYTES || self.line.try_lock().is_ok()
+    /// Returns whether a write may attempt its reservation without queueing: it is small, or no other write waits.
+    fn may_skip_queue(&self, bytes: u64) -> bool {
+        bytes <= SMALL_BYTES || self.queue.try_lock().is_ok()
     }
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
-    fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<PendingBytes, Admission> {
+    fn reserve_within(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<PendingBytes, Admission> {
         // When a write is applied, its bytes are first added to the store's size (`live_bytes`), and then subtracted
         // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
         // way, but is never missed.
@@ -143,19 +147,19 @@ impl Space {
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.space().live_bytes();
-    let is_another = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
-    let is_short = reader.space().is_short()
-        && (!quota.has_room(live_bytes) || reader.health().own_alarms().iter().any(is_another));
-    !is_short && quota.fits(live_bytes, bytes)
+    let is_from_other_member = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
+    let alarm_forbids_growth = reader.space().is_short()
+        && (!quota.has_room(live_bytes) || reader.health().own_alarms().iter().any(is_from_other_member));
+    !alarm_forbids_growth && quota.fits(live_bytes, bytes)
 }
 
-/// Raises this member's space alarm unless it is already active, and returns the error `NoSpace` for the refused write.
+/// Raises this member's quota alarm unless it is already active, and returns the error `NoSpace` for the refused write.
 ///
 /// By default the alarm is `SHORTAGE`. It still admits small writes that applications need on a full store, such as
 /// heartbeats. With `--quorate-sticky-nospace`, the alarm is etcd's NOSPACE, which refuses every put.
 ///
 /// The alarm stops writes at all members, so a replica raises none: its quota says nothing about the voters.
-async fn raise_alarm(member: &MemberHandle) -> Error {
+async fn raise_quota_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
     let is_raised = member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm });

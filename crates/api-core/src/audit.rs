@@ -4,7 +4,7 @@
 //! when a message gains a new field.
 
 use super::Request;
-use super::account::{Effects, Ended};
+use super::call_stats::{Effects, FinishedCall};
 use bytes::Bytes;
 use quorate_go_compat::{escape, lease_text};
 use quorate_net::grpc::request::decode;
@@ -38,12 +38,12 @@ impl Request {
         let kind = self.kind_of(method);
         let Some(log) = self.audit_log(kind, outcome) else { return };
 
-        let Effects { branches, deleted } = std::mem::take(&mut *self.notes.effects.lock());
+        let Effects { branches, deleted } = std::mem::take(&mut *self.stats.effects.lock());
         let mut event = Event::new(kind, self.origin.protocol.name(), method.name(), outcome);
         event.succeeded = branches.first().copied();
         event
             .subjects
-            .extend(Some(self.notes.granted.load(Relaxed)).filter(|&id| id != 0).map(|id| ("lease", lease_text(id))));
+            .extend(Some(self.stats.granted.load(Relaxed)).filter(|&id| id != 0).map(|id| ("lease", lease_text(id))));
         if let Some(message) = message {
             describe(&mut event, method, message, self.gate.txn_levels_max(), &branches);
         }
@@ -58,8 +58,8 @@ impl Request {
     pub fn note_watch(&self, create: &pb::WatchCreateRequest, refusal: Option<&str>) {
         let outcome = refusal.map_or(Outcome::Done, Outcome::Refused);
         let (method, started) = (Method::Watch.name(), Instant::now());
-        let call = Ended { method, outcome, started, took: None, bytes_in: 0, bytes_out: 0, bytes_counted: 0 };
-        self.account_for(Some(&create.key), &call);
+        let call = FinishedCall { method, outcome, started, took: None, bytes_in: 0, bytes_out: 0, bytes_counted: 0 };
+        self.report_stats_for_key(Some(&create.key), &call);
 
         if let Some(log) = self.audit_log(Kind::Read, outcome) {
             let keys = vec![KeyUse::new("watch", create.key.clone(), create.range_end.clone())];
@@ -74,7 +74,7 @@ impl Request {
             // read.
             Method::Snapshot => Kind::Admin,
             Method::Watch => Kind::Read,
-            _ if method.has(Property::ReadOnly) || self.reads_only.load(Relaxed) => Kind::Read,
+            _ if method.has(Property::ReadOnly) || self.is_read_only.load(Relaxed) => Kind::Read,
             Method::LeaseGrant | Method::LeaseRevoke | Method::LeaseKeepAlive => Kind::Write,
             Method::Compact => Kind::Admin,
             _ if method.is_vital() => Kind::Admin,
@@ -150,10 +150,10 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
             keys.push(KeyUse::new("revoke", it.key, it.range_end));
         }),
 
-        Method::MemberAdd => with!(|it: pb::MemberAddRequest| name("peer_urls", without_logins(&it.peer_ur_ls))),
+        Method::MemberAdd => with!(|it: pb::MemberAddRequest| name("peer_urls", without_userinfo(&it.peer_ur_ls))),
         Method::MemberRemove => with!(|it: pb::MemberRemoveRequest| name("target", format!("{:x}", it.id))),
         Method::MemberUpdate => with!(|it: pb::MemberUpdateRequest| {
-            subjects.extend([("target", format!("{:x}", it.id)), ("peer_urls", without_logins(&it.peer_ur_ls))]);
+            subjects.extend([("target", format!("{:x}", it.id)), ("peer_urls", without_userinfo(&it.peer_ur_ls))]);
         }),
         Method::MemberPromote => with!(|it: pb::MemberPromoteRequest| name("target", format!("{:x}", it.id))),
         Method::MoveLeader => with!(|it: pb::MoveLeaderRequest| name("target", format!("{:x}", it.target_id))),
@@ -199,7 +199,7 @@ fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Itera
 }
 
 /// Joins URLs. Of a URL that contains a user or password, only the part after them is kept.
-fn without_logins(urls: &[String]) -> String {
+fn without_userinfo(urls: &[String]) -> String {
     let hosts: Vec<&str> = urls.iter().map(|url| url.rsplit_once('@').map_or(&url[..], |(_, host)| host)).collect();
     hosts.join(",")
 }

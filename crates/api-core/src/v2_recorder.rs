@@ -1,7 +1,7 @@
 //! Counts and audits each request of the v2 API when it ends, even if the client disconnected before the reply.
 
 use super::Request;
-use super::account::Ended;
+use super::call_stats::FinishedCall;
 use crate::activity::short_name;
 use bytes::Bytes;
 use http::request::Parts;
@@ -16,15 +16,15 @@ use std::time::Instant;
 
 const KEYS: &[u8] = b"/v2/keys";
 
-pub struct V2Record {
+pub struct V2Recorder {
     request: Arc<Request>,
     method: &'static str,
     started: Instant,
-    facts: Mutex<Facts>,
+    details: Mutex<Details>,
 }
 
 #[derive(Default)]
-struct Facts {
+struct Details {
     /// The path of the URL, percent-decoded.
     path: Bytes,
     is_recursive: bool,
@@ -36,7 +36,7 @@ struct Facts {
     cause: Option<String>,
 }
 
-impl V2Record {
+impl V2Recorder {
     pub(super) fn new(request: Arc<Request>, head: &Parts) -> Self {
         let method = match head.method {
             Method::GET | Method::HEAD => "GET",
@@ -45,54 +45,55 @@ impl V2Record {
             Method::DELETE => "DELETE",
             _ => "OTHER",
         };
-        Self { request, method, started: Instant::now(), facts: Mutex::default() }
+        Self { request, method, started: Instant::now(), details: Mutex::default() }
     }
 
     pub fn note_path(&self, path: Bytes) {
-        self.facts.lock().path = path;
+        self.details.lock().path = path;
     }
 
     pub fn note_form(&self, bytes: usize, is_recursive: bool) {
-        let mut facts = self.facts.lock();
-        (facts.bytes_in, facts.is_recursive) = (bytes as u64, is_recursive);
+        let mut details = self.details.lock();
+        (details.bytes_in, details.is_recursive) = (bytes as u64, is_recursive);
     }
 
     pub(super) fn note_failed_login(&self, login: &str) {
-        self.facts.lock().failed_login = Some(short_name(login).to_owned());
+        self.details.lock().failed_login = Some(short_name(login).to_owned());
     }
 
     pub fn note_cause(&self, cause: &str) {
-        self.facts.lock().cause = Some(cause.to_owned());
+        self.details.lock().cause = Some(cause.to_owned());
     }
 
     pub fn note_response(&self, response: &Response<impl Body>) {
-        let mut facts = self.facts.lock();
-        (facts.status, facts.bytes_out) = (Some(response.status()), response.body().size_hint().lower());
+        let mut details = self.details.lock();
+        (details.status, details.bytes_out) = (Some(response.status()), response.body().size_hint().lower());
     }
 }
 
-impl Drop for V2Record {
+impl Drop for V2Recorder {
     fn drop(&mut self) {
-        let (request, method, facts) = (&self.request, self.method, self.facts.get_mut());
-        let key = facts.path.starts_with(KEYS).then(|| facts.path.slice(KEYS.len()..));
+        let (request, method, details) = (&self.request, self.method, self.details.get_mut());
+        let key = details.path.starts_with(KEYS).then(|| details.path.slice(KEYS.len()..));
 
         // A request for a missing key, or one whose comparison fails, is recorded as done and not as refused. The v3
         // API also treats these results as ordinary answers.
         let is_miss =
-            key.is_some() && matches!(facts.status, Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED));
-        let cause = facts.cause.as_deref().or_else(|| facts.status?.canonical_reason()).unwrap_or("context canceled");
-        let outcome = match facts.status {
+            key.is_some() && matches!(details.status, Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED));
+        let cause =
+            details.cause.as_deref().or_else(|| details.status?.canonical_reason()).unwrap_or("context canceled");
+        let outcome = match details.status {
             None => Outcome::Unknown(cause),
             Some(status) if status.is_server_error() && request.command.load(Relaxed) != 0 => Outcome::Unknown(cause),
             Some(status) if !status.is_success() && !is_miss => Outcome::Refused(cause),
             Some(_) => Outcome::Done,
         };
 
-        let Facts { bytes_in, bytes_out, .. } = *facts;
+        let Details { bytes_in, bytes_out, .. } = *details;
         let (started, took) = (self.started, Some(self.started.elapsed()));
-        request.account_for(
+        request.report_stats_for_key(
             key.as_deref(),
-            &Ended { method, outcome, started, took, bytes_in, bytes_out, bytes_counted: 0 },
+            &FinishedCall { method, outcome, started, took, bytes_in, bytes_out, bytes_counted: 0 },
         );
 
         let kind = match (method, &key) {
@@ -102,10 +103,10 @@ impl Drop for V2Record {
         };
         if let Some(log) = request.audit_log(kind, outcome) {
             let mut event = Event { succeeded: is_miss.then_some(false), ..Event::new(kind, "v2", method, outcome) };
-            event.subjects.extend(facts.failed_login.clone().map(|login| ("account", login)));
+            event.subjects.extend(details.failed_login.clone().map(|login| ("account", login)));
             match key {
-                Some(key) => event.keys = keys_of(method, &key, facts.is_recursive),
-                None => event.subjects.push(("path", String::from_utf8_lossy(&facts.path).into_owned())),
+                Some(key) => event.keys = keys_of(method, &key, details.is_recursive),
+                None => event.subjects.push(("path", String::from_utf8_lossy(&details.path).into_owned())),
             }
             request.audit(log, event);
         }

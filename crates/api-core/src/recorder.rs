@@ -4,8 +4,8 @@
 //! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
 
 use super::Request;
-use super::account::Ended;
-use super::slow::{self, Outcome};
+use super::call_stats::FinishedCall;
+use super::slow_log::{self, Outcome};
 use bytes::Bytes;
 use futures::Stream;
 use http::HeaderMap;
@@ -16,7 +16,7 @@ use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::{Kind, Method};
 use quorate_proto::quoratepb::Counts;
-use quorate_telemetry::audit::Outcome as Audited;
+use quorate_telemetry::audit::Outcome as AuditOutcome;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{OpenSpan, Stages, TRACEPARENT};
 use std::borrow::Cow;
@@ -28,10 +28,10 @@ use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep_until};
 
 /// The status that is recorded for a call that the client abandoned.
-const GIVEN_UP: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
+const CANCELED: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
 
 /// Tracks one call from its start to its end, for metrics, tracing and the log of slow requests.
-pub struct Record {
+pub struct CallRecorder {
     pub(super) request: Arc<Request>,
     pub(super) method: Method,
     pub(super) started: Instant,
@@ -42,7 +42,7 @@ pub struct Record {
     message: Option<Bytes>,
 }
 
-impl Record {
+impl CallRecorder {
     pub fn start(request: Arc<Request>, method: Method, metadata: &HeaderMap) -> Self {
         request.gate.metrics.method(method).started.increment();
         let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
@@ -66,7 +66,7 @@ impl Record {
     /// Counts the call's only request message in the metrics, and keeps it for the slow-request log and the audit log.
     pub fn received(&mut self, message: &Bytes) {
         self.request.measure_received(self.method, message);
-        self.request.notes.received.store(message.len() as u64, Relaxed);
+        self.request.stats.received.store(message.len() as u64, Relaxed);
         self.message = Some(message.clone());
     }
 
@@ -83,10 +83,10 @@ impl Record {
                 // An `Observe` call, which follows the leader of an election, can run for days. So write its line to
                 // the audit log now, and not when the call ends.
                 if self.method == Method::Observe {
-                    self.request.audit_now(self.method, self.message.as_ref(), Audited::Done);
+                    self.request.audit_now(self.method, self.message.as_ref(), AuditOutcome::Done);
                 }
                 let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline.into())));
-                Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self })))
+                Ok(Reply::Stream(Box::pin(RecordedStream { stream, deadline, recorder: self })))
             }
             Err(status) => {
                 self.end(Outcome::Refused(&status));
@@ -101,33 +101,39 @@ impl Record {
         metrics.counts.client_sent_bytes.add(bytes as u64);
     }
 
-    fn end(&mut self, answer: Outcome<'_>) {
+    fn end(&mut self, result: Outcome<'_>) {
         debug_assert!(!self.has_ended, "a call ends once");
         self.has_ended = true;
         let took = self.started.elapsed();
         let message = self.message.take();
-        if let Some(message) = message.as_ref().filter(|_| slow::is_logged(self.method)) {
-            slow::log_if_slow(self, message, answer, took);
+        if let Some(message) = message.as_ref().filter(|_| slow_log::is_logged(self.method)) {
+            slow_log::log_if_slow(self, message, result, took);
         }
-        self.account(message.as_ref(), answer, took);
+        self.report_stats(message.as_ref(), result, took);
 
-        let code = if let Outcome::Refused(status) = answer { status.code } else { Code::Ok };
-        count(&self.request.gate.metrics, self.method, self.request.reads_only.load(Relaxed), code, took.as_secs_f64());
+        let code = if let Outcome::Refused(status) = result { status.code } else { Code::Ok };
+        count(
+            &self.request.gate.metrics,
+            self.method,
+            self.request.is_read_only.load(Relaxed),
+            code,
+            took.as_secs_f64(),
+        );
         if let Some(span) = self.span.take() {
             span.end(code);
         }
     }
 
-    fn account(&self, message: Option<&Bytes>, answer: Outcome<'_>, took: Duration) {
-        let streamed = self.request.notes.streamed.load(Relaxed);
-        let (outcome, bytes_out) = match answer {
-            Outcome::Message(bytes) => (Audited::Done, bytes.len() as u64),
-            Outcome::Pieces(_) => (Audited::Done, streamed),
-            Outcome::Refused(status) => (self.request.failure(status), streamed),
+    fn report_stats(&self, message: Option<&Bytes>, result: Outcome<'_>, took: Duration) {
+        let streamed = self.request.stats.streamed.load(Relaxed);
+        let (outcome, bytes_out) = match result {
+            Outcome::Message(bytes) => (AuditOutcome::Done, bytes.len() as u64),
+            Outcome::Streamed(_) => (AuditOutcome::Done, streamed),
+            Outcome::Refused(status) => (self.request.classify_failure(status), streamed),
         };
 
-        let is_timed = message.is_some() && (slow::is_logged(self.method) || self.method == Method::RangeStream);
-        self.request.account(&Ended {
+        let is_timed = message.is_some() && (slow_log::is_logged(self.method) || self.method == Method::RangeStream);
+        self.request.report_stats(&FinishedCall {
             method: self.method.name(),
             outcome,
             started: self.started,
@@ -141,7 +147,7 @@ impl Record {
 }
 
 /// Updates the counters and latency histograms for a call that has ended.
-fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, seconds: f64) {
+fn count(metrics: &Metrics, method: Method, is_read_only: bool, code: Code, seconds: f64) {
     let counters = metrics.method(method);
     counters.handled[code as usize].increment();
     if code != Code::Ok && method.kind() == Kind::Unary {
@@ -149,7 +155,7 @@ fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, second
         counters.messages_sent.increment();
     }
 
-    let histogram = match (reads_only, code == Code::Ok) {
+    let histogram = match (is_read_only, code == Code::Ok) {
         (true, true) => &metrics.reading_txn_times.succeeded_seconds,
         (true, false) => &metrics.reading_txn_times.failed_seconds,
         (false, true) => &counters.succeeded_seconds,
@@ -166,10 +172,10 @@ fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, second
     }
 }
 
-impl Drop for Record {
+impl Drop for CallRecorder {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.end(Outcome::Refused(&GIVEN_UP));
+            self.end(Outcome::Refused(&CANCELED));
         }
     }
 }
@@ -178,12 +184,16 @@ impl Request {
     /// Classifies a failed call for the audit log: `Unknown` if the call may have taken effect despite the error, and
     /// `Refused` otherwise. Also identifies the call's user, if the call failed before that was done.
     #[cold]
-    fn failure<'a>(&self, status: &'a Status) -> Audited<'a> {
+    fn classify_failure<'a>(&self, status: &'a Status) -> AuditOutcome<'a> {
         self.identify_late();
 
         let is_cut_off = matches!(status.code, Code::Canceled | Code::DeadlineExceeded) || *status == STOPPED;
         let was_proposed = status.code == Code::Unavailable && self.command.load(Relaxed) != 0;
-        if is_cut_off || was_proposed { Audited::Unknown(&status.message) } else { Audited::Refused(&status.message) }
+        if is_cut_off || was_proposed {
+            AuditOutcome::Unknown(&status.message)
+        } else {
+            AuditOutcome::Refused(&status.message)
+        }
     }
 
     /// Counts a message of a client's stream in the metrics and in the connection's statistics. In the statistics, each
@@ -201,18 +211,18 @@ impl Request {
 }
 
 /// A streamed reply. When the stream ends, it records the end of the call in the metrics and logs.
-struct Recorded {
+struct RecordedStream {
     stream: ChunkStream,
     deadline: Option<Pin<Box<Sleep>>>,
-    record: Record,
+    recorder: CallRecorder,
 }
 
-impl Stream for Recorded {
+impl Stream for RecordedStream {
     type Item = Result<Chunk, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { stream, deadline, record } = self.get_mut();
-        if record.has_ended {
+        let Self { stream, deadline, recorder } = self.get_mut();
+        if recorder.has_ended {
             return Poll::Ready(None);
         }
 
@@ -221,12 +231,12 @@ impl Stream for Recorded {
 
         match &item {
             Some(Ok(chunk)) => {
-                record.sent(chunk.messages, chunk.bytes.len());
-                record.request.notes.streamed.fetch_add(chunk.bytes.len() as u64, Relaxed);
-                record.request.count(&Counts { bytes_out: chunk.bytes.len() as u64, ..Counts::default() });
+                recorder.sent(chunk.messages, chunk.bytes.len());
+                recorder.request.stats.streamed.fetch_add(chunk.bytes.len() as u64, Relaxed);
+                recorder.request.count(&Counts { bytes_out: chunk.bytes.len() as u64, ..Counts::default() });
             }
-            Some(Err(status)) => record.end(Outcome::Refused(status)),
-            None => record.end(Outcome::Pieces(record.request.notes.streamed.load(Relaxed))),
+            Some(Err(status)) => recorder.end(Outcome::Refused(status)),
+            None => recorder.end(Outcome::Streamed(recorder.request.stats.streamed.load(Relaxed))),
         }
         Poll::Ready(item)
     }
@@ -238,7 +248,7 @@ mod tests {
     use quorate_telemetry::metrics::{Histogram, MetricsDetail};
 
     #[test]
-    fn times_of_methods_are_kept_when_they_are_asked_for() {
+    fn extensive_metrics_record_the_time_of_each_method() {
         let metrics = Metrics::with_detail(MetricsDetail::Extensive);
         count(&metrics, Method::Put, false, Code::Ok, 0.1);
         let counted = metrics.method(Method::Put).handling_seconds.as_ref().map(Histogram::count);

@@ -1,6 +1,6 @@
 //! Serves one request of the JSON gateway: finds the method, makes the call, and writes the response.
 
-use super::requests::{Messages, Taken, Values};
+use super::requests::{FramedMessages, JsonValues, NextValue};
 use super::{decode, metadata};
 use crate::call;
 use bytes::Bytes;
@@ -26,18 +26,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How much longer than the largest message its JSON may be. Base64 takes a third more; the rest is room for names,
-/// blanks and escapes.
+/// The factor by which a JSON request may exceed the largest message. Base64 adds a third; the rest allows for field names,
+/// whitespace and escapes.
 const JSON_FACTOR: usize = 4;
 
-/// To read text takes this many times as long as to write as many bytes of an answer.
-const READING_FACTOR: usize = 8;
+/// The work of parsing one byte of JSON. One unit is the time to encode one byte of a reply.
+const PARSE_WORK_PER_BYTE: usize = 8;
 
-/// `X-HTTP-Method-Override`, heeded in forms.
+/// This header applies only to requests with the content type of a form.
 const METHOD_OVERRIDE: HeaderName = HeaderName::from_static("x-http-method-override");
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
 
-/// What a call's answer says of itself, as grpc-gateway hands it on.
+/// grpc-gateway forwards the content type of the gRPC reply in this header.
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -56,21 +56,21 @@ where
         let metadata = metadata::of_headers(&parts.headers)?;
         let (input, output) = descriptor::method(method.path()).expect("every route's method has its messages");
         let timeout = CallHead::read(&metadata)?.timeout;
-        let values = Values::new(body, JSON_FACTOR * gate.message_bytes_max(), origin.connection.clone());
-        let exchange = Exchange { gate, origin, method, metadata, output, started, timeout };
+        let values = JsonValues::new(body, JSON_FACTOR * gate.message_bytes_max(), origin.connection.clone());
+        let gateway_call = GatewayCall { gate, origin, method, metadata, output, started, timeout };
         match method.kind() {
             Kind::Unary => {
-                let message = exchange.read(values, input).await?;
-                exchange.unary(Full::new(message)).await
+                let message = gateway_call.read(values, input).await?;
+                gateway_call.unary(Full::new(message)).await
             }
             Kind::ServerStream => {
-                let message = exchange.read(values, input).await?;
-                exchange.stream(Full::new(message)).await
+                let message = gateway_call.read(values, input).await?;
+                gateway_call.stream(Full::new(message)).await
             }
-            Kind::BidiStream => exchange.stream(Messages::new(values, input)).await,
+            Kind::BidiStream => gateway_call.stream(FramedMessages::new(values, input)).await,
         }
     };
-    outcome.await.unwrap_or_else(|status| refused(&status))
+    outcome.await.unwrap_or_else(|status| error_response(&status))
 }
 
 fn is_post(parts: &http::request::Parts) -> bool {
@@ -82,8 +82,8 @@ fn is_post(parts: &http::request::Parts) -> bool {
     parts.method == http::Method::POST && !overridden
 }
 
-/// A call on its way.
-struct Exchange<'a> {
+/// The state of one call through the gateway.
+struct GatewayCall<'a> {
     gate: &'a Arc<Gate>,
     origin: Origin,
     method: Method,
@@ -93,26 +93,26 @@ struct Exchange<'a> {
     timeout: Option<Duration>,
 }
 
-impl Exchange<'_> {
-    /// The request's only message, framed. A body without a value is an empty message.
-    async fn read<B>(&self, values: Values<B>, input: &'static MessageDescriptor) -> Result<Bytes, Status>
+impl GatewayCall<'_> {
+    /// Reads the request's only message, and returns it in a gRPC frame. A body without a JSON value is an empty message.
+    async fn read<B>(&self, values: JsonValues<B>, input: &'static MessageDescriptor) -> Result<Bytes, Status>
     where
         B: Body<Data = Bytes> + Unpin,
     {
         let invalid = |reason: String| Status::new(Code::InvalidArgument, reason);
-        let message = match values.only().await {
-            Taken::Value(json) => {
-                let work = (READING_FACTOR * json.len()) as u64;
+        let message = match values.first_value().await {
+            NextValue::Value(json) => {
+                let work = (PARSE_WORK_PER_BYTE * json.len()) as u64;
                 if work >= LARGE_BYTES {
                     turns::next(&self.origin.connection).await;
                     turns::made(work);
                 }
                 decode::decode(&json, input).map_err(invalid)?
             }
-            Taken::End => Vec::new(),
-            Taken::Broken(reason) => return Err(invalid(reason)),
-            Taken::Refused(status) => return Err(status),
-            Taken::TooLong(length) => {
+            NextValue::End => Vec::new(),
+            NextValue::InvalidJson(reason) => return Err(invalid(reason)),
+            NextValue::Refused(status) => return Err(status),
+            NextValue::TooLong(length) => {
                 let bytes_max = self.gate.message_bytes_max();
                 let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
                 return Err(Status::new(Code::ResourceExhausted, text));
@@ -121,7 +121,7 @@ impl Exchange<'_> {
         Ok(framed_bytes(&message))
     }
 
-    /// A call whose time is over is not made.
+    /// Fails if the deadline has already passed, so that the call is not started.
     fn check_deadline(&self) -> Result<(), Status> {
         let over = self.timeout.is_some_and(|timeout| self.started.elapsed() >= timeout);
         if over { Err(DEADLINE_EXCEEDED) } else { Ok(()) }
@@ -130,21 +130,21 @@ impl Exchange<'_> {
     async fn unary(self, body: Full<Bytes>) -> Result<Response<ReplyBody>, Status> {
         self.check_deadline()?;
         let outcome = call(self.gate, self.origin, self.method, &self.metadata, body).await;
-        let answered = match outcome? {
+        let reply_body = match outcome? {
             Reply::Message(framed) => {
                 let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
                 ReplyBody::Content(text.into())
             }
-            // A large answer, in pieces. Should it break off behind the first one, what was sent is no JSON, and its receiver knows.
+            // A large reply is streamed. If it fails after the first chunk, the client can tell, because the JSON is incomplete.
             Reply::Stream(chunks) => {
                 let mut chunks = chunks.peekable();
                 if let Some(Err(status)) = Pin::new(&mut chunks).peek().await {
                     return Err(status.clone());
                 }
-                ReplyBody::Text(Box::pin(texts(Box::pin(chunks), Frames::new(self.output, Wrapped::No))))
+                ReplyBody::Text(Box::pin(json_chunks(Box::pin(chunks), FramePrinter::new(self.output, Wrapped::No))))
             }
         };
-        Ok(succeeded(answered))
+        Ok(ok_response(reply_body))
     }
 
     async fn stream<B>(self, body: B) -> Result<Response<ReplyBody>, Status>
@@ -155,30 +155,29 @@ impl Exchange<'_> {
         let chunks = match call(self.gate, self.origin, self.method, &self.metadata, body).await {
             Ok(Reply::Stream(chunks)) => chunks,
             Ok(Reply::Message(_)) => unreachable!("methods that stream answer with streams"),
-            Err(status) => return Ok(failed_stream(&status)),
+            Err(status) => return Ok(stream_error_response(&status)),
         };
-        // The head waits for the first item, which may be a failure.
+        // Wait for the first item before sending the headers, because an error changes the HTTP status.
         let mut chunks = chunks.peekable();
         let head = match Pin::new(&mut chunks).peek().await {
-            Some(Ok(_)) => succeeded(()),
-            Some(Err(status)) => return Ok(failed_stream(status)),
+            Some(Ok(_)) => ok_response(()),
+            Some(Err(status)) => return Ok(stream_error_response(status)),
             None => Response::new(()),
         };
-        let texts = texts(Box::pin(chunks), Frames::new(self.output, Wrapped::AsResult));
-        Ok(head.map(|()| ReplyBody::Text(Box::pin(texts))))
+        let json_chunks = json_chunks(Box::pin(chunks), FramePrinter::new(self.output, Wrapped::AsResult));
+        Ok(head.map(|()| ReplyBody::Text(Box::pin(json_chunks))))
     }
 }
 
-/// An answer that went well.
-fn succeeded<T>(body: T) -> Response<T> {
+fn ok_response<T>(body: T) -> Response<T> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     response.headers_mut().insert(METADATA_CONTENT_TYPE, GRPC_CONTENT);
     response
 }
 
-/// A failure before anything was answered.
-fn refused(status: &Status) -> Response<ReplyBody> {
+/// Returns the response for a call that failed before any part of its reply was sent.
+fn error_response(status: &Status) -> Response<ReplyBody> {
     let mut response = reply::json(http_status(status.code), status_text(status, Escapes::Required));
     if status.code == Code::Unauthenticated
         && let Ok(text) = HeaderValue::from_str(&status.message)
@@ -188,8 +187,8 @@ fn refused(status: &Status) -> Response<ReplyBody> {
     response
 }
 
-/// A stream whose first item is a failure.
-fn failed_stream(status: &Status) -> Response<ReplyBody> {
+/// Returns the response for a streaming call whose first item is an error.
+fn stream_error_response(status: &Status) -> Response<ReplyBody> {
     reply::json(http_status(status.code), error_line(status))
 }
 
@@ -219,9 +218,9 @@ fn http_status(code: Code) -> StatusCode {
     StatusCode::from_u16(number).expect("three digits")
 }
 
-/// The text of framed messages as they come. A failure is the last line of a stream of results, and cuts a bare message
-/// off.
-fn texts(chunks: ChunkStream, frames: Frames) -> impl Stream<Item = Bytes> + Send {
+/// Converts a stream of framed messages into JSON. In a stream of results, an error becomes the last line. In a single message,
+/// an error truncates the output.
+fn json_chunks(chunks: ChunkStream, frames: FramePrinter) -> impl Stream<Item = Bytes> + Send {
     futures::stream::unfold(Some((chunks, frames)), |state| async move {
         let (mut chunks, mut frames) = state?;
         loop {
@@ -237,7 +236,7 @@ fn texts(chunks: ChunkStream, frames: Frames) -> impl Stream<Item = Bytes> + Sen
                 return Some((out.into(), None));
             }
             if !out.is_empty() {
-                // The budget counts the length of a piece, so it must have no spare capacity.
+                // The memory budget counts the length of a chunk, so the chunk must have no spare capacity.
                 return Some((Bytes::from(out.into_boxed_slice()), Some((chunks, frames))));
             }
         }
@@ -251,8 +250,8 @@ enum Wrapped {
     AsResult,
 }
 
-/// Takes framed messages in pieces of any size and prints them.
-struct Frames {
+/// Prints framed messages as JSON. The input may be split at any byte.
+struct FramePrinter {
     message: &'static MessageDescriptor,
     wrapped: Wrapped,
     /// The beginning of a frame's head.
@@ -261,7 +260,7 @@ struct Frames {
     current: Option<(Printer, usize)>,
 }
 
-impl Frames {
+impl FramePrinter {
     fn new(message: &'static MessageDescriptor, wrapped: Wrapped) -> Self {
         Self { message, wrapped, head: Vec::with_capacity(FRAME_HEAD_BYTES), current: None }
     }
@@ -324,7 +323,7 @@ mod tests {
         let one = "{\"result\":{\"watch_id\":\"1\",\"cancel_reason\":\"\\u003c\"}}\n";
         let expected = format!("{one}{{\"result\":{{}}}}\n{one}");
         for size in 1..=wire().len() {
-            let mut frames = Frames::new(&descriptor::ETCDSERVERPB_WATCHRESPONSE, Wrapped::AsResult);
+            let mut frames = FramePrinter::new(&descriptor::ETCDSERVERPB_WATCHRESPONSE, Wrapped::AsResult);
             let mut out = Vec::new();
             for piece in wire().chunks(size) {
                 frames.push(piece, &mut out).unwrap();
@@ -341,8 +340,8 @@ mod tests {
             Err(Status::new(Code::Unavailable, "etcdserver: no leader")),
             Ok(Chunk { bytes: answer, messages: 1 }),
         ]);
-        let frames = Frames::new(&descriptor::ETCDSERVERPB_LEASEKEEPALIVERESPONSE, Wrapped::AsResult);
-        let lines: Vec<Bytes> = texts(chunks.boxed(), frames).collect().await;
+        let frames = FramePrinter::new(&descriptor::ETCDSERVERPB_LEASEKEEPALIVERESPONSE, Wrapped::AsResult);
+        let lines: Vec<Bytes> = json_chunks(chunks.boxed(), frames).collect().await;
         assert_eq!(
             lines,
             [
@@ -353,8 +352,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_is_refused_is_asked_for() {
-        let response = refused(&Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"));
+    fn a_refused_token_sets_www_authenticate() {
+        let response = error_response(&Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"));
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
         assert_eq!(response.headers()[WWW_AUTHENTICATE], "etcdserver: invalid auth token");
     }

@@ -2,7 +2,7 @@
 //!
 //! Validation has no access to the store. So an error that is returned before authorization cannot reveal stored data.
 
-use super::checks::{check_delete, check_put, check_range, check_size, check_txn, reads_own_copy, writes_nothing};
+use super::checks::{check_delete, check_put, check_range, check_size, check_txn, is_read_only_txn, is_serializable};
 use super::cluster::checked_urls;
 use quorate_api_core::auth::Passwords;
 use quorate_api_core::{Freshness, Request};
@@ -24,40 +24,40 @@ use quorate_store::meta::lease::LEASE_TTL_S_MAX;
 const NAME_BYTES_MAX: usize = 32_768;
 
 /// A request that has arrived and is not authorized yet.
-pub(super) struct Arrival<'a> {
+pub(super) struct IncomingRequest<'a> {
     pub(super) request: &'a Request,
     pub(super) method: Method,
     /// Size of the request's message as received.
     pub(super) bytes: usize,
 }
 
-impl Arrival<'_> {
+impl IncomingRequest<'_> {
     fn check_size(&self, message: &impl Message) -> Result<(), Status> {
         check_size(message, self.bytes, self.request.gate().limits().request_bytes_max)
     }
 
-    /// Returns the result of `Action::needs` for a request whose permission depends only on its gRPC method.
-    fn by_method(&self, freshness: Freshness) -> Needs<'static> {
+    /// Returns the result of `RequestMessage::validate` for a request whose permission depends only on its gRPC method.
+    fn by_method(&self, freshness: Freshness) -> Validated<'static> {
         Ok((Act::Call(self.method), freshness))
     }
 }
 
 /// The result of validating a request: the `Act` to authorize, and how up to date this member's users and roles must be
 /// for that check. An invalid request gives the error for the client.
-pub(super) type Needs<'a> = Result<(Act<'a>, Freshness), Status>;
+pub(super) type Validated<'a> = Result<(Act<'a>, Freshness), Status>;
 
 /// The request message of a gRPC method.
-pub(super) trait Action: Message + Default {
+pub(super) trait RequestMessage: Message + Default {
     /// Validates the request, and returns what must be authorized before its handler runs.
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_>;
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_>;
 }
 
-/// Implements `Action` for messages that need no validation and whose permission depends only on their method.
+/// Implements `RequestMessage` for messages that need no validation and whose permission depends only on their method.
 macro_rules! by_method {
     ($freshness:ident: $($message:ty),*) => {$(
-        impl Action for $message {
-            fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
-                arrival.by_method(Freshness::$freshness)
+        impl RequestMessage for $message {
+            fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
+                incoming.by_method(Freshness::$freshness)
             }
         }
     )*};
@@ -72,13 +72,13 @@ by_method!(Provisional: pb::CompactionRequest, pb::AuthEnableRequest, pb::AuthDi
 by_method!(Provisional: pb::AuthUserDeleteRequest, pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest);
 by_method!(Provisional: pb::AuthRoleDeleteRequest, pb::AuthRoleGrantPermissionRequest, pb::AuthRoleRevokePermissionRequest);
 
-impl Action for RangeRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
-        if !self.serializable && arrival.request.gate().is_plain_learner() {
+impl RequestMessage for RangeRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
+        if !self.serializable && incoming.request.gate().is_plain_learner() {
             return Err(NOT_FOR_LEARNERS);
         }
         check_range(self)?;
-        if arrival.method == Method::RangeStream {
+        if incoming.method == Method::RangeStream {
             check_streamable(self)?;
         }
 
@@ -101,56 +101,56 @@ fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
-impl Action for own::HistoryRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
-        inspection(&self.key, b"", self.serializable)
+impl RequestMessage for own::HistoryRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
+        validate_inspection(&self.key, b"", self.serializable)
     }
 }
 
-impl Action for own::BrowseRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
-        inspection(&self.key, &self.range_end, self.serializable)
+impl RequestMessage for own::BrowseRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
+        validate_inspection(&self.key, &self.range_end, self.serializable)
     }
 }
 
-fn inspection<'a>(key: &'a [u8], range_end: &'a [u8], serializable: bool) -> Needs<'a> {
+fn validate_inspection<'a>(key: &'a [u8], range_end: &'a [u8], serializable: bool) -> Validated<'a> {
     if key.is_empty() {
         return Err(KEY_NOT_PROVIDED);
     }
     Ok((Act::Inspect { key, range_end }, if serializable { Freshness::Applied } else { Freshness::Linearizable }))
 }
 
-impl Action for PutRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for PutRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_put(self)?;
-        arrival.check_size(self)?;
+        incoming.check_size(self)?;
         Ok((Act::Put(self), Freshness::Provisional))
     }
 }
 
-impl Action for DeleteRangeRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for DeleteRangeRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_delete(self)?;
-        arrival.check_size(self)?;
+        incoming.check_size(self)?;
         Ok((Act::DeleteRange(self), Freshness::Provisional))
     }
 }
 
-impl Action for TxnRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
-        check_txn(self, arrival.request.gate().limits().txn_operations_max)?;
-        if !writes_nothing(self) {
-            arrival.check_size(self)?;
+impl RequestMessage for TxnRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
+        check_txn(self, incoming.request.gate().limits().txn_operations_max)?;
+        if !is_read_only_txn(self) {
+            incoming.check_size(self)?;
             return Ok((Act::Txn(self), Freshness::Provisional));
         }
 
-        arrival.request.note_reads_only();
-        Ok((Act::Txn(self), if reads_own_copy(self) { Freshness::Applied } else { Freshness::Linearizable }))
+        incoming.request.mark_read_only();
+        Ok((Act::Txn(self), if is_serializable(self) { Freshness::Applied } else { Freshness::Linearizable }))
     }
 }
 
-impl Action for pb::LeaseGrantRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::LeaseGrantRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         if self.ttl > LEASE_TTL_S_MAX {
             return Err(Error::LeaseTtlTooLarge.into());
         }
@@ -158,33 +158,33 @@ impl Action for pb::LeaseGrantRequest {
     }
 }
 
-impl Action for pb::LeaseRevokeRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::LeaseRevokeRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::LeaseRevoke(self.id), Freshness::Provisional))
     }
 }
 
-impl Action for pb::LeaseTimeToLiveRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::LeaseTimeToLiveRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::LeaseTimeToLive { id: self.id, keys: self.keys }, Freshness::Linearizable))
     }
 }
 
-impl Action for pb::LeaseLeasesRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::LeaseLeasesRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::LeaseLeases, Freshness::Linearizable))
     }
 }
 
-impl Action for pb::MemberAddRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::MemberAddRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         checked_urls(&self.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
-        arrival.by_method(Freshness::Applied)
+        incoming.by_method(Freshness::Applied)
     }
 }
 
-impl Action for pb::AlarmRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AlarmRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::Alarm(self.action), Freshness::Applied))
     }
 }
@@ -193,50 +193,50 @@ fn check_name(name: &str) -> Result<(), Status> {
     if name.len() > NAME_BYTES_MAX { Err(NAME_TOO_LONG) } else { Ok(()) }
 }
 
-impl Action for pb::AuthUserAddRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AuthUserAddRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_name(&self.name)?;
         if !self.options.is_some_and(|options| options.no_password) {
             Passwords::check_length(&self.password)?;
         }
-        arrival.by_method(Freshness::Provisional)
+        incoming.by_method(Freshness::Provisional)
     }
 }
 
-impl Action for pb::AuthUserChangePasswordRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AuthUserChangePasswordRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         Passwords::check_length(&self.password)?;
-        arrival.by_method(Freshness::Provisional)
+        incoming.by_method(Freshness::Provisional)
     }
 }
 
-impl Action for pb::AuthRoleAddRequest {
-    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AuthRoleAddRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_name(&self.name)?;
-        arrival.by_method(Freshness::Provisional)
+        incoming.by_method(Freshness::Provisional)
     }
 }
 
-impl Action for pb::AuthUserGetRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AuthUserGetRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::UserGet(&self.name), Freshness::Linearizable))
     }
 }
 
-impl Action for pb::AuthRoleGetRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for pb::AuthRoleGetRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::RoleGet(&self.role), Freshness::Linearizable))
     }
 }
 
-impl Action for LockRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for LockRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
     }
 }
 
-impl Action for UnlockRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for UnlockRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         if self.key.is_empty() {
             return Err(KEY_NOT_PROVIDED);
         }
@@ -244,34 +244,34 @@ impl Action for UnlockRequest {
     }
 }
 
-impl Action for CampaignRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for CampaignRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
     }
 }
 
 /// Returns the request's `LeaderKey`, which identifies the winner of an election. Fails if the `LeaderKey` is missing
 /// or its `key` field is empty.
-fn named(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
+fn required_leader_key(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))?;
     if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }
 }
 
-impl Action for ProclaimRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
-        let leader = named(self.leader.as_ref())?;
+impl RequestMessage for ProclaimRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
+        let leader = required_leader_key(self.leader.as_ref())?;
         Ok((Act::Proclaim { key: &leader.key, lease: leader.lease }, Freshness::Provisional))
     }
 }
 
-impl Action for ResignRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
-        Ok((Act::Resign(&named(self.leader.as_ref())?.key), Freshness::Provisional))
+impl RequestMessage for ResignRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
+        Ok((Act::Resign(&required_leader_key(self.leader.as_ref())?.key), Freshness::Provisional))
     }
 }
 
-impl Action for LeaderRequest {
-    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+impl RequestMessage for LeaderRequest {
+    fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         Ok((Act::Observe(&self.name), Freshness::Provisional))
     }
 }
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_takes_the_order_of_keys_only() {
+    fn range_stream_supports_only_ascending_key_order() {
         let check = |sort_order: SortOrder, sort_target: SortTarget| {
             check_streamable(&RangeRequest {
                 sort_order: sort_order as i32,

@@ -1,7 +1,7 @@
 //! The queue of waiting callers behind the lock and election services.
 //!
-//! [`quorate_store::kv::lock_queue`] decides whose turn it is. This module adds a session for callers that have none, and
-//! removes the key of a call that ended before its turn.
+//! [`quorate_store::kv::lock_queue`] decides which caller holds the lock. This module grants a lease to callers that have none,
+//! and removes the key of a call that ends while it waits.
 
 use crate::checks::check_size;
 use crate::kv::{self, write_txn};
@@ -28,21 +28,21 @@ use scopeguard::ScopeGuard;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The TTL of a lease made for a caller that brought none, seconds (etcd's figure).
+/// The TTL of the lease that is granted to a caller without one, in seconds. etcd uses the same value.
 const SESSION_TTL_S: i64 = 60;
 
-/// Events that wait for the waiting call, and history read at a time, bytes.
+/// Maximum bytes of events that are queued for a waiting call, or read from the history at once.
 const WATCH_BYTES: usize = 64 << 10;
 
-/// The lease a caller brought, or a new one.
-pub(super) async fn session(call: &Authorized, lease: i64) -> Result<i64, Status> {
+/// Returns `lease`, or grants a new lease if it is 0.
+pub(super) async fn lease_or_grant(call: &Authorized, lease: i64) -> Result<i64, Status> {
     if lease != 0 {
         return Ok(lease);
     }
     Ok(run_grant(call, LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 }).await?.id)
 }
 
-/// Runs a transaction made here.
+/// Proposes a transaction that the lock or election service has built, and returns its response.
 pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<TxnResponse, Status> {
     check_size(&request, request.encoded_len(), call.gate().limits().request_bytes_max)?;
     let mut response = write_txn(call, Operation::Txn(request)).await?.into_response()?;
@@ -50,14 +50,14 @@ pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<Txn
 
     for operation in &mut response.responses {
         if let Some(Response::ResponseRange(range)) = &mut operation.response {
-            range.kvs.iter_mut().for_each(|kv| keep(call, kv));
+            range.kvs.iter_mut().for_each(|kv| charge_memory(call, kv));
         }
     }
     Ok(response)
 }
 
-/// Counts a key-value that a waiting call holds. Another client may have made it large.
-fn keep(call: &Authorized, kv: &mut KeyValue) {
+/// Charges the connection for a key-value pair that a waiting call holds. Another client may have made the value large.
+fn charge_memory(call: &Authorized, kv: &mut KeyValue) {
     let connection = call.connection();
     turns::made((kv.key.len() + kv.value.len()) as u64);
     // The copies let the key outlive the record that holds both.
@@ -65,10 +65,10 @@ fn keep(call: &Authorized, kv: &mut KeyValue) {
     kv.value = connection.keep_answer(Bytes::copy_from_slice(&kv.value));
 }
 
-/// This member's store, as a call may see it.
-pub(super) struct OwnStore(pub(super) Authorized);
+/// Reads this member's store with the permissions of a call.
+pub(super) struct LocalStore(pub(super) Authorized);
 
-impl Access for OwnStore {
+impl Access for LocalStore {
     type Error = Status;
     type Changes = KeyEvents;
 
@@ -76,11 +76,11 @@ impl Access for OwnStore {
         let Self(call) = self;
         call.member().read_barrier().await?;
         call.check(Act::Range(&request))?;
-        let reply = call.confirmed(Act::Range(&request), kv::read(call, &request).await)?;
+        let reply = call.reauthorize_read(Act::Range(&request), kv::read(call, &request).await)?;
 
         let header = Some(call.header(reply.revision));
         let mut kvs = reply.items.decode()?;
-        kvs.iter_mut().for_each(|kv| keep(call, kv));
+        kvs.iter_mut().for_each(|kv| charge_memory(call, kv));
         Ok(RangeResponse { header, kvs, ..Default::default() })
     }
 
@@ -104,7 +104,7 @@ impl Access for OwnStore {
     }
 }
 
-/// Changes of some keys, as they happen.
+/// A watch on a range of keys.
 pub(crate) struct KeyEvents {
     call: Authorized,
     stream: WatchStream,
@@ -126,7 +126,7 @@ impl Changes for KeyEvents {
                         for event in events {
                             let broken = |_| Status::new(Code::DataLoss, "a broken event");
                             let mut event = Event::decode(event).map_err(broken)?;
-                            event.kv.iter_mut().for_each(|kv| keep(&self.call, kv));
+                            event.kv.iter_mut().for_each(|kv| charge_memory(&self.call, kv));
                             decoded.push(event);
                         }
                     }
@@ -142,27 +142,28 @@ impl Changes for KeyEvents {
     }
 }
 
-/// The place of a call. Dropped before its turn came, it is given up.
-pub(super) struct CallPlace<'a> {
+/// A call's entry in a lock's queue. If it is dropped while it still waits, its key is removed.
+pub(super) struct Waiter<'a> {
     call: &'a Authorized,
     queue: &'a Queue,
     place: Place,
     is_settled: bool,
 }
 
-impl<'a> CallPlace<'a> {
+impl<'a> Waiter<'a> {
     pub(super) fn new(call: &'a Authorized, queue: &'a Queue, place: Place) -> Self {
         Self { call, queue, place, is_settled: false }
     }
 
-    /// Waits for its turn and keeps it. Answers the revision at which the own key was seen to be there still; `None`: it is gone.
+    /// Waits until the call holds the lock. Returns a revision at which the call's key still existed, or `None` if the key was
+    /// deleted.
     pub(super) async fn wait(mut self) -> Result<Option<i64>, Status> {
-        let mut store = OwnStore(self.call.clone());
+        let mut store = LocalStore(self.call.clone());
         let own = match self.call.request().unless_stopped(self.place.await_turn(self.queue, &mut store)).await {
-            // A member that stops waits for its calls, but not for a task that a call leaves behind. The caller then also
-            // finds its key gone before it retries at another member.
+            // Remove the key here, because a stopping member waits for its calls but not for background tasks. The key is then
+            // also gone before the client retries at another member.
             Err(status) if status == STOPPED => {
-                give_up(self.call, self.queue, &self.place).await;
+                dequeue(self.call, self.queue, &self.place).await;
                 Err(status)
             }
             own => Ok(own?),
@@ -173,34 +174,34 @@ impl<'a> CallPlace<'a> {
     }
 }
 
-impl Drop for CallPlace<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         if !self.is_settled {
-            give_up_later(self.call, self.queue, &self.place);
+            dequeue_in_background(self.call, self.queue, &self.place);
         }
     }
 }
 
-/// Runs the transaction that puts `key` into `queue`. The store shows the key before the call has its answer, so a call that
-/// ends in between gives its place up here.
-pub(super) async fn take_place(
+/// Runs the transaction that puts `key` into `queue`. The key is in the store before the call gets the result. If the call is
+/// cancelled in between, this function removes the key.
+pub(super) async fn enqueue(
     call: &Authorized,
     queue: &Queue,
     key: &Bytes,
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    let unanswered = scopeguard::guard(call.reader().revision(), |since| {
-        if let Some(place) = place_made_since(call.reader(), key, since) {
-            give_up_later(call, queue, &place);
+    let on_cancel = scopeguard::guard(call.reader().revision(), |since| {
+        if let Some(place) = entry_created_since(call.reader(), key, since) {
+            dequeue_in_background(call, queue, &place);
         }
     });
     let response = commit(call, request).await;
-    ScopeGuard::into_inner(unanswered);
+    ScopeGuard::into_inner(on_cancel);
     response
 }
 
-/// Returns the place of `key`, if this member's store shows that it was made after the revision `since`.
-fn place_made_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<Place> {
+/// Returns the queue entry of `key`, if this member's store shows that the key was created after the revision `since`.
+fn entry_created_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<Place> {
     let Ranged::Done(reply) = reader.begin_range(&RangeRequest { keys_only: true, ..get(key) }).ok()? else {
         return None;
     };
@@ -208,8 +209,8 @@ fn place_made_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<Pla
     (revision > since).then(|| Place { key: key.clone(), revision })
 }
 
-/// Removes the key of a call that has ended, unless that key has the turn. If this fails, the lease ends the place.
-fn give_up(call: &Authorized, queue: &Queue, place: &Place) -> impl Future<Output = ()> + use<> {
+/// Removes the key of a call that has ended, unless that key holds the lock. If this fails, the key remains until its lease ends.
+fn dequeue(call: &Authorized, queue: &Queue, place: &Place) -> impl Future<Output = ()> + use<> {
     let member = call.member().clone();
     let (operation, author) = (Some(Operation::Txn(place.abandon(queue))), call.request().author());
     // The server is the caller, because the client may have lost its permission for the key while it waited.
@@ -219,8 +220,8 @@ fn give_up(call: &Authorized, queue: &Queue, place: &Place) -> impl Future<Outpu
     }
 }
 
-fn give_up_later(call: &Authorized, queue: &Queue, place: &Place) {
+fn dequeue_in_background(call: &Authorized, queue: &Queue, place: &Place) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        runtime.spawn(give_up(call, queue, place));
+        runtime.spawn(dequeue(call, queue, place));
     }
 }

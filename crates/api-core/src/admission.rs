@@ -4,7 +4,7 @@
 //! Administrative calls are exempt, so an operator can always remove a limit. Users with the role root are exempt from
 //! blocks.
 
-use super::throttle::Throttle;
+use super::rate_limit::Limiter;
 use super::{Authorized, ClientProtocol, Gate, keys};
 use crate::activity::Client;
 use futures::FutureExt;
@@ -38,10 +38,10 @@ pub type Admission = BoxFuture<'static, Result<(), Status>>;
 
 /// The class of a call, which decides which of the operator's limits apply to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Demand {
+pub enum CallClass {
     /// The call renews or revokes a lease, releases a lock, or resigns from an election. Rate limits do not delay such
     /// a call, but it is refused if the operator has blocked its user or address.
-    Upkeep,
+    RenewOrRelease,
     Read,
     Write,
 }
@@ -51,27 +51,27 @@ impl Authorized {
     /// otherwise a future that delays or refuses it. A write may also be refused because the audit log cannot be
     /// written.
     pub fn admit(&self, act: Act<'_>) -> Option<Admission> {
-        let demand = match act {
+        let class = match act {
             Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
-            _ if self.releases(act) => Demand::Upkeep,
-            Act::Txn(_) if self.request.reads_only.load(Relaxed) => Demand::Read,
-            Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => Demand::Read,
-            Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
-            Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => Demand::Write,
-            Act::Contend { .. } | Act::Proclaim { .. } => Demand::Write,
-            Act::Unlock(_) | Act::Resign(_) => Demand::Write,
-            Act::LeaseRenew(_) | Act::LeaseRevoke(_) => Demand::Upkeep,
+            _ if self.releases_lock(act) => CallClass::RenewOrRelease,
+            Act::Txn(_) if self.request.is_read_only.load(Relaxed) => CallClass::Read,
+            Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => CallClass::Read,
+            Act::LeaseTimeToLive { .. } | Act::LeaseLeases => CallClass::Read,
+            Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => CallClass::Write,
+            Act::Contend { .. } | Act::Proclaim { .. } => CallClass::Write,
+            Act::Unlock(_) | Act::Resign(_) => CallClass::Write,
+            Act::LeaseRenew(_) | Act::LeaseRevoke(_) => CallClass::RenewOrRelease,
             Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
             Act::Call(_) | Act::Members | Act::Unknown => return None,
         };
-        self.admit_demand(demand, act)
+        self.admit_as(class, act)
     }
 
     /// Returns whether the request seems to release a lock or to resign from an election: it deletes a single key that
     /// has a lease. Returns false for a transaction that would delete nothing because its comparison currently fails.
-    fn releases(&self, act: Act<'_>) -> bool {
-        let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
-        keys::released(act).is_some_and(|key| self.reader().leases().is_attached(key)) && !is_futile()
+    fn releases_lock(&self, act: Act<'_>) -> bool {
+        let deletes_nothing = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
+        keys::released(act).is_some_and(|key| self.reader().leases().is_attached(key)) && !deletes_nothing()
     }
 
     /// Like [`Self::admit`], but takes `self` by value. Returns:
@@ -79,89 +79,97 @@ impl Authorized {
     /// - `Err(future)` otherwise. The future yields `self` after a delay, or the error that refuses the call.
     ///
     /// During the delay, the boxed future holds `self`. This keeps the caller's own future small.
-    pub fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
+    pub fn admit_owned(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
             Some(admission) => Err(admission.map(|waited| waited.map(|()| self)).boxed()),
         }
     }
 
-    /// Like [`Self::admit`], but the caller classifies the call with `demand`. `act` only supplies the keys that are
+    /// Like [`Self::admit`], but the caller classifies the call with `class`. `act` only supplies the keys that are
     /// matched against rate limits on prefixes.
-    pub fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+    pub fn admit_as(&self, class: CallClass, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
         if let Some(client) = client {
             client.note_use(self.request.user(), self.is_v2());
         }
 
         if gate.handle.reader().access().limits_mark() == 0 {
-            self.refusal(demand)
+            self.refuse_write(class)
         } else {
-            self.admit_limited(demand, act)
+            self.admit_limited(class, act)
         }
     }
 
-    fn refusal(&self, demand: Demand) -> Option<Admission> {
-        let refusal = if demand == Demand::Write { self.gate().write_refusal() } else { None };
+    /// Returns a failed admission if the call is a write and this member refuses writes.
+    fn refuse_write(&self, class: CallClass) -> Option<Admission> {
+        let refusal = if class == CallClass::Write { self.gate().write_refusal() } else { None };
         refusal.map(|status| ready(Err(status)).boxed())
     }
 
-    fn admit_limited(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+    /// The slow path of admission, which runs only while the operator has set some limit.
+    fn admit_limited(&self, class: CallClass, act: Act<'_>) -> Option<Admission> {
         let gate = self.gate();
         if self.is_blocked() {
             return Some(ready(Err(BLOCKED)).boxed());
         }
-        if demand == Demand::Upkeep {
+        if class == CallClass::RenewOrRelease {
             return None;
         }
 
-        let (throttles, now_unix_s) = (gate.throttles.current(self.reader()), gate.activity.unix_s());
+        let (limiters, now_unix_s) = (gate.limiters.current(self.reader()), gate.activity.unix_s());
         let (user, ip) = (self.request.user().map(|user| &**user), self.request.client().and_then(Client::ip));
-        let applies = |throttle: &&Arc<Throttle>| {
-            let is_named = match throttle.limit.scope() {
-                Scope::Prefix => keys::any(act, &mut |key, end| keys::overlaps(key, end, &throttle.limit.name)),
-                Scope::User | Scope::Address => throttle.names(user, ip),
+        let applies = |limiter: &&Arc<Limiter>| {
+            let is_target = match limiter.limit.scope() {
+                Scope::Prefix => keys::any(act, &mut |key, end| keys::overlaps(key, end, &limiter.limit.name)),
+                Scope::User | Scope::Address => limiter.targets(user, ip),
             };
-            is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
+            is_target && limiter.limit.kind() == Kind::Requests && limiter.is_active(now_unix_s)
         };
 
-        // Collect in `ahead` the first rate limit that delays the call, and all limits after it. Do not call `try_pass`
+        // Collect in `delaying` the first rate limit that delays the call, and all limits after it. Do not call `try_acquire`
         // on those later limits yet: it would count the call against their rates now, although the call runs only after
-        // the delay. `wait_for` checks them then.
-        let mut ahead = Vec::new();
-        for throttle in throttles.iter().filter(applies) {
-            if throttle.limit.dry_run {
-                throttle.hits.fetch_add(u64::from(!throttle.try_pass()), Relaxed);
-            } else if !ahead.is_empty() || !throttle.try_pass() {
-                ahead.push(throttle.clone());
+        // the delay. `wait_for_limiters` checks them then.
+        let mut delaying = Vec::new();
+        for limiter in limiters.iter().filter(applies) {
+            if limiter.limit.dry_run {
+                limiter.hits.fetch_add(u64::from(!limiter.try_acquire()), Relaxed);
+            } else if !delaying.is_empty() || !limiter.try_acquire() {
+                delaying.push(limiter.clone());
             }
         }
-        if ahead.is_empty() { self.refusal(demand) } else { Some(self.clone().wait_for(ahead, demand).boxed()) }
+        if delaying.is_empty() {
+            self.refuse_write(class)
+        } else {
+            Some(self.clone().wait_for_limiters(delaying, class).boxed())
+        }
     }
 
-    async fn wait_for(self, throttles: Vec<Arc<Throttle>>, demand: Demand) -> Result<(), Status> {
-        let (gate, began) = (self.gate(), Instant::now());
+    /// Waits for each of the rate limits in order. Then repeats the checks that may refuse the call.
+    async fn wait_for_limiters(self, limiters: Vec<Arc<Limiter>>, class: CallClass) -> Result<(), Status> {
+        let (gate, started) = (self.gate(), Instant::now());
         gate.metrics.counts.calls_limited.increment();
-        let _noted = scopeguard::guard((), |()| self.request.note_delay(began.elapsed()));
-        let _aside = self.connection().set_aside(self.request.notes.received.load(Relaxed) as usize);
-        let unnoticed = if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { ANSWER_WAIT };
+        let _delay_guard = scopeguard::guard((), |()| self.request.note_delay(started.elapsed()));
+        let _aside = self.connection().set_aside(self.request.stats.received.load(Relaxed) as usize);
+        let disconnect_lag =
+            if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { ANSWER_WAIT };
 
         let refresh = || {
-            gate.throttles.current(self.reader());
+            gate.limiters.current(self.reader());
             gate.activity.unix_s()
         };
-        let passing = async {
-            for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
-                throttle.hits.fetch_add(1, Relaxed);
+        let acquiring = async {
+            for limiter in limiters.iter().filter(|limiter| !limiter.try_acquire()) {
+                limiter.hits.fetch_add(1, Relaxed);
                 let time_left = self.request.latest_start.get().map(|&latest| latest - Instant::now());
-                let turn = throttle.pass(self.connection().number().into(), time_left, unnoticed, refresh);
-                self.request.in_time(turn).await.ok_or(TOO_MANY_REQUESTS)?;
+                let acquired = limiter.acquire(self.connection().number().into(), time_left, disconnect_lag, refresh);
+                self.request.before_deadline(acquired).await.ok_or(TOO_MANY_REQUESTS)?;
             }
             Ok(())
         };
-        self.request.unless_stopped(passing).await?;
+        self.request.unless_stopped(acquiring).await?;
 
-        match self.refusal(demand) {
+        match self.refuse_write(class) {
             _ if self.is_blocked() => Err(BLOCKED),
             Some(refusal) => refusal.await,
             None => Ok(()),
@@ -184,7 +192,7 @@ impl Authorized {
         let block = self
             .request
             .client()
-            .and_then(|client| gate.block_of(self.request.user().map(|user| &**user), self.is_v2(), client));
+            .and_then(|client| gate.find_block(self.request.user().map(|user| &**user), self.is_v2(), client));
         block.is_some_and(|block| {
             block.hits.fetch_add(1, Relaxed);
             gate.metrics.counts.calls_limited.increment();
@@ -204,24 +212,24 @@ impl Gate {
         }
     }
 
-    fn block_of(&self, user: Option<&str>, is_v2: bool, client: &Client) -> Option<Arc<Throttle>> {
-        let throttles = self.throttles.current(self.handle.reader());
-        let mut blocks = throttles.iter().filter(|throttle| throttle.limit.kind() == Kind::Block);
-        let block = blocks.find(|block| block.names(user, client.ip()) && block.is_in_force(self.activity.unix_s()))?;
+    fn find_block(&self, user: Option<&str>, is_v2: bool, client: &Client) -> Option<Arc<Limiter>> {
+        let limiters = self.limiters.current(self.handle.reader());
+        let mut blocks = limiters.iter().filter(|limiter| limiter.limit.kind() == Kind::Block);
+        let block = blocks.find(|block| block.targets(user, client.ip()) && block.is_active(self.activity.unix_s()))?;
         (!user.is_some_and(|user| self.is_root(user, is_v2))).then(|| block.clone())
     }
 
     /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
     /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
     pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
-        let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
+        let (limiters, now_unix_s) = (self.limiters.current(self.handle.reader()), self.activity.unix_s());
         let mut statuses = self.handle.reader().access().limits();
         statuses.retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(limit.until_unix_s, now_unix_s)));
 
         for LimitStatus { limit, hits, .. } in &mut statuses {
-            let is_own =
-                |throttle: &&Arc<Throttle>| limit.as_ref().is_some_and(|limit| is_same_limit(limit, &throttle.limit));
-            *hits += throttles.iter().find(is_own).map_or(0, |throttle| throttle.hits.load(Relaxed));
+            let is_for_limit =
+                |limiter: &&Arc<Limiter>| limit.as_ref().is_some_and(|limit| is_same_limit(limit, &limiter.limit));
+            *hits += limiters.iter().find(is_for_limit).map_or(0, |limiter| limiter.hits.load(Relaxed));
         }
         statuses
     }
@@ -231,9 +239,9 @@ impl Gate {
     pub async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Call `current` for its side effect: it frees the state (`Throttle`) of each limit that the operator has
+            // Call `current` for its side effect: it frees the state (`Limiter`) of each limit that the operator has
             // removed. Requests call it only while some limit exists, so they would never free the last limit's state.
-            self.throttles.current(self.handle.reader());
+            self.limiters.current(self.handle.reader());
             if self.handle.reader().access().limits_mark() == 0 {
                 continue;
             }
@@ -264,9 +272,9 @@ impl Gate {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {
                 continue;
             };
-            let block = self.block_of(client.user().as_deref(), client.is_v2(), client);
+            let block = self.find_block(client.user().as_deref(), client.is_v2(), client);
             if block.is_some_and(|block| block.limit.scope() == Scope::Address || !client.is_shared())
-                && self.throttles.have_changed_since(client.opened)
+                && self.limiters.have_changed_since(client.opened)
             {
                 connection.close("an operator has blocked its user or address");
             }

@@ -2,7 +2,7 @@
 //! of clients and keys (`activity`) and to the audit log.
 
 use super::{Request, keys};
-use crate::activity::{Client, DELAYED, encode_author, short_name};
+use crate::activity::{Client, RATE_LIMITED_CAUSE, encode_author, short_name};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, size_text};
@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 /// A call that takes at least this long counts as slow, and is added to the list of notable calls that operators can
 /// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_CALL_MIN: Duration = Duration::from_millis(100);
 /// A call counts as large if its request or reply has at least this many bytes. Operators can query recent large calls.
-/// Calls whose duration is not measured, such as Watch and Lock, never count as large (see `Ended::took`).
+/// Calls whose duration is not measured, such as Watch and Lock, never count as large (see `FinishedCall::took`).
 const LARGE_BYTES: u64 = 1_000_000;
 /// Maximum number of bytes that are copied from a request's key for the statistics. The statistics keep only the first
 /// `NAME_BYTES_MAX` bytes of a key (see `activity::ranking`), so this limit must not be lower than that one.
@@ -32,7 +32,7 @@ const KEY_WORK: u64 = 160;
 
 /// Facts that are collected while a call runs, and reported to the statistics and the audit log when it ends.
 #[derive(Default)]
-pub(super) struct Notes {
+pub(super) struct CallStats {
     user: OnceLock<Arc<str>>,
     /// The first key in the request. The statistics attribute the whole call to this key.
     key: OnceLock<Bytes>,
@@ -65,7 +65,7 @@ pub(super) struct Effects {
 }
 
 /// A call that has ended.
-pub(super) struct Ended<'a> {
+pub(super) struct FinishedCall<'a> {
     pub(super) method: &'a str,
     pub(super) outcome: Outcome<'a>,
     pub(super) started: Instant,
@@ -87,17 +87,17 @@ impl Request {
     /// Returns the name of the request's authenticated user. While authentication is off, returns the common name in
     /// the client's certificate, if there is one.
     pub(super) fn user(&self) -> Option<&Arc<str>> {
-        let certified = || {
+        let common_name = || {
             self.origin
                 .common_name
                 .as_ref()
                 .filter(|name| !name.is_empty() && !self.gate.handle.reader().access().auth_enabled())
         };
-        self.notes.user.get().or_else(certified)
+        self.stats.user.get().or_else(common_name)
     }
 
     pub(super) fn note_user(&self, name: &Arc<str>) {
-        self.notes.user.get_or_init(|| name.clone());
+        self.stats.user.get_or_init(|| name.clone());
     }
 
     /// Notes the first key that the request names. The statistics attribute the whole call to that key.
@@ -108,24 +108,24 @@ impl Request {
     }
 
     pub(super) fn note_key(&self, key: Bytes) {
-        let _ = self.notes.key.set(key);
+        let _ = self.stats.key.set(key);
     }
 
     pub fn note_keys_touched(&self, count: u64) {
-        self.notes.keys_touched.fetch_add(count, Relaxed);
+        self.stats.keys_touched.fetch_add(count, Relaxed);
     }
 
     pub fn note_txn_work(&self, work: u64) {
-        self.notes.txn_work.fetch_add(work, Relaxed);
+        self.stats.txn_work.fetch_add(work, Relaxed);
     }
 
     /// Estimates how many keys the call has read, written or deleted.
     fn keys_touched(&self) -> u64 {
-        // A transaction's comparisons visit keys that `notes.keys_touched` does not count. So also estimate the number
+        // A transaction's comparisons visit keys that `stats.keys_touched` does not count. So also estimate the number
         // of keys from the transaction's CPU cost (`txn_work`). Ignore an estimate below 100 keys, because a small
         // transaction's cost is mostly the fixed overhead of its operations.
-        let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
-        self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
+        let by_work = Some(self.stats.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
+        self.stats.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
     }
 
     pub fn note_range(&self, reply: &RangeReply) {
@@ -135,7 +135,7 @@ impl Request {
     /// Notes how many keys a transaction's operations touched and, for the audit log, which branches it took.
     pub fn note_txn(&self, answer: &TxnAnswer) {
         if self.gate.audit.is_some() {
-            self.notes.effects.lock().branches.push(answer.succeeded);
+            self.stats.effects.lock().branches.push(answer.succeeded);
         }
         for operation in &answer.operations {
             match operation {
@@ -152,18 +152,18 @@ impl Request {
     pub fn note_deleted(&self, keys: i64) {
         self.note_keys_touched(keys.unsigned_abs());
         if self.gate.audit.is_some() {
-            self.notes.effects.lock().deleted.push(keys);
+            self.stats.effects.lock().deleted.push(keys);
         }
     }
 
     /// Notes that the call has granted a lease.
     pub fn note_grant(&self, lease: i64) {
-        self.notes.granted.store(lease, Relaxed);
+        self.stats.granted.store(lease, Relaxed);
         self.gate.activity.note_lease(self.connection(), lease);
     }
 
     pub(super) fn note_delay(&self, delay: Duration) {
-        self.notes.delay_microseconds.store(delay.as_micros() as u64, Relaxed);
+        self.stats.delay_microseconds.store(delay.as_micros() as u64, Relaxed);
     }
 
     /// Returns the encoded `Author` (user, address and time) that is stored with each key that this request writes.
@@ -188,11 +188,11 @@ impl Request {
 
     /// Adds a finished call to the statistics of its connection and its key. If the call was slow, large or refused,
     /// also adds it to the list of notable calls.
-    pub(super) fn account(&self, call: &Ended<'_>) {
-        self.account_for(self.notes.key.get().map(|key| &key[..]), call);
+    pub(super) fn report_stats(&self, call: &FinishedCall<'_>) {
+        self.report_stats_for_key(self.stats.key.get().map(|key| &key[..]), call);
     }
 
-    pub(super) fn account_for(&self, key: Option<&[u8]>, call: &Ended<'_>) {
+    pub(super) fn report_stats_for_key(&self, key: Option<&[u8]>, call: &FinishedCall<'_>) {
         let keys_touched = self.keys_touched();
         let counts = Counts { calls: 1, bytes_in: call.bytes_in, bytes_out: call.bytes_out, work: 1 + keys_touched };
         self.count(&Counts { bytes_out: call.bytes_out - call.bytes_counted, ..counts });
@@ -200,15 +200,15 @@ impl Request {
             self.gate.activity.count_key(key, &counts);
         }
 
-        let is_slow = call.took.is_some_and(|took| took >= SLOW.min(self.gate.limits().slow_request));
+        let is_slow = call.took.is_some_and(|took| took >= SLOW_CALL_MIN.min(self.gate.limits().slow_request));
         let is_large = call.took.is_some() && call.bytes_in.max(call.bytes_out) >= LARGE_BYTES;
         if is_slow || is_large || matches!(call.outcome, Outcome::Refused(_)) {
-            self.note_call(key.unwrap_or_default(), call, is_slow);
+            self.add_notable_call(key.unwrap_or_default(), call, is_slow);
         }
     }
 
     #[cold]
-    fn note_call(&self, key: &[u8], call: &Ended<'_>, is_slow: bool) {
+    fn add_notable_call(&self, key: &[u8], call: &FinishedCall<'_>, is_slow: bool) {
         let (kind, cause) = match call.outcome {
             Outcome::Refused(error) => (Kind::Refused, error.to_owned()),
             Outcome::Unknown(error) if is_slow => (Kind::Slow, format!("{}; {error}", self.slow_cause(call))),
@@ -217,7 +217,7 @@ impl Request {
             _ => (Kind::Large, format!("a reply of {}", size_text(call.bytes_out))),
         };
 
-        self.gate.activity.note_call(NotableCall {
+        self.gate.activity.add_notable_call(NotableCall {
             kind: kind as i32,
             method: call.method.to_owned(),
             key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
@@ -233,11 +233,11 @@ impl Request {
     }
 
     /// Names the step in which a slow call spent the most time.
-    fn slow_cause(&self, call: &Ended<'_>) -> String {
-        let delay = Duration::from_micros(self.notes.delay_microseconds.load(Relaxed));
+    fn slow_cause(&self, call: &FinishedCall<'_>) -> String {
+        let delay = Duration::from_micros(self.stats.delay_microseconds.load(Relaxed));
         let rest = call.took.unwrap_or_default().saturating_sub(delay);
         if delay > rest {
-            return format!("{DELAYED} for {}", rounded(delay));
+            return format!("{RATE_LIMITED_CAUSE} for {}", rounded(delay));
         }
 
         let command = self.command.load(Relaxed);
@@ -278,7 +278,7 @@ impl Request {
             ip: client.and_then(Client::ip),
             user: self.user().map(|user| &**user),
             has_proposed: self.command.load(Relaxed) != 0,
-            revision: self.notes.revision.load(Relaxed),
+            revision: self.stats.revision.load(Relaxed),
             ..event
         });
     }

@@ -1,0 +1,78 @@
+//! Reports whether this member can serve a write, and if not, why.
+//!
+//! Admission and the health checks use this module. `ctl health`, `top` and the dashboard get the same information from the
+//! `errors` of a status response.
+
+use super::Gate;
+use quorate_member::CallError;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
+use std::borrow::Cow;
+
+const AUDIT_LOG_FAILED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
+};
+
+/// The error for a client that requires a leader. Such a client prefers another member to waiting for this one.
+pub(super) const APPLY_STALLED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: this member is left behind: its disk hangs, or its store is being repaired"),
+};
+
+/// A reason why writes through this member fail.
+pub enum WriteBlocker {
+    NoLeader,
+    /// Writes are accepted, but they wait for this member's disk or store.
+    Stall,
+    /// One of [`Gate::alarms`]. The store decides which writes it stops.
+    Alarm(AlarmMember),
+    /// This member refuses writes that other members may accept.
+    Refusal(Status),
+}
+
+impl Gate {
+    /// Returns every blocker that is known without trying a write. A hanging disk is detected only after an entry has waited for
+    /// it.
+    pub fn write_blockers(&self) -> Vec<WriteBlocker> {
+        let status = self.handle.status();
+        let local =
+            [(status.leader == 0).then_some(WriteBlocker::NoLeader), status.is_stalled.then_some(WriteBlocker::Stall)];
+        let alarms = self.alarms().into_iter().map(WriteBlocker::Alarm);
+        local.into_iter().flatten().chain(alarms).chain(self.write_refusal().map(WriteBlocker::Refusal)).collect()
+    }
+
+    /// Returns the alarms that affect this member. These are all alarms, except for the CORRUPT alarms that the cluster itself
+    /// has raised for another member's data. A quarantined member always reports a CORRUPT alarm.
+    pub fn alarms(&self) -> Vec<AlarmMember> {
+        let reader = self.handle.reader();
+        let (own_id, own_alarms) = (self.handle.identity().member_id, reader.health().own_alarms());
+        let corrupt = AlarmType::Corrupt as i32;
+        let is_about_other_member = |alarm: &AlarmMember| {
+            alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
+        };
+
+        let mut alarms = reader.health().alarms();
+        alarms.retain(|alarm| !is_about_other_member(alarm));
+        if reader.health().is_quarantined() && !alarms.iter().any(|alarm| alarm.alarm == corrupt) {
+            alarms.push(AlarmMember { member_id: own_id, alarm: corrupt });
+        }
+        alarms
+    }
+
+    /// Returns whether this member has stopped applying entries, while the other members may continue without it.
+    pub(crate) fn is_apply_stalled(&self) -> bool {
+        let status = self.handle.status();
+        let has_backlog = status.is_stalled && status.commit > self.handle.reader().applied_index();
+        !status.sole_voter && (has_backlog || self.handle.is_displaced()) || self.is_quarantined()
+    }
+
+    /// Returns the error for the blockers that neither the log nor the store enforces. It takes no lock, because every write
+    /// calls it.
+    pub fn write_refusal(&self) -> Option<Status> {
+        if self.handle.is_displaced() {
+            return Some(CallError::Displaced.into());
+        }
+        self.audit.as_ref().is_some_and(|audit| audit.refuses_writes()).then_some(AUDIT_LOG_FAILED)
+    }
+}
