@@ -7,7 +7,7 @@ use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use quorate_api_core::v2_accounts::documents::field;
 use quorate_api_core::{Authorized, V2Request};
-use quorate_api_v3::cluster;
+use quorate_api_v3::cluster::{self, MemberChangeError};
 use quorate_api_v3::gateway::scan;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::connection::Sent;
@@ -15,7 +15,6 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{self, content};
 use quorate_proto::etcdserverpb::Member;
-use quorate_store::error::Error;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -113,7 +112,7 @@ fn no_such_member(name: &str) -> Refusal {
 async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
     let urls = peer_urls(call, request).await?;
     let added = cluster::add(call, urls, cluster::InitialRole::Voter).await;
-    let (member, _) = added.map_err(|status| refused(0, &status))?;
+    let (member, _) = added.map_err(|error| refused(0, error))?;
     Ok(json_line(StatusCode::CREATED, &MemberJson::from(member)))
 }
 
@@ -123,7 +122,7 @@ async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result
     if call.reader().cluster().is_removed(id) {
         return Err((StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned()));
     }
-    cluster::update(call, id, urls).await.map_err(|status| refused(id, &status))?;
+    cluster::update(call, id, urls).await.map_err(|error| refused(id, error))?;
     Ok(no_content())
 }
 
@@ -134,7 +133,7 @@ async fn remove(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Re
         Err(_) if call.reader().cluster().is_removed(id) => {
             Err((StatusCode::GONE, format!("Member permanently removed: {id:x}")))
         }
-        Err(status) => Err(refused(id, &status)),
+        Err(error) => Err(refused(id, error)),
     }
 }
 
@@ -145,17 +144,15 @@ fn no_content() -> Response<ReplyBody> {
 }
 
 /// Converts an error as etcd does. Three errors have their own status and text, and all others are internal errors.
-fn refused(id: u64, status: &Status) -> Refusal {
-    let is = |error: Error| Status::from(error).message == status.message;
-    if is(Error::PeerUrlExists) {
-        (StatusCode::CONFLICT, "membership: peerURL exists".to_owned())
-    } else if is(Error::MemberExists) {
-        (StatusCode::CONFLICT, "membership: ID exists".to_owned())
-    } else if is(Error::MemberNotFound) {
-        no_such_member(&format!("{id:x}"))
-    } else {
-        tracing::warn!(reason = &*status.message, "v2 response error");
-        (StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned())
+fn refused(id: u64, error: MemberChangeError) -> Refusal {
+    match error {
+        MemberChangeError::PeerUrlExists => (StatusCode::CONFLICT, "membership: peerURL exists".to_owned()),
+        MemberChangeError::MemberExists => (StatusCode::CONFLICT, "membership: ID exists".to_owned()),
+        MemberChangeError::MemberNotFound => no_such_member(&format!("{id:x}")),
+        MemberChangeError::LearnerNotReady | MemberChangeError::Other(_) => {
+            tracing::warn!(reason = &*Status::from(error).message, "v2 response error");
+            (StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned())
+        }
     }
 }
 

@@ -6,8 +6,10 @@
 use crate::kv::unexpected_reply;
 use bytes::Bytes;
 use quorate_api_core::Authorized;
+use quorate_consensus::api::Refusal;
 use quorate_datadir::member_ids::added_member_id;
 use quorate_go_compat::urls::parse as parse_url;
+use quorate_member::CallError;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
@@ -26,6 +28,48 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A peer counts as connected once its connection has lasted this long, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The reason why a change of the members failed. The errors that callers tell apart have their own variants.
+#[derive(Debug, PartialEq, Eq)]
+pub enum MemberChangeError {
+    MemberExists,
+    PeerUrlExists,
+    MemberNotFound,
+    LearnerNotReady,
+    Other(Status),
+}
+
+impl From<CallError> for MemberChangeError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Store(Error::MemberExists) => Self::MemberExists,
+            CallError::Store(Error::PeerUrlExists) => Self::PeerUrlExists,
+            CallError::Store(Error::MemberNotFound) | CallError::Refused(Refusal::MemberNotFound) => {
+                Self::MemberNotFound
+            }
+            CallError::Refused(Refusal::LearnerNotReady) => Self::LearnerNotReady,
+            error => Self::Other(error.into()),
+        }
+    }
+}
+
+impl From<Status> for MemberChangeError {
+    fn from(status: Status) -> Self {
+        Self::Other(status)
+    }
+}
+
+impl From<MemberChangeError> for Status {
+    fn from(error: MemberChangeError) -> Self {
+        match error {
+            MemberChangeError::MemberExists => Error::MemberExists.into(),
+            MemberChangeError::PeerUrlExists => Error::PeerUrlExists.into(),
+            MemberChangeError::MemberNotFound => Error::MemberNotFound.into(),
+            MemberChangeError::LearnerNotReady => LEARNER_NOT_READY,
+            MemberChangeError::Other(status) => status,
+        }
+    }
+}
+
 pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -> Result<Bytes, Status> {
     if request.linearizable {
         call.member().read_barrier().await?;
@@ -39,10 +83,10 @@ fn header(call: &Authorized) -> Option<ResponseHeader> {
 }
 
 /// Proposes a change, and returns the new list of members. As in etcd, the apply loop does not authorize the caller again.
-async fn propose_change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, Status> {
+async fn propose_change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, MemberChangeError> {
     match call.propose(Operation::MemberChange(change)).await?.body {
         ReplyBody::Members(members) => Ok(members),
-        body => Err(unexpected_reply(&body)),
+        body => Err(unexpected_reply(&body).into()),
     }
 }
 
@@ -80,7 +124,7 @@ pub async fn add(
     call: &Authorized,
     peer_urls: Vec<String>,
     role: InitialRole,
-) -> Result<(Member, Vec<Member>), Status> {
+) -> Result<(Member, Vec<Member>), MemberChangeError> {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let member = Member {
         id: added_member_id(&peer_urls, since_epoch.as_secs()),
@@ -122,7 +166,7 @@ pub(super) async fn member_remove(call: &Authorized, request: MemberRemoveReques
 }
 
 /// Removes a member, and returns the remaining members.
-pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberChangeError> {
     if call.gate().settings.strict_reconfig {
         ReconfigCheck(call).check_remove(id)?;
     }
@@ -153,28 +197,32 @@ pub(super) async fn member_update(call: &Authorized, request: MemberUpdateReques
 }
 
 /// Replaces a member's peer URLs, and returns all members. The caller must have validated the URLs.
-pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Status> {
+pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, MemberChangeError> {
     propose_change(call, new_change(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
 }
 
 pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {
-    let promoted = promote(call, request.id).await;
-    match &promoted {
-        Ok(_) => call.gate().metrics.counts.learner_promotions.increment(),
-        Err(refusal) => {
-            if refusal.message == LEARNER_NOT_READY.message {
+    match promote(call, request.id).await {
+        Ok(members) => {
+            call.gate().metrics.counts.learner_promotions.increment();
+            Ok(framed(&MemberPromoteResponse { header: header(call), members }))
+        }
+        Err(error) => {
+            if error == MemberChangeError::LearnerNotReady {
                 tracing::warn!(
                     "member-id" = format!("{:x}", request.id),
                     "rejecting promote learner: learner is not ready"
                 );
             }
-            call.gate().metrics.refused_promotions.count(&refusal.message);
+
+            let status = Status::from(error);
+            call.gate().metrics.refused_promotions.count(&status.message);
+            Err(status)
         }
     }
-    Ok(framed(&MemberPromoteResponse { header: header(call), members: promoted? }))
 }
 
-async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberChangeError> {
     if call.gate().settings.strict_reconfig {
         ReconfigCheck(call).check_promote(id)?;
     }
