@@ -30,7 +30,7 @@ fn word_completions(words: &[&str]) -> Completions {
 }
 
 fn server_completions(before: &[String], typed: &str) -> Completions {
-    let (words, files) = entry::offered(before, typed);
+    let (words, files) = entry::completions(before, typed);
     Completions { words, files }
 }
 

@@ -72,9 +72,12 @@ pub(crate) fn unknown_command(word: &str) -> String {
 
 /// Lists the tools that take a word, or else those whose names are close to it.
 fn suggestions(word: &str) -> Vec<String> {
-    let is_server_flag = entry::offered(&[], "").0.iter().any(|(flag, _)| flag == word);
-    let takers =
-        [("ctl", quorate_cli_ctl::knows(word)), ("utl", quorate_cli_utl::knows(word)), ("server", is_server_flag)];
+    let is_server_flag = entry::completions(&[], "").0.iter().any(|(flag, _)| flag == word);
+    let takers = [
+        ("ctl", quorate_cli_ctl::has_command(word)),
+        ("utl", quorate_cli_utl::has_command(word)),
+        ("server", is_server_flag),
+    ];
     let commands: Vec<String> =
         takers.iter().filter(|(_, takes)| *takes).map(|(tool, _)| format!("quorate {tool} {word}")).collect();
     if !commands.is_empty() {

@@ -3,7 +3,7 @@
 //! stops applying entries.
 
 use super::write_blocker::APPLY_STALLED;
-use super::{Gate, Reply, Request};
+use super::{ApiState, Reply, Request};
 use futures::stream::poll_fn;
 use quorate_net::grpc::body::ChunkStream;
 use quorate_net::grpc::failure::{NO_LEADER, STOPPED};
@@ -22,7 +22,7 @@ const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 /// Detects when a streaming call must end. It must end if the server stops, or if the client requires a leader and this
 /// member has had none for too long.
 pub struct AbortSignal {
-    gate: Arc<Gate>,
+    api: Arc<ApiState>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Timer for checking periodically that this member has a leader. It is `None` if the client does not require a
     /// leader.
@@ -59,9 +59,9 @@ impl AbortSignal {
     /// Starts to monitor whether the server stops and, if `request` requires a leader, whether this member has one.
     pub fn new(request: &Request) -> Self {
         Self {
-            gate: request.gate.clone(),
+            api: request.api.clone(),
             stopped: Box::pin(stopped(request.stopping())),
-            leader_checks: request.require_leader.then(|| periodic_timer(request.gate.settings.election_timeout)),
+            leader_checks: request.require_leader.then(|| periodic_timer(request.api.settings.election_timeout)),
             checks_without_leader: 0,
             checks_while_stalled: None,
         }
@@ -85,14 +85,14 @@ impl AbortSignal {
 
         if let Some(timer) = &mut self.leader_checks {
             while timer.poll_tick(cx).is_ready() {
-                let leaderless = self.gate.handle.status().leader == 0;
+                let leaderless = self.api.handle.status().leader == 0;
                 self.checks_without_leader = if leaderless { self.checks_without_leader + 1 } else { 0 };
                 if self.checks_without_leader >= CHECKS_WITHOUT_LEADER_MAX {
                     return Poll::Ready(NO_LEADER);
                 }
 
                 if let Some(checks) = &mut self.checks_while_stalled {
-                    *checks = if self.gate.is_apply_stalled() { *checks + 1 } else { 0 };
+                    *checks = if self.api.is_apply_stalled() { *checks + 1 } else { 0 };
                     if *checks >= CHECKS_WITHOUT_LEADER_MAX {
                         return Poll::Ready(APPLY_STALLED);
                     }

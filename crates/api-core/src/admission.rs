@@ -5,18 +5,18 @@
 //! blocks.
 
 use super::rate_limit::Limiter;
-use super::{Authorized, ClientProtocol, Gate, keys};
+use super::{ApiState, Authorized, ClientProtocol, keys};
 use crate::activity::Client;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use quorate_net::beat;
-use quorate_net::connection::ANSWER_WAIT;
+use quorate_net::connection::HALF_CLOSE_GRACE;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::ticker;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
 use quorate_proto::quoratepb::{LimitChange, LimitStatus};
-use quorate_store::auth::{Act, cluster_caller};
+use quorate_store::auth::{AuthAction, cluster_caller};
 use quorate_store::meta::limits::{has_ended, is_same_limit};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -50,28 +50,36 @@ impl Authorized {
     /// Applies the operator's rate limits and blocks to a call. Returns `None` if the call may proceed at once, and
     /// otherwise a future that delays or refuses it. A write may also be refused because the audit log cannot be
     /// written.
-    pub fn admit(&self, act: Act<'_>) -> Option<Admission> {
-        let class = match act {
-            Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
-            _ if self.releases_lock(act) => CallClass::RenewOrRelease,
-            Act::Txn(_) if self.request.is_read_only.load(Relaxed) => CallClass::Read,
-            Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => CallClass::Read,
-            Act::LeaseTimeToLive { .. } | Act::LeaseLeases => CallClass::Read,
-            Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => CallClass::Write,
-            Act::Contend { .. } | Act::Proclaim { .. } => CallClass::Write,
-            Act::Unlock(_) | Act::Resign(_) => CallClass::Write,
-            Act::LeaseRenew(_) | Act::LeaseRevoke(_) => CallClass::RenewOrRelease,
-            Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
-            Act::Call(_) | Act::Members | Act::Unknown => return None,
+    pub fn admit(&self, action: AuthAction<'_>) -> Option<Admission> {
+        let class = match action {
+            AuthAction::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
+            _ if self.releases_lock(action) => CallClass::RenewOrRelease,
+            AuthAction::Txn(_) if self.request.is_read_only.load(Relaxed) => CallClass::Read,
+            AuthAction::Range(_) | AuthAction::Watch { .. } | AuthAction::Inspect { .. } | AuthAction::Observe(_) => {
+                CallClass::Read
+            }
+            AuthAction::LeaseTimeToLive { .. } | AuthAction::LeaseLeases => CallClass::Read,
+            AuthAction::Put(_) | AuthAction::DeleteRange(_) | AuthAction::Txn(_) | AuthAction::LeaseGrant => {
+                CallClass::Write
+            }
+            AuthAction::LockOrCampaign { .. } | AuthAction::Proclaim { .. } => CallClass::Write,
+            AuthAction::Unlock(_) | AuthAction::Resign(_) => CallClass::Write,
+            AuthAction::LeaseRenew(_) | AuthAction::LeaseRevoke(_) => CallClass::RenewOrRelease,
+            AuthAction::Compact
+            | AuthAction::Alarm(_)
+            | AuthAction::AuthChange
+            | AuthAction::UserGet(_)
+            | AuthAction::RoleGet(_) => return None,
+            AuthAction::Call(_) | AuthAction::Internal | AuthAction::Unknown => return None,
         };
-        self.admit_as(class, act)
+        self.admit_as(class, action)
     }
 
     /// Returns whether the request seems to release a lock or to resign from an election: it deletes a single key that
     /// has a lease. Returns false for a transaction that would delete nothing because its comparison currently fails.
-    fn releases_lock(&self, act: Act<'_>) -> bool {
-        let deletes_nothing = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
-        keys::released(act).is_some_and(|key| self.reader().leases().is_attached(key)) && !deletes_nothing()
+    fn releases_lock(&self, action: AuthAction<'_>) -> bool {
+        let deletes_nothing = || matches!(action, AuthAction::Txn(txn) if self.reader().txn_only_reads(txn));
+        keys::released(action).is_some_and(|key| self.reader().leases().is_attached(key)) && !deletes_nothing()
     }
 
     /// Like [`Self::admit`], but takes `self` by value. Returns:
@@ -79,37 +87,37 @@ impl Authorized {
     /// - `Err(future)` otherwise. The future yields `self` after a delay, or the error that refuses the call.
     ///
     /// During the delay, the boxed future holds `self`. This keeps the caller's own future small.
-    pub fn admit_owned(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
-        match self.admit(act) {
+    pub fn admit_owned(self, action: AuthAction<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
+        match self.admit(action) {
             None => Ok(self),
             Some(admission) => Err(admission.map(|waited| waited.map(|()| self)).boxed()),
         }
     }
 
-    /// Like [`Self::admit`], but the caller classifies the call with `class`. `act` only supplies the keys that are
+    /// Like [`Self::admit`], but the caller classifies the call with `class`. `action` only supplies the keys that are
     /// matched against rate limits on prefixes.
-    pub fn admit_as(&self, class: CallClass, act: Act<'_>) -> Option<Admission> {
-        let (gate, client) = (self.gate(), self.request.client());
+    pub fn admit_as(&self, class: CallClass, action: AuthAction<'_>) -> Option<Admission> {
+        let (api, client) = (self.api(), self.request.client());
         if let Some(client) = client {
             client.note_use(self.request.user(), self.is_v2());
         }
 
-        if gate.handle.reader().access().limits_mark() == 0 {
+        if api.handle.reader().access().limits_generation() == 0 {
             self.refuse_write(class)
         } else {
-            self.admit_limited(class, act)
+            self.admit_limited(class, action)
         }
     }
 
     /// Returns a failed admission if the call is a write and this member refuses writes.
     fn refuse_write(&self, class: CallClass) -> Option<Admission> {
-        let refusal = if class == CallClass::Write { self.gate().write_refusal() } else { None };
+        let refusal = if class == CallClass::Write { self.api().write_refusal() } else { None };
         refusal.map(|status| ready(Err(status)).boxed())
     }
 
     /// The slow path of admission, which runs only while the operator has set some limit.
-    fn admit_limited(&self, class: CallClass, act: Act<'_>) -> Option<Admission> {
-        let gate = self.gate();
+    fn admit_limited(&self, class: CallClass, action: AuthAction<'_>) -> Option<Admission> {
+        let api = self.api();
         if self.is_blocked() {
             return Some(ready(Err(BLOCKED)).boxed());
         }
@@ -117,11 +125,11 @@ impl Authorized {
             return None;
         }
 
-        let (limiters, now_unix_s) = (gate.limiters.current(self.reader()), gate.activity.unix_s());
+        let (limiters, now_unix_s) = (api.limiters.current(self.reader()), api.activity.unix_s());
         let (user, ip) = (self.request.user().map(|user| &**user), self.request.client().and_then(Client::ip));
         let applies = |limiter: &&Arc<Limiter>| {
             let is_target = match limiter.limit.scope() {
-                Scope::Prefix => keys::any(act, &mut |key, end| keys::overlaps(key, end, &limiter.limit.name)),
+                Scope::Prefix => keys::any(action, &mut |key, end| keys::overlaps(key, end, &limiter.limit.name)),
                 Scope::User | Scope::Address => limiter.targets(user, ip),
             };
             is_target && limiter.limit.kind() == Kind::Requests && limiter.is_active(now_unix_s)
@@ -147,16 +155,16 @@ impl Authorized {
 
     /// Waits for each of the rate limits in order. Then repeats the checks that may refuse the call.
     async fn wait_for_limiters(self, limiters: Vec<Arc<Limiter>>, class: CallClass) -> Result<(), Status> {
-        let (gate, started) = (self.gate(), Instant::now());
-        gate.metrics.counts.calls_limited.increment();
+        let (api, started) = (self.api(), Instant::now());
+        api.metrics.counts.calls_limited.increment();
         let _delay_guard = scopeguard::guard((), |()| self.request.note_delay(started.elapsed()));
-        let _aside = self.connection().set_aside(self.request.stats.received.load(Relaxed) as usize);
+        let _aside = self.connection().exempt_from_flow_control(self.request.stats.received.load(Relaxed) as usize);
         let disconnect_lag =
-            if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { ANSWER_WAIT };
+            if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { HALF_CLOSE_GRACE };
 
         let refresh = || {
-            gate.limiters.current(self.reader());
-            gate.activity.unix_s()
+            api.limiters.current(self.reader());
+            api.activity.unix_s()
         };
         let acquiring = async {
             for limiter in limiters.iter().filter(|limiter| !limiter.try_acquire()) {
@@ -182,26 +190,26 @@ impl Authorized {
 
     /// Fails if the operator has blocked the call's user or address since it was admitted.
     pub fn check_unblocked(&self) -> Result<(), Status> {
-        if self.reader().access().limits_mark() != 0 && self.is_blocked() { Err(BLOCKED) } else { Ok(()) }
+        if self.reader().access().limits_generation() != 0 && self.is_blocked() { Err(BLOCKED) } else { Ok(()) }
     }
 
     /// Returns whether the operator has blocked the call's user or address. If so, increments that block's `hits`, its
     /// count of refused calls.
     fn is_blocked(&self) -> bool {
-        let gate = self.gate();
+        let api = self.api();
         let block = self
             .request
             .client()
-            .and_then(|client| gate.find_block(self.request.user().map(|user| &**user), self.is_v2(), client));
+            .and_then(|client| api.find_block(self.request.user().map(|user| &**user), self.is_v2(), client));
         block.is_some_and(|block| {
             block.hits.fetch_add(1, Relaxed);
-            gate.metrics.counts.calls_limited.increment();
+            api.metrics.counts.calls_limited.increment();
             true
         })
     }
 }
 
-impl Gate {
+impl ApiState {
     /// Returns whether `user` is the v2 API's root, or a v3 user with the role root. A v3 user can have any name, so the
     /// name alone does not tell the API.
     pub fn is_root(&self, user: &str, is_v2: bool) -> bool {
@@ -236,13 +244,13 @@ impl Gate {
 
     /// Runs forever, and periodically closes the connections of clients that the operator has blocked. On the leader,
     /// it also proposes to remove the limits that have expired.
-    pub async fn keep_limits(self: Arc<Self>) {
+    pub async fn run_limit_maintenance(self: Arc<Self>) {
         loop {
-            beat::next(Duration::from_millis(500)).await;
+            ticker::tick(Duration::from_millis(500)).await;
             // Call `current` for its side effect: it frees the state (`Limiter`) of each limit that the operator has
             // removed. Requests call it only while some limit exists, so they would never free the last limit's state.
             self.limiters.current(self.handle.reader());
-            if self.handle.reader().access().limits_mark() == 0 {
+            if self.handle.reader().access().limits_generation() == 0 {
                 continue;
             }
             let limits: Vec<_> =

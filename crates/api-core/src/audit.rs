@@ -27,7 +27,7 @@ impl Request {
     pub(super) fn audit_call(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         let is_endless = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
         let has_line = (message.is_some() && !is_endless) || matches!(outcome, Outcome::Refused(_));
-        if has_line && self.gate.audit.is_some() {
+        if has_line && self.api.audit.is_some() {
             self.audit_now(method, message, outcome);
         }
     }
@@ -45,7 +45,7 @@ impl Request {
             .subjects
             .extend(Some(self.stats.granted.load(Relaxed)).filter(|&id| id != 0).map(|id| ("lease", lease_text(id))));
         if let Some(message) = message {
-            describe(&mut event, method, message, self.gate.txn_levels_max(), &branches);
+            describe(&mut event, method, message, self.api.txn_levels_max(), &branches);
         }
         for (deletion, keys) in event.keys.iter_mut().filter(|key| key.operation == "delete").zip(deleted) {
             deletion.deleted = Some(keys);

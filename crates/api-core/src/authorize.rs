@@ -9,13 +9,13 @@ use crate::auth::{ClockReading, Credentials, Identity, RevisionPolicy, TokenErro
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::method::Access;
-use quorate_store::auth::{Act, AuthError};
+use quorate_store::auth::{AuthAction, AuthError};
 use std::sync::Arc;
 
 /// The estimated CPU cost of checking the permissions for one lease. The unit is that of the thread's scheduler
-/// (`turns`): the time to encode one byte of a reply.
+/// (`scheduler`): the time to encode one byte of a reply.
 const LEASE_WORK: u64 = 128;
 
 /// How up to date the users and roles must be when a request is authorized.
@@ -42,22 +42,26 @@ enum Refusal {
 }
 
 impl Request {
-    /// Identifies the user and checks that the user may perform the act.
-    pub async fn authorize(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Result<Authorized, Status> {
+    /// Identifies the user and checks that the user may perform the action.
+    pub async fn authorize(
+        self: &Arc<Self>,
+        action: AuthAction<'_>,
+        freshness: Freshness,
+    ) -> Result<Authorized, Status> {
         if freshness == Freshness::Linearizable {
-            self.gate.handle.read_barrier().await?;
+            self.api.handle.read_barrier().await?;
         }
-        if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().access().auth_enabled() {
+        if matches!(action, AuthAction::LeaseLeases) && self.api.handle.reader().access().auth_enabled() {
             // Authorizing a request to list the leases checks the keys of every lease. That can take long, even if the
-            // request is refused. So first wait in `turns::next`, which lets the connections of this thread take turns
-            // at expensive work. `turns::made` reports the amount of work to that scheduler.
-            Box::pin(turns::next(self.connection())).await;
-            turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
+            // request is refused. So first wait in `scheduler::acquire_slot`, which lets the connections of this thread take turns
+            // at expensive work. `scheduler::record_work` reports the amount of work to that scheduler.
+            Box::pin(scheduler::acquire_slot(self.connection())).await;
+            scheduler::record_work(LEASE_WORK * self.api.handle.reader().stats().leases);
         }
-        match self.try_authorize(act) {
+        match self.try_authorize(action) {
             Ok(authorized) => Ok(authorized),
             // Boxing this rare path keeps the future of a permitted call small.
-            Err(refusal) => Box::pin(self.authorize_again(act, freshness, refusal)).await,
+            Err(refusal) => Box::pin(self.authorize_again(action, freshness, refusal)).await,
         }
     }
 
@@ -65,17 +69,17 @@ impl Request {
     ///
     /// Returns `None` if authentication is on, or if this member must first catch up with the leader. The caller must
     /// then use `authorize`.
-    pub fn try_authorize_fast(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
-        let handle = &self.gate.handle;
+    pub fn try_authorize_fast(self: &Arc<Self>, action: AuthAction<'_>, freshness: Freshness) -> Option<Authorized> {
+        let handle = &self.api.handle;
         let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
-        if is_fresh && !handle.reader().access().auth_enabled() { self.try_authorize(act).ok() } else { None }
+        if is_fresh && !handle.reader().access().auth_enabled() { self.try_authorize(action).ok() } else { None }
     }
 
     /// Handles a failed authorization. If stale users or roles on this member may have caused the refusal, waits until
     /// the member has caught up with the leader, and checks again. Otherwise returns the refusal as an error.
     async fn authorize_again(
         self: &Arc<Self>,
-        act: Act<'_>,
+        action: AuthAction<'_>,
         freshness: Freshness,
         refusal: Refusal,
     ) -> Result<Authorized, Status> {
@@ -88,19 +92,19 @@ impl Request {
         }
 
         self.catch_up().await?;
-        self.authorize_applied(act)
+        self.authorize_applied(action)
     }
 
     /// Authorizes against the state that this member has applied, without waiting. If the token was issued after a
     /// change of users or roles that this member has not applied yet, the token is refused as invalid.
-    pub fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
-        self.try_authorize(act).map_err(|refusal| self.refusal_status(refusal))
+    pub fn authorize_applied(self: &Arc<Self>, action: AuthAction<'_>) -> Result<Authorized, Status> {
+        self.try_authorize(action).map_err(|refusal| self.refusal_status(refusal))
     }
 
     /// Authorizes like [`Self::authorize_applied`], but returns `None` if the token was issued after a change of users
     /// or roles that this member has not applied yet. The caller must then [catch up](Self::catch_up) and try again.
-    pub fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
-        match self.try_authorize(act) {
+    pub fn authorize_unless_behind(self: &Arc<Self>, action: AuthAction<'_>) -> Option<Result<Authorized, Status>> {
+        match self.try_authorize(action) {
             Err(Refusal::Token(TokenError::FutureRevision)) => None,
             outcome => Some(outcome.map_err(|refusal| self.refusal_status(refusal))),
         }
@@ -108,29 +112,31 @@ impl Request {
 
     /// Waits until this member has applied every change of users and roles that was acknowledged before this call.
     pub async fn catch_up(&self) -> Result<(), CallError> {
-        self.gate.handle.read_barrier().await
+        self.api.handle.read_barrier().await
     }
 
-    fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
-        let reader = self.gate.handle.reader();
-        // `auth_mark` changes with every change of users or roles. Read it before the permission check: if users or
+    fn try_authorize(self: &Arc<Self>, action: AuthAction<'_>) -> Result<Authorized, Refusal> {
+        let reader = self.api.handle.reader();
+        // `auth_generation` changes with every change of users or roles. Read it before the permission check: if users or
         // roles change during the check, `Authorized::reauthorize_read` then sees a different value and checks again.
-        let auth_version = reader.access().auth_mark();
-        if !reader.access().auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
-            return Ok(Authorized::new(self, Principal::Unidentified, auth_version));
+        let auth_generation = reader.access().auth_generation();
+        if !reader.access().auth_enabled()
+            || matches!(action, AuthAction::Call(method) if method.access() == Access::Public)
+        {
+            return Ok(Authorized::new(self, Principal::Unidentified, auth_generation));
         }
 
         let principal = self.identify().map_err(Refusal::Token)?;
         self.note_principal(&principal);
-        reader.access().authorize(principal.caller(reader).as_ref(), act).map_err(Refusal::Permission)?;
-        Ok(Authorized::new(self, principal, auth_version))
+        reader.access().authorize(principal.caller(reader).as_ref(), action).map_err(Refusal::Permission)?;
+        Ok(Authorized::new(self, principal, auth_generation))
     }
 
     /// Keeps the user of a simple token authenticated until this request ends or the password changes, because a client cannot
     /// send a new token on an open stream. A JSON Web Token still expires at its own expiry time.
     pub fn keep_identity(&self) {
         if self.stream_identity.get().is_none()
-            && self.gate.handle.reader().access().auth_enabled()
+            && self.api.handle.reader().access().auth_enabled()
             && let Ok(Principal::User(identity @ Identity { revision_policy: RevisionPolicy::Follows, .. })) =
                 self.identify()
         {
@@ -140,7 +146,7 @@ impl Request {
 
     /// Identifies the user of a call that failed before it was authorized, so that operators can see who sent the call.
     pub(super) fn identify_late(&self) {
-        if self.gate.handle.reader().access().auth_enabled()
+        if self.api.handle.reader().access().auth_enabled()
             && self.user().is_none()
             && let Ok(principal) = self.identify()
         {
@@ -162,9 +168,9 @@ impl Request {
             return Ok(Principal::Anonymous);
         };
 
-        let view = self.gate.handle.reader().access().auth();
+        let view = self.api.handle.reader().access().auth();
         if let Some(token) = credentials.token() {
-            let identity = self.gate.authenticator.tokens.identify(token, &view, ClockReading::now(&self.gate.handle));
+            let identity = self.api.authenticator.tokens.identify(token, &view, ClockReading::now(&self.api.handle));
             let kept =
                 || self.stream_identity.get().filter(|kept| kept.is_current(&view)).map(|kept| Identity::clone(kept));
             return identity.or_else(|reason| kept().ok_or(reason)).map(Principal::User);

@@ -1,15 +1,15 @@
 //! An authorized request, which is a handler's only access to the member. Its methods for writes are in
 //! [`super::write`].
 
-use super::{Gate, Request};
+use super::{ApiState, Request};
 use crate::auth::{Authenticator, Identity};
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::{Caller, LimitStatus};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::StoreReader;
@@ -46,34 +46,34 @@ impl Principal {
 pub struct Authorized {
     pub(super) request: Arc<Request>,
     pub(super) principal: Principal,
-    /// The value of `AccessReader::auth_mark` when the request was authorized. A different value later means that
+    /// The value of `AccessReader::auth_generation` when the request was authorized. A different value later means that
     /// users or roles have changed since then.
-    auth_version: u64,
+    auth_generation: u64,
     /// The term of the store when the request was authorized.
     term: u64,
 }
 
 impl Authorized {
-    pub(super) fn new(request: &Arc<Request>, principal: Principal, auth_version: u64) -> Self {
-        Self { request: request.clone(), principal, auth_version, term: request.gate.handle.reader().applied_term() }
+    pub(super) fn new(request: &Arc<Request>, principal: Principal, auth_generation: u64) -> Self {
+        Self { request: request.clone(), principal, auth_generation, term: request.api.handle.reader().applied_term() }
     }
 
     pub fn request(&self) -> &Arc<Request> {
         &self.request
     }
 
-    pub fn gate(&self) -> &Gate {
-        &self.request.gate
+    pub fn api(&self) -> &ApiState {
+        &self.request.api
     }
 
-    pub fn connection(&self) -> &Opened {
+    pub fn connection(&self) -> &ConnectionHandle {
         self.request.connection()
     }
 
     /// Returns the handle of this member. To propose a client's command, use [`Self::propose`] instead of the handle,
     /// because that method attaches the user and enforces the quota.
     pub fn member(&self) -> &MemberHandle {
-        &self.request.gate.handle
+        &self.request.api.handle
     }
 
     pub fn reader(&self) -> &StoreReader {
@@ -81,26 +81,26 @@ impl Authorized {
     }
 
     pub fn peers(&self) -> &Transport {
-        &self.request.gate.peers
+        &self.request.api.peers
     }
 
     pub fn backup(&self) -> &dyn crate::BackupControl {
-        &*self.gate().backup
+        &*self.api().backup
     }
 
     pub fn authenticator(&self) -> &Authenticator {
-        &self.request.gate.authenticator
+        &self.request.api.authenticator
     }
 
     /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
     /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
     pub fn limit_statuses(&self) -> Vec<LimitStatus> {
-        self.gate().limit_statuses()
+        self.api().limit_statuses()
     }
 
     /// Returns a response header with the given revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
-        self.gate().header(revision)
+        self.api().header(revision)
     }
 
     /// Returns the header for data that the call has read. The store may have reached a later term since, which the data lacks.
@@ -114,29 +114,29 @@ impl Authorized {
         !matches!(self.principal, Principal::Unidentified)
     }
 
-    /// Checks whether the current users and roles allow the client to perform `act`. `act` may differ from the action
+    /// Checks whether the current users and roles allow the client to perform `action`. `action` may differ from the action
     /// for which the request was first authorized.
-    pub fn check(&self, act: Act<'_>) -> Result<(), Status> {
+    pub fn check(&self, action: AuthAction<'_>) -> Result<(), Status> {
         if !self.is_identified() {
-            return self.request.authorize_applied(act).map(drop);
+            return self.request.authorize_applied(action).map(drop);
         }
-        Ok(self.reader().access().authorize(self.principal.caller(self.reader()).as_ref(), act)?)
+        Ok(self.reader().access().authorize(self.principal.caller(self.reader()).as_ref(), action)?)
     }
 
     /// Checks a watcher's permission like [`Self::check`], but accepts the credentials even if the user's account has
     /// changed since they were issued. So a watcher survives a change of the password, but ends if its user is deleted
     /// or loses the permission.
-    pub fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
+    pub fn check_user(&self, action: AuthAction<'_>) -> Result<(), Status> {
         let caller = self.principal.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
-        Ok(self.reader().access().authorize(caller.as_ref(), act)?)
+        Ok(self.reader().access().authorize(caller.as_ref(), action)?)
     }
 
-    /// Returns the result of a read if the user still has the permission for `act`, and the permission error otherwise.
+    /// Returns the result of a read if the user still has the permission for `action`, and the permission error otherwise.
     /// So a client never sees data that was written after its permission was revoked. The check is skipped if users and
     /// roles have not changed since the request was authorized.
-    pub fn reauthorize_read<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
-        if self.reader().access().auth_mark() != self.auth_version {
-            self.check(act)?;
+    pub fn reauthorize_read<T>(&self, action: AuthAction<'_>, read: Result<T, Error>) -> Result<T, Status> {
+        if self.reader().access().auth_generation() != self.auth_generation {
+            self.check(action)?;
         }
         Ok(read?)
     }
@@ -148,8 +148,8 @@ impl Authorized {
         is_large: bool,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let threads = if is_large { self.gate().settings.client_threads as u64 } else { 1 };
-        let entering = self.gate().long_reads.enter(self.connection().number().into(), threads * SHORT_WORK_MAX);
+        let threads = if is_large { self.api().settings.client_threads as u64 } else { 1 };
+        let entering = self.api().long_reads.enter(self.connection().number().into(), threads * SHORT_WORK_MAX);
         // If the call gets no permit in time, it waits here until its deadline cancels it.
         let Some(permit) = self.request.before_deadline(entering).await else { return std::future::pending().await };
 

@@ -9,8 +9,8 @@ use quorate_go_compat::{duration_text, size_text};
 use quorate_member::Stages;
 use quorate_proto::quoratepb::notable_call::Kind;
 use quorate_proto::quoratepb::{Counts, NotableCall};
-use quorate_store::apply::reply::{OperationAnswer, TxnAnswer};
-use quorate_store::auth::Act;
+use quorate_store::apply::reply::{OperationReply, TxnReply};
+use quorate_store::auth::AuthAction;
 use quorate_store::reader::RangeReply;
 use quorate_telemetry::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -91,7 +91,7 @@ impl Request {
             self.origin
                 .common_name
                 .as_ref()
-                .filter(|name| !name.is_empty() && !self.gate.handle.reader().access().auth_enabled())
+                .filter(|name| !name.is_empty() && !self.api.handle.reader().access().auth_enabled())
         };
         self.stats.user.get().or_else(common_name)
     }
@@ -101,8 +101,8 @@ impl Request {
     }
 
     /// Notes the first key that the request names. The statistics attribute the whole call to that key.
-    pub fn note_act(&self, act: Act<'_>) {
-        if let Some(key) = keys::first(act, KEY_BYTES_MAX) {
+    pub fn note_action(&self, action: AuthAction<'_>) {
+        if let Some(key) = keys::first(action, KEY_BYTES_MAX) {
             self.note_key(key);
         }
     }
@@ -133,17 +133,17 @@ impl Request {
     }
 
     /// Notes how many keys a transaction's operations touched and, for the audit log, which branches it took.
-    pub fn note_txn(&self, answer: &TxnAnswer) {
-        if self.gate.audit.is_some() {
+    pub fn note_txn(&self, answer: &TxnReply) {
+        if self.api.audit.is_some() {
             self.stats.effects.lock().branches.push(answer.succeeded);
         }
         for operation in &answer.operations {
             match operation {
-                OperationAnswer::Range(reply) => self.note_range(reply),
-                OperationAnswer::Put(_) => self.note_keys_touched(1),
-                OperationAnswer::DeleteRange(answer) => self.note_deleted(answer.deleted),
-                OperationAnswer::Txn(nested) => self.note_txn(nested),
-                OperationAnswer::Nothing => {}
+                OperationReply::Range(reply) => self.note_range(reply),
+                OperationReply::Put(_) => self.note_keys_touched(1),
+                OperationReply::DeleteRange(answer) => self.note_deleted(answer.deleted),
+                OperationReply::Txn(nested) => self.note_txn(nested),
+                OperationReply::Nothing => {}
             }
         }
     }
@@ -151,7 +151,7 @@ impl Request {
     /// Notes the number of keys that a deletion has removed.
     pub fn note_deleted(&self, keys: i64) {
         self.note_keys_touched(keys.unsigned_abs());
-        if self.gate.audit.is_some() {
+        if self.api.audit.is_some() {
             self.stats.effects.lock().deleted.push(keys);
         }
     }
@@ -159,7 +159,7 @@ impl Request {
     /// Notes that the call has granted a lease.
     pub fn note_grant(&self, lease: i64) {
         self.stats.granted.store(lease, Relaxed);
-        self.gate.activity.note_lease(self.connection(), lease);
+        self.api.activity.note_lease(self.connection(), lease);
     }
 
     pub(super) fn note_delay(&self, delay: Duration) {
@@ -168,7 +168,7 @@ impl Request {
 
     /// Returns the encoded `Author` (user, address and time) that is stored with each key that this request writes.
     pub fn author(&self) -> Bytes {
-        let (user, unix_s) = (self.user(), self.gate.activity.unix_s());
+        let (user, unix_s) = (self.user(), self.api.activity.unix_s());
         self.client().map_or_else(|| encode_author(user, None, unix_s), |client| client.author(user, unix_s))
     }
 
@@ -197,10 +197,10 @@ impl Request {
         let counts = Counts { calls: 1, bytes_in: call.bytes_in, bytes_out: call.bytes_out, work: 1 + keys_touched };
         self.count(&Counts { bytes_out: call.bytes_out - call.bytes_counted, ..counts });
         if let Some(key) = key {
-            self.gate.activity.count_key(key, &counts);
+            self.api.activity.count_key(key, &counts);
         }
 
-        let is_slow = call.took.is_some_and(|took| took >= SLOW_CALL_MIN.min(self.gate.limits().slow_request));
+        let is_slow = call.took.is_some_and(|took| took >= SLOW_CALL_MIN.min(self.api.limits().slow_request));
         let is_large = call.took.is_some() && call.bytes_in.max(call.bytes_out) >= LARGE_BYTES;
         if is_slow || is_large || matches!(call.outcome, Outcome::Refused(_)) {
             self.add_notable_call(key.unwrap_or_default(), call, is_slow);
@@ -217,7 +217,7 @@ impl Request {
             _ => (Kind::Large, format!("a reply of {}", size_text(call.bytes_out))),
         };
 
-        self.gate.activity.add_notable_call(NotableCall {
+        self.api.activity.add_notable_call(NotableCall {
             kind: kind as i32,
             method: call.method.to_owned(),
             key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
@@ -242,7 +242,7 @@ impl Request {
 
         let command = self.command.load(Relaxed);
         let keys_touched = self.keys_touched();
-        let Stages { queue, log, apply } = self.gate.handle.stages(command, call.started + delay);
+        let Stages { queue, log, apply } = self.api.handle.stages(command, call.started + delay);
         let steps = [
             (queue, "in the queue for the log"),
             (log, "for the disks of a quorum"),
@@ -252,7 +252,7 @@ impl Request {
 
         match longest {
             Some((time, step)) if command != 0 && time > rest / 3 => format!("it waited {} {step}", rounded(time)),
-            _ if self.gate.handle.status().leader == 0 => "there was no leader".to_owned(),
+            _ if self.api.handle.status().leader == 0 => "there was no leader".to_owned(),
             _ if command != 0 && apply.is_none() => "the cluster had not committed it yet".to_owned(),
             _ if keys_touched >= 1_000 || call.bytes_out >= LARGE_BYTES => {
                 format!("it visited {keys_touched} keys and sent {}", size_text(call.bytes_out))
@@ -266,7 +266,7 @@ impl Request {
     /// A read is reported only if it was refused, or if some audit rule may record reads. All other calls are reported.
     pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
         let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
-        self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
+        self.api.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
     }
 
     /// Completes an event with the request's connection, user and revision, and passes it to the audit log.

@@ -4,7 +4,7 @@
 //! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> CallRecorder
 //! ```
 //!
-//! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
+//! The types enforce authorization. The [`ApiState`] keeps the member in a private field. The code of each protocol creates
 //! a [`Request`], which cannot reach the store. Only a successful authorization turns it into an [`Authorized`],
 //! through which handlers read and propose.
 //!
@@ -64,7 +64,7 @@ use quorate_member::{Limits, MemberHandle};
 use quorate_net::fair::Window;
 use quorate_net::grpc::failure::{NO_LEADER, NOT_FOR_LEARNERS};
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{MemoryPermit, Opened};
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
 use quorate_store::error::Error;
@@ -114,7 +114,7 @@ pub struct Observers {
 
 /// The state that all requests share, such as queues and limits. It keeps the member's handle private, so that handlers
 /// reach the store only through an [`Authorized`] request.
-pub struct Gate {
+pub struct ApiState {
     handle: MemberHandle,
     peers: Transport,
     backup: Box<dyn BackupControl>,
@@ -138,7 +138,7 @@ pub struct Gate {
     pub cluster_id_text: HeaderValue,
 }
 
-impl Gate {
+impl ApiState {
     pub fn new(
         handle: MemberHandle,
         peers: Transport,
@@ -215,7 +215,7 @@ impl Gate {
 
 /// A request that is not authorized yet. It gives no access to the store.
 pub struct Request {
-    gate: Arc<Gate>,
+    api: Arc<ApiState>,
     origin: Origin,
     credentials: Option<Box<Credentials>>,
     /// The identity that a watch stream's token was verified for. It stays valid after the token's TTL.
@@ -234,7 +234,7 @@ pub struct Request {
 }
 
 impl Request {
-    pub fn new(gate: &Arc<Gate>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
+    pub fn new(api: &Arc<ApiState>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
         let credentials = match origin.protocol {
             ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
             // For these protocols, the client's certificate does not identify a user. For JSON and WebSocket this
@@ -246,7 +246,7 @@ impl Request {
         };
 
         Arc::new(Self {
-            gate: gate.clone(),
+            api: api.clone(),
             origin,
             credentials,
             stream_identity: OnceLock::new(),
@@ -259,20 +259,20 @@ impl Request {
         })
     }
 
-    pub fn gate(&self) -> &Gate {
-        &self.gate
+    pub fn api(&self) -> &ApiState {
+        &self.api
     }
 
     pub fn origin(&self) -> &Origin {
         &self.origin
     }
 
-    pub fn connection(&self) -> &Opened {
+    pub fn connection(&self) -> &ConnectionHandle {
         &self.origin.connection
     }
 
     pub fn stopping(&self) -> Stopping {
-        self.gate.settings.stopping.clone()
+        self.api.settings.stopping.clone()
     }
 
     /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
@@ -304,17 +304,17 @@ impl Request {
     /// knows none or has stopped applying entries. Also fails if the member is a learner or in quarantine, and the method is not
     /// allowed in that state.
     pub fn check_member(&self, method: Method) -> Result<(), Status> {
-        if self.require_leader && self.gate.handle.status().leader == 0 {
+        if self.require_leader && self.api.handle.status().leader == 0 {
             return Err(NO_LEADER);
         }
         // Renewals need neither the disk nor the store.
-        if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_apply_stalled() {
+        if self.require_leader && method != Method::LeaseKeepAlive && self.api.is_apply_stalled() {
             return Err(write_blocker::APPLY_STALLED);
         }
-        if self.gate.is_plain_learner() && !method.has(Property::Learner) {
+        if self.api.is_plain_learner() && !method.has(Property::Learner) {
             return Err(NOT_FOR_LEARNERS);
         }
-        if self.gate.is_quarantined() && !method.has(Property::NoData) {
+        if self.api.is_quarantined() && !method.has(Property::NoData) {
             return Err(Error::Corrupt.into());
         }
         Ok(())

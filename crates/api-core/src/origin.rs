@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http_body::Body;
 use quorate_net::connection::ConnectionInfo;
 use quorate_net::grpc::request::MessageReader;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use std::sync::Arc;
 
 /// The protocol over which a request arrived.
@@ -39,7 +39,7 @@ impl ClientProtocol {
 pub struct Origin {
     pub protocol: ClientProtocol,
     /// The client's connection. It knows the client's address, and counts the memory that its requests hold.
-    pub connection: Opened,
+    pub connection: ConnectionHandle,
     /// The common name in the client's verified certificate.
     pub common_name: Option<Arc<str>>,
 }

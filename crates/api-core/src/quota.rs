@@ -2,7 +2,7 @@
 //! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
-//! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
+//! quota by a fixed margin. [`quorate_store::reader::space`] recognizes them.
 
 use quorate_consensus::api::Refusal;
 use quorate_member::{CallError, MemberHandle, PendingBytes};
@@ -11,8 +11,8 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
-use quorate_store::meta::quota::{Admission, Quota, SHORTAGE};
-use quorate_store::reader::upkeep::Ceiling;
+use quorate_store::meta::quota::{Admission, QUOTA_ALARM, Quota};
+use quorate_store::reader::space::Ceiling;
 use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -44,7 +44,8 @@ impl QuotaReservations {
         }
 
         let (quota, reader) = (member.limits().quota, member.reader());
-        let is_far_from_quota = !reader.space().is_short() && quota.has_room(reader.space().live_bytes() + bytes);
+        let is_far_from_quota =
+            !reader.space().has_quota_alarm() && quota.has_headroom(reader.space().live_bytes() + bytes);
         if is_far_from_quota && self.may_skip_queue(bytes) {
             self.reserve_within(member, quota, bytes).ok()
         } else {
@@ -138,7 +139,7 @@ impl QuotaReservations {
 }
 
 /// Returns whether the store may grow by `bytes`. Returns false if the store would exceed the quota, or if a
-/// `SHORTAGE` alarm forbids growth.
+/// `QUOTA_ALARM` alarm forbids growth.
 ///
 /// A member raises that alarm when its store reaches the quota. The effect depends on which member raised it:
 /// - Another member's alarm always forbids growth.
@@ -147,25 +148,25 @@ impl QuotaReservations {
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.space().live_bytes();
-    let is_from_other_member = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
-    let alarm_forbids_growth = reader.space().is_short()
-        && (!quota.has_room(live_bytes) || reader.health().own_alarms().iter().any(is_from_other_member));
+    let is_from_other_member = |alarm: &AlarmMember| alarm.alarm == QUOTA_ALARM && alarm.member_id != own_id;
+    let alarm_forbids_growth = reader.space().has_quota_alarm()
+        && (!quota.has_headroom(live_bytes) || reader.health().own_alarms().iter().any(is_from_other_member));
     !alarm_forbids_growth && quota.fits(live_bytes, bytes)
 }
 
 /// Raises this member's quota alarm unless it is already active, and returns the error `NoSpace` for the refused write.
 ///
-/// By default the alarm is `SHORTAGE`. It still admits small writes that applications need on a full store, such as
+/// By default the alarm is `QUOTA_ALARM`. It still admits small writes that applications need on a full store, such as
 /// heartbeats. With `--quorate-sticky-nospace`, the alarm is etcd's NOSPACE, which refuses every put.
 ///
 /// The alarm stops writes at all members, so a replica raises none: its quota says nothing about the voters.
 async fn raise_quota_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
-    let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
+    let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { QUOTA_ALARM };
     let is_raised = member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm });
     if !is_raised && !member.status().is_learner {
         tracing::warn!(
-            "quota-size-bytes" = member.limits().quota.shown(),
+            "quota-size-bytes" = member.limits().quota.reported_bytes(),
             error = Error::NoSpace.to_string(),
             "message exceeded backend quota; raising alarm"
         );

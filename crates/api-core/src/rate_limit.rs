@@ -35,9 +35,9 @@ pub(super) struct Limiters(RwLock<LimiterList>);
 
 #[derive(Default)]
 struct LimiterList {
-    /// The value of `AccessReader::limits_mark` when `limiters` was built. A different value later means that the
+    /// The value of `AccessReader::limits_generation` when `limiters` was built. A different value later means that the
     /// operator's limits have changed.
-    version: u64,
+    generation: u64,
     /// When `limiters` was last rebuilt because the limits had changed.
     changed_at: Option<Instant>,
     limiters: Arc<[Arc<Limiter>]>,
@@ -74,8 +74,8 @@ struct TokenBucket {
 impl Limiters {
     /// Returns the limiters for the store's current limits.
     pub(super) fn current(&self, reader: &StoreReader) -> Arc<[Arc<Limiter>]> {
-        let version = reader.access().limits_mark();
-        if let Some(current) = Some(self.0.read()).filter(|current| current.version == version) {
+        let generation = reader.access().limits_generation();
+        if let Some(current) = Some(self.0.read()).filter(|current| current.generation == generation) {
             return current.limiters.clone();
         }
 
@@ -96,7 +96,7 @@ impl Limiters {
         for old in current.limiters.iter().filter(|old| !limiters.iter().any(|new| Arc::ptr_eq(old, new))) {
             old.bucket.lock().is_removed = true;
         }
-        *current = LimiterList { version, changed_at: Some(Instant::now()), limiters: limiters.clone() };
+        *current = LimiterList { generation, changed_at: Some(Instant::now()), limiters: limiters.clone() };
         limiters
     }
 

@@ -44,9 +44,9 @@ pub struct CallRecorder {
 
 impl CallRecorder {
     pub fn start(request: Arc<Request>, method: Method, metadata: &HeaderMap) -> Self {
-        request.gate.metrics.method(method).started.increment();
+        request.api.metrics.method(method).started.increment();
         let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
-        let span = request.gate.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
+        let span = request.api.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
         Self { request, method, started: Instant::now(), has_ended: false, span, message: None }
     }
 
@@ -96,7 +96,7 @@ impl CallRecorder {
     }
 
     fn sent(&self, messages: u64, bytes: usize) {
-        let metrics = &self.request.gate.metrics;
+        let metrics = &self.request.api.metrics;
         metrics.method(self.method).messages_sent.add(messages);
         metrics.counts.client_sent_bytes.add(bytes as u64);
     }
@@ -113,7 +113,7 @@ impl CallRecorder {
 
         let code = if let Outcome::Refused(status) = result { status.code } else { Code::Ok };
         count(
-            &self.request.gate.metrics,
+            &self.request.api.metrics,
             self.method,
             self.request.is_read_only.load(Relaxed),
             code,
@@ -205,8 +205,8 @@ impl Request {
     }
 
     fn measure_received(&self, method: Method, message: &[u8]) {
-        self.gate.metrics.method(method).messages_received.increment();
-        self.gate.metrics.counts.client_received_bytes.add(message.len() as u64);
+        self.api.metrics.method(method).messages_received.increment();
+        self.api.metrics.counts.client_received_bytes.add(message.len() as u64);
     }
 }
 

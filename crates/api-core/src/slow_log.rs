@@ -2,7 +2,7 @@
 //!
 //! A log line contains keys and sizes, but never a value, and never the content of a request to the auth service.
 
-use super::{CallRecorder, Gate};
+use super::{ApiState, CallRecorder};
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
 use quorate_member::Stages;
@@ -43,7 +43,7 @@ pub(super) enum Outcome<'a> {
 
 /// Logs a call that has ended, if it was slow or the log level is `debug`.
 pub(super) fn log_if_slow(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Duration) {
-    if took > recorder.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
+    if took > recorder.request.api.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
         log(recorder, request, outcome, took);
     }
 }
@@ -55,13 +55,13 @@ pub(super) fn is_logged(method: Method) -> bool {
 }
 
 /// Logs etcd's warning "apply request took too long" if the lookup of a range was slow.
-pub fn log_if_slow_range(gate: &Gate, request: &RangeRequest, reply: &Result<RangeReply, Error>, took: Duration) {
-    let expected = gate.handle.limits().slow_apply;
+pub fn log_if_slow_range(api: &ApiState, request: &RangeRequest, reply: &Result<RangeReply, Error>, took: Duration) {
+    let expected = api.handle.limits().slow_apply;
     if took <= expected {
         return;
     }
 
-    gate.metrics.counts.slow_applies.increment();
+    api.metrics.counts.slow_applies.increment();
     let mut content = String::new();
     range(&mut content, request);
     let (response, error) = match reply {
@@ -85,10 +85,10 @@ pub fn log_if_slow_range(gate: &Gate, request: &RangeRequest, reply: &Result<Ran
 /// Writes the "request stats" line of a call: as a warning if the call was slow, and at the level `debug` otherwise.
 #[cold]
 fn log(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Duration) {
-    let (gate, origin, method) = (recorder.request.gate(), recorder.request.origin(), recorder.method);
-    let stages = gate.handle.stages(recorder.request.command.load(Relaxed), recorder.started);
+    let (api, origin, method) = (recorder.request.api(), recorder.request.origin(), recorder.method);
+    let stages = api.handle.stages(recorder.request.command.load(Relaxed), recorder.started);
     let remote = origin.connection.address().unwrap_or("No remote client info.");
-    let description = describe(method, request, gate.txn_levels_max());
+    let description = describe(method, request, api.txn_levels_max());
     let (response_count, response_size, error) = match outcome {
         Outcome::Message(bytes) => {
             (response_count(method, bytes), bytes.len().saturating_sub(FRAME_HEAD_BYTES) as i64, String::new())
@@ -97,7 +97,7 @@ fn log(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Dur
         Outcome::Refused(status) => (0, 0, status.message.to_string()),
     };
 
-    let metrics = &gate.metrics;
+    let metrics = &api.metrics;
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
@@ -105,12 +105,12 @@ fn log(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Dur
     // being applied. `rest` is the remainder of the call's duration, or `None` if one of the three is unknown. It is
     // mostly the time that the result needs to get from the apply loop to the handler.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
-    let lag = gate.handle.commit_index().saturating_sub(gate.handle.reader().applied_index());
+    let lag = api.handle.commit_index().saturating_sub(api.handle.reader().applied_index());
 
     macro_rules! line {
         ($level:ident) => {
             tracing::$level!(
-                "start time" = logging::moment_text(SystemTime::now() - took),
+                "start time" = logging::timestamp_text(SystemTime::now() - took),
                 "time spent" = duration_text(took),
                 remote,
                 api = origin.protocol.name(),
@@ -125,14 +125,14 @@ fn log(recorder: &CallRecorder, request: &Bytes, outcome: Outcome<'_>, took: Dur
                 "time in log" = spent(log),
                 "time to apply" = spent(apply),
                 "time to answer" = spent(rest),
-                "commands waiting" = gate.handle.proposals_pending(),
+                "commands waiting" = api.handle.proposals_pending(),
                 "entries to apply" = lag,
                 "latest wal write and sync" = microseconds(metrics.wal_latest_microseconds.get()),
                 "request stats"
             )
         };
     }
-    if took > gate.handle.limits().slow_request {
+    if took > api.handle.limits().slow_request {
         metrics.counts.slow_requests.increment();
         line!(warn);
     } else {

@@ -5,7 +5,7 @@
 
 use super::authorized::{Principal, V2_USER_PREFIX};
 use super::v2_recorder::V2Recorder;
-use super::{Authorized, Gate, Origin, Request};
+use super::{ApiState, Authorized, Origin, Request};
 use crate::auth::{Identity, RevisionPolicy};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
 use crate::v2_accounts::{AccountReader, now_ns};
@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Method, StatusCode};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use std::sync::Arc;
 
 /// A v2 request that is not authorized yet. It holds a password, so it must never be printed.
@@ -48,7 +48,7 @@ fn parse_basic_auth(header: &[u8]) -> Option<(String, String)> {
 }
 
 impl V2Request {
-    pub fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts) -> Self {
+    pub fn new(api: &Arc<ApiState>, origin: Origin, head: &Parts) -> Self {
         let authorization = match head.headers.get(AUTHORIZATION).filter(|value| !value.is_empty()) {
             None => AuthHeader::Missing,
             Some(value) => match parse_basic_auth(value.as_bytes()) {
@@ -57,7 +57,7 @@ impl V2Request {
             },
         };
         let writes = !matches!(head.method, Method::GET | Method::HEAD);
-        let request = Request::new(gate, origin, &head.headers, false);
+        let request = Request::new(api, origin, &head.headers, false);
         Self { recorder: Box::new(V2Recorder::new(request.clone(), head)), request, authorization, writes }
     }
 
@@ -71,17 +71,17 @@ impl V2Request {
 
     /// Returns the current time on the clock that decides when v2 keys expire, in nanoseconds since 1970.
     pub fn now_ns(&self) -> i64 {
-        now_ns(&self.request.gate.handle)
+        now_ns(&self.request.api.handle)
     }
 
     /// Returns a value that changes whenever permissions for the v2 tree change.
-    pub fn permissions_version(&self) -> (u64, u64) {
-        self.request.gate.handle.reader().v2().rights_mark()
+    pub fn permissions_generation(&self) -> (u64, u64) {
+        self.request.api.handle.reader().v2().permissions_generation()
     }
 
     /// Counts a request for v2 keys in the metrics, as a success or a failure.
     pub fn count_key_request(&self, status: StatusCode) {
-        self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
+        self.request.api.metrics.v2_requests[usize::from(!status.is_success())].increment();
     }
 
     /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If v2 auth is
@@ -138,20 +138,20 @@ impl V2Request {
             return Some(self.as_caller(Principal::Anonymous));
         }
         let call = self.as_caller(Principal::User(Box::pin(self.v3_user()).await?));
-        call.check(Act::AuthChange).is_ok().then_some(call)
+        call.check(AuthAction::AuthChange).is_ok().then_some(call)
     }
 
     fn as_caller(&self, principal: Principal) -> Authorized {
         self.request.note_principal(&principal);
-        Authorized::new(&self.request, principal, self.request.gate.handle.reader().access().auth_mark())
+        Authorized::new(&self.request, principal, self.request.api.handle.reader().access().auth_generation())
     }
 
     fn accounts(&self) -> AccountReader<'_> {
-        AccountReader(&self.request.gate.handle)
+        AccountReader(&self.request.api.handle)
     }
 
     fn has_v3_auth(&self) -> bool {
-        self.request.gate.handle.reader().access().auth_enabled()
+        self.request.api.handle.reader().access().auth_enabled()
     }
 
     fn common_name(&self) -> Option<&str> {
@@ -159,7 +159,7 @@ impl V2Request {
     }
 
     async fn verify(&self, login: &str, hash: Option<&[u8]>, password: &str) -> bool {
-        let passwords = &self.request.gate.authenticator.passwords;
+        let passwords = &self.request.api.authenticator.passwords;
         let is_correct =
             passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true);
         if is_correct {
@@ -193,7 +193,7 @@ impl V2Request {
     /// Authenticates the request as a v3 user, by its password or its certificate. The returned `Identity` also records
     /// which version of the users and roles (the auth revision) was used for this check.
     async fn v3_user(&self) -> Option<Identity> {
-        let view = self.request.gate.handle.reader().access().auth();
+        let view = self.request.api.handle.reader().access().auth();
         let name = match &self.authorization {
             AuthHeader::Malformed => return None,
             AuthHeader::Missing => self.common_name()?,
@@ -226,7 +226,8 @@ impl Authorized {
     pub fn may_keep_watching(&self, key: &[u8], recursive: bool) -> bool {
         let accounts = AccountReader(self.member());
         if !accounts.enabled() {
-            let is_root = || matches!(self.principal, Principal::User(_)) && self.check_user(Act::AuthChange).is_ok();
+            let is_root =
+                || matches!(self.principal, Principal::User(_)) && self.check_user(AuthAction::AuthChange).is_ok();
             return !self.reader().access().auth_enabled() || is_root();
         }
 

@@ -11,19 +11,19 @@ use futures::future::Either;
 use quorate_consensus::api::Refusal;
 use quorate_member::{CallError, WritePermit};
 use quorate_net::fair::{CALL_WORK, Permit, Window};
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::cost::{self, ATTEMPTS_MAX, Cost, WORK_MAX};
 use quorate_store::apply::outcome::{Reply, ReplyBody};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::command::Footprint;
 use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::NeededValues;
-use quorate_store::reader::upkeep::Ceiling;
+use quorate_store::reader::space::Ceiling;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -98,9 +98,9 @@ impl Authorized {
     async fn ensure_readable(&self, needed: NeededValues) -> Result<(), Error> {
         let mut repair = RepairWait::default();
         loop {
-            turns::next(self.connection()).await;
+            scheduler::acquire_slot(self.connection()).await;
             let mut read = needed.read(self.reader(), INLINE_READ_WORK_MAX);
-            turns::made(if read == Ok(false) { INLINE_READ_WORK_MAX } else { CALL_WORK });
+            scheduler::record_work(if read == Ok(false) { INLINE_READ_WORK_MAX } else { CALL_WORK });
             if read == Ok(false) {
                 let (reader, needed) = (self.reader().clone(), needed.clone());
                 read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
@@ -129,9 +129,9 @@ impl Authorized {
     async fn measure(&self, operation: &Arc<Operation>) -> Result<Cost, Error> {
         // While this thread measures the cost, its other connections have to wait. So it measures only in this
         // connection's turn, and only up to `SHORT_WORK_MAX`. A more costly write is measured on a blocking thread.
-        turns::next(self.connection()).await;
+        scheduler::acquire_slot(self.connection()).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
-        turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work));
+        scheduler::record_work(short.map_or(SHORT_WORK_MAX, |cost| cost.work));
 
         let measured = match short {
             Some(cost) => Some(cost),
@@ -148,17 +148,17 @@ impl Authorized {
     /// Estimates the cost of a write, or returns `None` if the estimated work exceeds `work_max`. If the user may not
     /// read a stored value, the estimate assumes the largest possible size for it, so as not to reveal the real size.
     pub fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
-        let largest = self.gate().message_bytes_max() as u64;
+        let largest = self.api().message_bytes_max() as u64;
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
     /// Proposes the operation as soon as it has its permit.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
-        let (member, gate) = (self.member(), self.gate());
+        let (member, api) = (self.member(), self.api());
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
         let work = CALL_WORK + cost::expected_work(&operation, allowance);
-        let window = gate.writes.of(&operation, work);
-        let entered = match (window.try_enter(work), gate.quota.try_reserve(member, bytes)) {
+        let window = api.writes.of(&operation, work);
+        let entered = match (window.try_enter(work), api.quota.try_reserve(member, bytes)) {
             (Some(work), Some(stored)) => {
                 return Either::Left(self.send_with_permit(WritePermit { work, stored }, operation, allowance));
             }
@@ -170,7 +170,7 @@ impl Authorized {
                 Some(permit) => permit,
                 None => self.wait_for_window(window, work).await?,
             };
-            let stored = gate.quota.reserve(member, bytes, || self.ceiling(&operation)).await?;
+            let stored = api.quota.reserve(member, bytes, || self.ceiling(&operation)).await?;
             self.send_with_permit(WritePermit { work, stored }, operation, allowance).await
         }))
     }
@@ -178,7 +178,7 @@ impl Authorized {
     /// Waits for a permit from the window. Fails when the client's deadline is near, or when the member applies nothing for a
     /// whole call timeout.
     async fn wait_for_window(&self, window: &Window, work: u64) -> Result<Permit, CallError> {
-        self.gate().metrics.counts.flood_writes.increment();
+        self.api().metrics.counts.flood_writes.increment();
         let mut entering = pin!(self.request.before_deadline(window.enter(self.connection().number().into(), work)));
         let refusal = loop {
             let applied = self.reader().applied_index();
@@ -212,7 +212,7 @@ impl Authorized {
             author,
         };
 
-        let proposed = member.propose_noted(Some(permit), Some(&self.request.command), command);
+        let proposed = member.propose_for_client(Some(permit), Some(&self.request.command), command);
         proposed.inspect(move |outcome| {
             if let Ok(reply) = outcome {
                 let revision =
@@ -228,6 +228,6 @@ impl Authorized {
 
     fn may_read(&self, key: &[u8]) -> bool {
         let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
-        self.check(Act::Range(&range)).is_ok()
+        self.check(AuthAction::Range(&range)).is_ok()
     }
 }

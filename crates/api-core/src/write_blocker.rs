@@ -3,7 +3,7 @@
 //! Admission and the health checks use this module. `ctl health`, `top` and the dashboard get the same information from the
 //! `errors` of a status response.
 
-use super::Gate;
+use super::ApiState;
 use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -25,13 +25,13 @@ pub enum WriteBlocker {
     NoLeader,
     /// Writes are accepted, but they wait for this member's disk or store.
     Stall,
-    /// One of [`Gate::alarms`]. The store decides which writes it stops.
+    /// One of [`ApiState::alarms`]. The store decides which writes it stops.
     Alarm(AlarmMember),
     /// This member refuses writes that other members may accept.
     Refusal(Status),
 }
 
-impl Gate {
+impl ApiState {
     /// Returns every blocker that is known without trying a write. A hanging disk is detected only after an entry has waited for
     /// it.
     pub fn write_blockers(&self) -> Vec<WriteBlocker> {

@@ -9,7 +9,7 @@ use http::{Method, Request, Response, StatusCode};
 use quorate_api_core::v2_accounts::AccountError;
 use quorate_api_core::v2_accounts::documents::{Malformed, Patterns, Role, User, is_empty};
 use quorate_api_core::{Authorized, V2Request};
-use quorate_net::connection::Sent;
+use quorate_net::connection::DrainingBody;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply;
 
@@ -29,7 +29,7 @@ enum Route<'a> {
 type Handled = Result<(StatusCode, String), AccountError>;
 
 /// Handles a request. `rest` is the part of the path after `/v2/auth/`.
-pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, rest: &str) -> Response<ReplyBody> {
+pub(super) async fn handle(caller: &V2Request, request: Request<DrainingBody>, rest: &str) -> Response<ReplyBody> {
     let (kind, name) = rest.split_once('/').unwrap_or((rest, ""));
     let name = name.strip_suffix('/').unwrap_or(name);
     let route = match (kind, name) {
@@ -62,7 +62,7 @@ pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, rest: &st
         Route::Role(name) => role(call, request, name).await,
     };
     let mut response = outcome.map_or_else(account_error_response, |(status, line)| reply::json(status, line));
-    set_cluster_id(call.gate(), &mut response);
+    set_cluster_id(call.api(), &mut response);
     response
 }
 
@@ -118,7 +118,7 @@ fn roles(call: &Authorized) -> Handled {
     Ok((StatusCode::OK, format!("{{\"roles\":{}}}\n", json::list(roles.iter().map(Role::text)))))
 }
 
-async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, AccountError> {
+async fn body(call: &Authorized, request: Request<DrainingBody>) -> Result<Bytes, AccountError> {
     read_body(call.connection(), request.into_body(), BODY_BYTES_MAX)
         .await
         .map_err(|_| AccountError::BadRequest(NO_JSON))
@@ -126,7 +126,7 @@ async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, Accoun
 
 const NO_JSON: &str = "Invalid JSON in request body.";
 
-async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Handled {
+async fn user(call: &Authorized, request: Request<DrainingBody>, name: &str) -> Handled {
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
@@ -158,7 +158,7 @@ async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Handled 
     Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, user.text(false) + "\n"))
 }
 
-async fn role(call: &Authorized, request: Request<Sent>, name: &str) -> Handled {
+async fn role(call: &Authorized, request: Request<DrainingBody>, name: &str) -> Handled {
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {

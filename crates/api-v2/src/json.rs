@@ -5,8 +5,8 @@ pub(super) use quorate_api_core::v2_accounts::json::{list, object, string};
 use bytes::Bytes;
 use quorate_go_compat::json::Escapes;
 use quorate_go_compat::time_text;
-use quorate_net::load::Opened;
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::memory::ConnectionHandle;
+use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_store::v2::{Event, Fault, Image, KEYS};
 use std::io::Write as _;
 
@@ -101,11 +101,11 @@ fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
 
 /// Encodes an event like [`event`]. For a large event, it first waits until the thread's scheduler picks the connection, because
 /// many watchers may encode the same event.
-pub(super) async fn event_when_scheduled(event: &Event, with_nodes: bool, connection: &Opened) -> Vec<u8> {
+pub(super) async fn event_when_scheduled(event: &Event, with_nodes: bool, connection: &ConnectionHandle) -> Vec<u8> {
     if (estimated_bytes(&event.node) + event.prev_node.as_ref().map_or(0, estimated_bytes)) as u64
         >= LARGE_BYTES / ENCODE_WORK_PER_BYTE
     {
-        turns::next(connection).await;
+        scheduler::acquire_slot(connection).await;
     }
     let text = self::event(event, with_nodes);
     charge_work(&text);
@@ -116,7 +116,7 @@ pub(super) async fn event_when_scheduled(event: &Event, with_nodes: bool, connec
 pub(super) fn charge_work(text: &[u8]) {
     let work = ENCODE_WORK_PER_BYTE * text.len() as u64;
     if work >= LARGE_BYTES {
-        turns::made(work);
+        scheduler::record_work(work);
     }
 }
 

@@ -10,14 +10,14 @@ use http::{Method, Response, StatusCode};
 use quorate_api_core::v2_accounts::now_ns;
 use quorate_api_core::{Admission, Authorized, CallClass, V2Request};
 use quorate_member::CallError;
-use quorate_net::connection::Sent;
+use quorate_net::connection::DrainingBody;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::grpc::room::NO_ROOM;
+use quorate_net::grpc::partial_request::MEMORY_EXHAUSTED;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply;
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::quoratepb::{V2Change, v2_change};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
 use std::num::NonZeroUsize;
@@ -54,7 +54,7 @@ impl KeysRequest {
 }
 
 /// Answers a request; `path` is unescaped and clean.
-pub(super) async fn handle(caller: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Response<ReplyBody> {
+pub(super) async fn handle(caller: &V2Request, head: &Parts, body: DrainingBody, path: &[u8]) -> Response<ReplyBody> {
     if let Some(response) = check_method(&head.method, "HEAD,GET,PUT,POST,DELETE") {
         return response;
     }
@@ -64,13 +64,13 @@ pub(super) async fn handle(caller: &V2Request, head: &Parts, body: Sent, path: &
             error_response(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0)
         }
     };
-    set_cluster_id(caller.request().gate(), &mut response);
+    set_cluster_id(caller.request().api(), &mut response);
     response
 }
 
 async fn execute(caller: &V2Request, parsed: KeysRequest, key: &[u8]) -> Response<ReplyBody> {
-    // Read the version before authorizing, so that a watcher is checked again after any later change of permissions.
-    let permissions_version = caller.permissions_version();
+    // Read the generation before authorizing, so that a watcher is checked again after any later change of permissions.
+    let permissions_generation = caller.permissions_generation();
     let Some(call) = caller.authorize_key(key, parsed.is_recursive()).await else { return unauthorized() };
     if let Some(admission) = admit(&call, &parsed, key) {
         if let Err(status) = admission.await {
@@ -90,7 +90,7 @@ async fn execute(caller: &V2Request, parsed: KeysRequest, key: &[u8]) -> Respons
             handle_read(&call, &path, recursive, sorted, quorum).await
         }
         KeysRequest::Watch(spec) => {
-            match watch::begin(&spec, WatchAuth { call: call.clone(), key: key.into(), permissions_version }) {
+            match watch::begin(&spec, WatchAuth { call: call.clone(), key: key.into(), permissions_generation }) {
                 Ok((index, body)) => success(&call, index, StatusCode::OK, body),
                 Err(fault) => failure(&fault),
             }
@@ -115,13 +115,18 @@ fn admit(call: &Authorized, parsed: &KeysRequest, key: &[u8]) -> Option<Admissio
     // The key may be a directory, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
     let with = |last: &[u8]| [key.strip_suffix(b"/").unwrap_or(key), last].concat();
     let range_end = if parsed.is_recursive() { with(b"0") } else { Vec::new() };
-    call.admit_as(class, Act::Inspect { key: &with(b"/"), range_end: &range_end })
+    call.admit_as(class, AuthAction::Inspect { key: &with(b"/"), range_end: &range_end })
 }
 
-async fn read_request(caller: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<KeysRequest, FormError> {
+async fn read_request(
+    caller: &V2Request,
+    head: &Parts,
+    body: DrainingBody,
+    path: &[u8],
+) -> Result<KeysRequest, FormError> {
     let (request, connection) = (caller.request(), caller.request().connection());
     let invalid_form = |cause: String| (210, "Invalid POST form", cause);
-    let bytes = read_body(connection, body, request.gate().limits().request_bytes_max).await;
+    let bytes = read_body(connection, body, request.api().limits().request_bytes_max).await;
     let bytes = bytes.map_err(|error| match error {
         BodyError::TooLong => invalid_form("http: POST too large".to_owned()),
         BodyError::Refused(status) => invalid_form(status.message.into_owned()),
@@ -131,10 +136,12 @@ async fn read_request(caller: &V2Request, head: &Parts, body: Sent, path: &[u8])
     let query = head.uri.query().unwrap_or("");
     let sent_bytes = bytes.len() + query.len() + 2 * path.len();
     if sent_bytes as u64 >= LARGE_BYTES {
-        turns::next(connection).await;
-        turns::made(PARSE_WORK_PER_BYTE * sent_bytes as u64);
+        scheduler::acquire_slot(connection).await;
+        scheduler::record_work(PARSE_WORK_PER_BYTE * sent_bytes as u64);
     }
-    request.hold_memory(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
+    request.hold_memory(
+        connection.reserve_request(sent_bytes).ok_or_else(|| invalid_form(MEMORY_EXHAUSTED.message.into_owned()))?,
+    );
 
     let content_type = head.headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let form = Form::read(&head.method, content_type.as_deref(), query, &bytes).map_err(invalid_form)?;
@@ -229,7 +236,7 @@ async fn handle_read(
     if quorum && let Err(error) = call.member().read_barrier().await {
         return call_failure(error);
     }
-    turns::next(call.connection()).await;
+    scheduler::acquire_slot(call.connection()).await;
     let (index, found) = call.reader().v2().get(path, recursive, now_ns(call.member()));
     let mut image = match found {
         Ok(image) => image,

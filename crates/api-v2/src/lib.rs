@@ -25,13 +25,13 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::Limited;
-use quorate_api_core::{Authorized, Gate, Origin, V2Request};
+use quorate_api_core::{ApiState, Authorized, Origin, V2Request};
 use quorate_member::CallError;
-use quorate_net::connection::Sent;
+use quorate_net::connection::DrainingBody;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
+use quorate_net::grpc::partial_request::{MEMORY_EXHAUSTED, PartialRequest, TOO_SLOW};
 use quorate_net::grpc::status::Status;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusal};
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::command::Operation;
@@ -50,20 +50,20 @@ pub fn is_v2(path: &str) -> bool {
 }
 
 /// Answers a request whose path is below `/v2`.
-pub fn answer(
-    gate: &Arc<Gate>,
+pub fn handle(
+    api: &Arc<ApiState>,
     origin: Origin,
-    request: Request<Sent>,
+    request: Request<DrainingBody>,
 ) -> impl Future<Output = Response<ReplyBody>> + Send {
     // The future holds the parts only, not the request as well.
     let (head, body) = request.into_parts();
-    let caller = V2Request::new(gate, origin, &head);
+    let caller = V2Request::new(api, origin, &head);
     async move {
         let path = unescape_path(head.uri.path()).map(Bytes::from);
         caller.recorder().note_path(path.clone().unwrap_or_default());
 
         let response = match &path {
-            _ if gate.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
+            _ if api.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
             None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
             Some(path) if is_redirected(path) => redirect(&head, path),
             Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
@@ -82,7 +82,7 @@ pub fn answer(
     }
 }
 
-async fn handle_other_path(caller: &V2Request, request: Request<Sent>, path: &str) -> Response<ReplyBody> {
+async fn handle_other_path(caller: &V2Request, request: Request<DrainingBody>, path: &str) -> Response<ReplyBody> {
     let route = match path {
         "/v2/machines" => None,
         "/v2/stats/self" => Some(stats::Route::Own),
@@ -122,32 +122,42 @@ enum BodyError {
 }
 
 /// Reads a body of at most `bytes_max` bytes. It counts against the connection's memory limit until it is dropped.
-async fn read_body(connection: &Opened, mut body: Sent, bytes_max: usize) -> Result<Bytes, BodyError> {
+async fn read_body(
+    connection: &ConnectionHandle,
+    mut body: DrainingBody,
+    bytes_max: usize,
+) -> Result<Bytes, BodyError> {
     match &mut body {
-        Sent::Whole(bytes) if bytes.len() > bytes_max => Err(BodyError::TooLong),
-        Sent::Whole(bytes) => Ok(std::mem::take(bytes)),
+        DrainingBody::Whole(bytes) if bytes.len() > bytes_max => Err(BodyError::TooLong),
+        DrainingBody::Whole(bytes) => Ok(std::mem::take(bytes)),
         // Most bodies arrive with their headers. Boxing this path keeps their future small.
-        Sent::Arriving { .. } => {
+        DrainingBody::Streaming { .. } => {
             let bytes = Box::pin(read_streamed_body(connection, body, bytes_max)).await?;
-            connection.keep_request(bytes).ok_or(BodyError::Refused(NO_ROOM))
+            connection.track_request(bytes).ok_or(BodyError::Refused(MEMORY_EXHAUSTED))
         }
     }
 }
 
-async fn read_streamed_body(connection: &Opened, body: Sent, bytes_max: usize) -> Result<Bytes, BodyError> {
+async fn read_streamed_body(
+    connection: &ConnectionHandle,
+    body: DrainingBody,
+    bytes_max: usize,
+) -> Result<Bytes, BodyError> {
     let mut body = Limited::new(body, bytes_max);
-    let (mut bytes, mut arriving) = (BytesMut::new(), None::<Arriving>);
+    let (mut bytes, mut arriving) = (BytesMut::new(), None::<PartialRequest>);
     loop {
         let next = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
-            Poll::Pending => arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx)).map(|()| None),
+            Poll::Pending => {
+                arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_deadline(cx)).map(|()| None)
+            }
         });
         let Some(frame) = next.await.ok_or(BodyError::Refused(TOO_SLOW))? else { return Ok(bytes.freeze()) };
         if let Ok(data) = frame.map_err(|_| BodyError::TooLong)?.into_data() {
             bytes.extend_from_slice(&data);
         }
-        if !Arriving::hold_text(&mut arriving, connection, bytes.capacity()) {
-            return Err(BodyError::Refused(NO_ROOM));
+        if !PartialRequest::reserve_text(&mut arriving, connection, bytes.capacity()) {
+            return Err(BodyError::Refused(MEMORY_EXHAUSTED));
         }
     }
 }
@@ -179,8 +189,8 @@ fn unauthorized() -> Response<ReplyBody> {
     error_response(StatusCode::UNAUTHORIZED, INSUFFICIENT_CREDENTIALS)
 }
 
-fn set_cluster_id(gate: &Gate, response: &mut Response<ReplyBody>) {
-    response.headers_mut().insert(CLUSTER_ID, gate.cluster_id_text.clone());
+fn set_cluster_id(api: &ApiState, response: &mut Response<ReplyBody>) {
+    response.headers_mut().insert(CLUSTER_ID, api.cluster_id_text.clone());
 }
 
 #[cfg(test)]
@@ -193,7 +203,7 @@ mod tests {
         fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
             size_of::<F>()
         }
-        let whole = bytes(|gate: &'static Arc<Gate>, origin, request| answer(gate, origin, request));
+        let whole = bytes(|api: &'static Arc<ApiState>, origin, request| handle(api, origin, request));
         assert!(whole <= 1_280, "{whole} bytes");
     }
 }

@@ -10,7 +10,7 @@ use quorate_api_core::{Authorized, V2Request};
 use quorate_api_v3::cluster::{self, MemberChangeError};
 use quorate_api_v3::gateway::scan;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_net::connection::Sent;
+use quorate_net::connection::DrainingBody;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{self, content};
@@ -62,7 +62,7 @@ pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody
 }
 
 /// `/v2/members` and below; `name` is what follows, "" for the list.
-pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
+pub(super) async fn handle(caller: &V2Request, request: Request<DrainingBody>, name: &str) -> Response<ReplyBody> {
     if let Some(response) = check_method(request.method(), "GET,POST,DELETE,PUT") {
         return response;
     }
@@ -75,7 +75,7 @@ pub(super) async fn handle(caller: &V2Request, request: Request<Sent>, name: &st
         _ => remove(call, name).await,
     };
     let mut response = outcome.unwrap_or_else(|(status, text)| error_response(status, &text));
-    set_cluster_id(call.gate(), &mut response);
+    set_cluster_id(call.api(), &mut response);
     response
 }
 
@@ -109,14 +109,14 @@ fn no_such_member(name: &str) -> Refusal {
     (StatusCode::NOT_FOUND, format!("No such member: {name}"))
 }
 
-async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
+async fn add(call: &Authorized, request: Request<DrainingBody>) -> Result<Response<ReplyBody>, Refusal> {
     let urls = peer_urls(call, request).await?;
     let added = cluster::add(call, urls, cluster::InitialRole::Voter).await;
     let (member, _) = added.map_err(|error| refused(0, error))?;
     Ok(json_line(StatusCode::CREATED, &MemberJson::from(member)))
 }
 
-async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+async fn update(call: &Authorized, request: Request<DrainingBody>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
     let id = parse_id(name)?;
     let urls = peer_urls(call, request).await?;
     if call.reader().cluster().is_removed(id) {
@@ -157,7 +157,7 @@ fn refused(id: u64, error: MemberChangeError) -> Refusal {
 }
 
 /// The URLs that a request's body names.
-async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<String>, Refusal> {
+async fn peer_urls(call: &Authorized, request: Request<DrainingBody>) -> Result<Vec<String>, Refusal> {
     let (parts, body) = request.into_parts();
     let bad = |text: String| (StatusCode::BAD_REQUEST, text);
     let given = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");

@@ -34,7 +34,7 @@ pub(super) fn handle(call: &Authorized, method: &Method, route: Route) -> Respon
             let status = call.member().status();
             if status.leader != status.id {
                 let mut response = error_response(StatusCode::FORBIDDEN, "not current leader");
-                set_cluster_id(call.gate(), &mut response);
+                set_cluster_id(call.api(), &mut response);
                 return response;
             }
             leader(call)
@@ -44,9 +44,9 @@ pub(super) fn handle(call: &Authorized, method: &Method, route: Route) -> Respon
 }
 
 fn own(call: &Authorized) -> String {
-    let (identity, status, metrics) = (call.member().identity(), call.member().status(), &call.gate().metrics);
-    metrics.look(status.leader);
-    let view = metrics.own_view.lock();
+    let (identity, status, metrics) = (call.member().identity(), call.member().status(), &call.api().metrics);
+    metrics.sample_self_stats(status.leader);
+    let view = metrics.self_stats.lock();
     let state = if status.leader == status.id { "StateLeader" } else { "StateFollower" };
     let leader = if view.leader == 0 { String::new() } else { format!("{:x}", view.leader) };
     let [sent, received] = view.rates();
@@ -79,7 +79,7 @@ fn leader(call: &Authorized) -> String {
     let followers = call.reader().cluster().members().into_iter().filter(|member| member.id != own);
     for (position, member) in followers.enumerate() {
         let comma = if position > 0 { "," } else { "" };
-        let counters = call.gate().metrics.peer(member.id);
+        let counters = call.api().metrics.peer(member.id);
         let trips = *counters.round_trips.lock();
         // etcd shows this minimum before the first round trip.
         let minimum = if trips.count == 0 { NO_MINIMUM } else { trips.minimum_ms };

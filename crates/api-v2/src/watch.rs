@@ -7,9 +7,9 @@ use super::json;
 use bytes::Bytes;
 use futures::stream;
 use quorate_api_core::{Authorized, Stopping};
-use quorate_net::grpc::body::{BrokenOff, ReplyBody};
-use quorate_net::load::{MemoryPermit, Priority, Resource};
-use quorate_store::v2::{Code, Fault, Taken, WatchSpec, Watcher};
+use quorate_net::grpc::body::{BodyAborted, ReplyBody};
+use quorate_net::memory::{MemoryPermit, Priority, Resource};
+use quorate_store::v2::{Code, Fault, WatchPoll, WatchSpec, Watcher};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -22,8 +22,8 @@ pub(super) struct WatchAuth {
     pub(super) call: Authorized,
     /// The key as the client named it, without the tree's internal prefix.
     pub(super) key: Box<[u8]>,
-    /// The value of [`quorate_store::reader::V2Reader::rights_mark`] at the last permission check.
-    pub(super) permissions_version: (u64, u64),
+    /// The value of [`quorate_store::reader::V2Reader::permissions_generation`] at the last permission check.
+    pub(super) permissions_generation: (u64, u64),
 }
 
 struct WatchState {
@@ -63,30 +63,30 @@ impl WatchState {
     /// Call this after taking an event and before sending it. Then no event is sent that was written after the user lost the
     /// permission.
     fn is_still_authorized(&mut self) -> bool {
-        let permissions_version = self.auth.call.reader().v2().rights_mark();
-        if permissions_version == self.auth.permissions_version {
+        let permissions_generation = self.auth.call.reader().v2().permissions_generation();
+        if permissions_generation == self.auth.permissions_generation {
             return true;
         }
-        self.auth.permissions_version = permissions_version;
+        self.auth.permissions_generation = permissions_generation;
         self.auth.call.may_keep_watching(&self.auth.key, self.recursive)
     }
 
-    async fn next(&mut self) -> Option<Result<Bytes, BrokenOff>> {
+    async fn next(&mut self) -> Option<Result<Bytes, BodyAborted>> {
         loop {
             match self.watcher.take() {
                 // End the watch. The client gets the permission error when it retries.
-                Taken::Event(_) if !self.is_still_authorized() => return None,
-                Taken::Event(event) => {
+                WatchPoll::Event(_) if !self.is_still_authorized() => return None,
+                WatchPoll::Event(event) => {
                     return Some(Ok(json::event_when_scheduled(&event, true, self.auth.call.connection())
                         .await
                         .into()));
                 }
-                Taken::End => return None,
-                Taken::Nothing => {}
+                WatchPoll::End => return None,
+                WatchPoll::Nothing => {}
             }
             tokio::select! {
                 () = self.woken.notified() => {}
-                _ = self.stopping.wait_for(|stopping| *stopping) => return Some(Err(BrokenOff)),
+                _ = self.stopping.wait_for(|stopping| *stopping) => return Some(Err(BodyAborted)),
             }
         }
     }

@@ -19,16 +19,20 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::AuthTokenKeySet;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::auth::{Act, AuthError, AuthView};
+use quorate_store::auth::{AuthAction, AuthError, AuthView};
 use quorate_store::error::Error;
 use tokio::time::timeout;
 
 /// The most attempts at a login, if the user's password keeps changing during it.
 const LOGIN_ATTEMPTS_MAX: usize = 8;
 
-/// Reads users and roles for the act that was authorized.
-fn read<T>(call: &Authorized, act: Act<'_>, read: impl FnOnce(&AuthView) -> Result<T, AuthError>) -> Result<T, Status> {
-    call.reauthorize_read(act, read(&call.reader().access().auth()).map_err(Error::Auth))
+/// Reads users and roles for the action that was authorized.
+fn read<T>(
+    call: &Authorized,
+    action: AuthAction<'_>,
+    read: impl FnOnce(&AuthView) -> Result<T, AuthError>,
+) -> Result<T, Status> {
+    call.reauthorize_read(action, read(&call.reader().access().auth()).map_err(Error::Auth))
 }
 
 fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHeader> {
@@ -37,7 +41,7 @@ fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHead
 
 pub(super) fn status(call: &Authorized, _: AuthStatusRequest) -> Result<Bytes, Status> {
     let query = |view: &AuthView| Ok((view.enabled(), view.revision()));
-    let (enabled, auth_revision) = read(call, Act::Call(Method::AuthStatus), query)?;
+    let (enabled, auth_revision) = read(call, AuthAction::Call(Method::AuthStatus), query)?;
     Ok(framed(&AuthStatusResponse { header: header(call), enabled, auth_revision }))
 }
 
@@ -79,7 +83,7 @@ async fn wait_until_leaderless(call: &Authorized) {
     loop {
         // The sender lives as long as the process.
         let _ = status_changes.wait_for(|status| !has_leader(status)).await;
-        if timeout(call.gate().settings.election_timeout, status_changes.wait_for(has_leader)).await.is_err() {
+        if timeout(call.api().settings.election_timeout, status_changes.wait_for(has_leader)).await.is_err() {
             return;
         }
     }
@@ -187,25 +191,26 @@ pub(super) async fn enable(call: &Authorized, request: AuthEnableRequest) -> Res
 pub(super) fn user_get(call: &Authorized, request: &AuthUserGetRequest) -> Result<Bytes, Status> {
     let query =
         |view: &AuthView| view.user(&request.name).map(|user| user.roles().to_vec()).ok_or(AuthError::UserNotFound);
-    let roles = read(call, Act::UserGet(&request.name), query)?;
+    let roles = read(call, AuthAction::UserGet(&request.name), query)?;
     Ok(framed(&AuthUserGetResponse { header: header(call), roles }))
 }
 
 pub(super) fn user_list(call: &Authorized, _: AuthUserListRequest) -> Result<Bytes, Status> {
     let query = |view: &AuthView| Ok(view.users().map(|(name, _)| name.to_owned()).collect());
-    let users = read(call, Act::Call(Method::UserList), query)?;
+    let users = read(call, AuthAction::Call(Method::UserList), query)?;
     Ok(framed(&AuthUserListResponse { header: header(call), users }))
 }
 
 pub(super) fn role_get(call: &Authorized, request: &AuthRoleGetRequest) -> Result<Bytes, Status> {
-    let query =
-        |view: &AuthView| view.role(&request.role).map(|role| role.shown(&request.role)).ok_or(AuthError::RoleNotFound);
-    let perm = read(call, Act::RoleGet(&request.role), query)?;
+    let query = |view: &AuthView| {
+        view.role(&request.role).map(|role| role.effective_permissions(&request.role)).ok_or(AuthError::RoleNotFound)
+    };
+    let perm = read(call, AuthAction::RoleGet(&request.role), query)?;
     Ok(framed(&AuthRoleGetResponse { header: header(call), perm }))
 }
 
 pub(super) fn role_list(call: &Authorized, _: AuthRoleListRequest) -> Result<Bytes, Status> {
     let query = |view: &AuthView| Ok(view.roles().map(|(name, _)| name.to_owned()).collect());
-    let roles = read(call, Act::Call(Method::RoleList), query)?;
+    let roles = read(call, AuthAction::Call(Method::RoleList), query)?;
     Ok(framed(&AuthRoleListResponse { header: header(call), roles }))
 }

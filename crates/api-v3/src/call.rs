@@ -5,7 +5,7 @@ use super::{kv, lease, watch};
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName};
 use http_body::Body;
-use quorate_api_core::{CallRecorder, Gate, Origin, Reply, Request};
+use quorate_api_core::{ApiState, CallRecorder, Origin, Reply, Request};
 use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION};
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::MessageReader;
@@ -22,7 +22,7 @@ const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// The state of a call after its headers were read.
-pub enum Opened<B> {
+pub enum CallStart<B> {
     /// The outcome is known already: an error, or the reply stream of a Watch or LeaseKeepAlive call. Such a stream
     /// reads the client's further messages by itself.
     Done(Result<Reply, Status>),
@@ -32,21 +32,21 @@ pub enum Opened<B> {
 
 /// Starts a call: checks its headers, and checks that this member serves the method. `body` carries the client's
 /// messages in gRPC frames.
-pub fn open<B>(gate: &Arc<Gate>, origin: Origin, method: Method, metadata: &HeaderMap, body: B) -> Opened<B>
+pub fn open<B>(api: &Arc<ApiState>, origin: Origin, method: Method, metadata: &HeaderMap, body: B) -> CallStart<B>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    let head = read_head(gate, method, metadata);
+    let head = read_head(api, method, metadata);
     let require_leader = head.as_ref().is_ok_and(|head| head.require_leader);
-    let recorder = CallRecorder::start(Request::new(gate, origin, metadata, require_leader), method, metadata);
+    let recorder = CallRecorder::start(Request::new(api, origin, metadata, require_leader), method, metadata);
     let request = recorder.request();
     let head = match head.and_then(|head| request.check_member(method).map(|()| head)) {
         Ok(head) => head,
-        Err(status) => return Opened::Done(recorder.finish(Err(status), None)),
+        Err(status) => return CallStart::Done(recorder.finish(Err(status), None)),
     };
 
     let deadline = head.timeout.map(|timeout| Instant::now() + timeout.min(CALL_TIMEOUT_MAX));
-    let reader = request.origin().messages(body, gate.message_bytes_max(), head.encoding);
+    let reader = request.origin().messages(body, api.message_bytes_max(), head.encoding);
     let stream = match method {
         Method::Watch => watch::watch(request.clone(), reader),
         Method::LeaseKeepAlive => lease::keep_alive(request.clone(), reader),
@@ -54,17 +54,17 @@ where
             if let Some((deadline, timeout)) = deadline.zip(head.timeout) {
                 request.note_deadline(deadline, timeout);
             }
-            return Opened::Call(UnaryCall { recorder, reader, deadline });
+            return CallStart::Call(UnaryCall { recorder, reader, deadline });
         }
     };
-    Opened::Done(recorder.finish(Ok(stream), deadline))
+    CallStart::Done(recorder.finish(Ok(stream), deadline))
 }
 
 /// Counts the client's API version in the metrics, and parses the call's headers.
-fn read_head(gate: &Gate, method: Method, metadata: &HeaderMap) -> Result<CallHead, Status> {
+fn read_head(api: &ApiState, method: Method, metadata: &HeaderMap) -> Result<CallHead, Status> {
     let version = metadata.get(&CLIENT_API_VERSION).map(|value| str::from_utf8(value.as_bytes())).transpose();
     let version = version.map_err(|_| INVALID_CLIENT_API_VERSION)?;
-    gate.metrics.client_versions.count(version, method.kind() != Kind::Unary);
+    api.metrics.client_versions.count(version, method.kind() != Kind::Unary);
 
     let head = CallHead::read(metadata)?;
     if head.timeout.is_some_and(|timeout| timeout < CALL_TIMEOUT_MIN) { Err(DEADLINE_EXCEEDED) } else { Ok(head) }
@@ -72,7 +72,7 @@ fn read_head(gate: &Gate, method: Method, metadata: &HeaderMap) -> Result<CallHe
 
 /// Starts a call and waits for its outcome.
 pub async fn call<B>(
-    gate: &Arc<Gate>,
+    api: &Arc<ApiState>,
     origin: Origin,
     method: Method,
     metadata: &HeaderMap,
@@ -81,9 +81,9 @@ pub async fn call<B>(
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    match open(gate, origin, method, metadata, body) {
-        Opened::Done(outcome) => outcome,
-        Opened::Call(mut call) => {
+    match open(api, origin, method, metadata, body) {
+        CallStart::Done(outcome) => outcome,
+        CallStart::Call(mut call) => {
             let outcome = call.outcome().await;
             call.finish(outcome)
         }

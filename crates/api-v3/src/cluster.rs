@@ -134,7 +134,7 @@ pub async fn add(
     };
     let replaces = if let InitialRole::Replaces(voter) = role { voter } else { 0 };
 
-    if call.gate().settings.strict_reconfig {
+    if call.api().settings.strict_reconfig {
         ReconfigCheck(call).check_intact_member(member.id)?;
         match replaces {
             0 => ReconfigCheck(call).check_add(&member)?,
@@ -142,7 +142,7 @@ pub async fn add(
         }
     }
 
-    let learners_max = call.gate().settings.learners_max;
+    let learners_max = call.api().settings.learners_max;
     let members = propose_change(
         call,
         MemberChange {
@@ -167,7 +167,7 @@ pub(super) async fn member_remove(call: &Authorized, request: MemberRemoveReques
 
 /// Removes a member, and returns the remaining members.
 pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberChangeError> {
-    if call.gate().settings.strict_reconfig {
+    if call.api().settings.strict_reconfig {
         ReconfigCheck(call).check_remove(id)?;
     }
     let removal = propose_change(call, new_change(Action::Remove, Member { id, ..Member::default() }));
@@ -178,7 +178,7 @@ pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberCha
     tokio::select! {
         biased;
         members = removal => members,
-        () = peers.removal.posted(), if id == peers.member_id => {
+        () = peers.removal.confirmed(), if id == peers.member_id => {
             Ok(call.reader().cluster().members().into_iter().filter(|member| member.id != id).collect())
         }
     }
@@ -204,7 +204,7 @@ pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Resul
 pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {
     match promote(call, request.id).await {
         Ok(members) => {
-            call.gate().metrics.counts.learner_promotions.increment();
+            call.api().metrics.counts.learner_promotions.increment();
             Ok(framed(&MemberPromoteResponse { header: header(call), members }))
         }
         Err(error) => {
@@ -216,14 +216,14 @@ pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequ
             }
 
             let status = Status::from(error);
-            call.gate().metrics.refused_promotions.count(&status.message);
+            call.api().metrics.refused_promotions.count(&status.message);
             Err(status)
         }
     }
 }
 
 async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberChangeError> {
-    if call.gate().settings.strict_reconfig {
+    if call.api().settings.strict_reconfig {
         ReconfigCheck(call).check_promote(id)?;
     }
     propose_change(call, new_change(Action::Promote, Member { id, ..Member::default() })).await

@@ -12,7 +12,7 @@ use quorate_net::grpc::request::decode_checked;
 use quorate_net::grpc::status::Status;
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use std::sync::Arc;
 
 /// Decodes, validates and authorizes the only message of a call.
@@ -22,19 +22,19 @@ pub(super) async fn decode_and_authorize<M: RequestMessage>(
     bytes: Bytes,
 ) -> Result<(Authorized, M), Status> {
     let incoming = IncomingRequest { request, method, bytes: bytes.len() };
-    let decoded_bytes = decoded_bytes(method, &bytes, request.gate().txn_levels_max());
+    let decoded_bytes = decoded_bytes(method, &bytes, request.api().txn_levels_max());
     if let Some(decoded_bytes) = decoded_bytes.map_err(|status| adapt_decode_error(method, status))? {
         request.hold_memory(reserve_decoding(&request.origin().connection, decoded_bytes).await?);
     }
     let message: M = decode_checked(bytes).map_err(|status| adapt_decode_error(method, status))?;
 
-    let (act, freshness) = message.validate(&incoming).map_err(|status| adapt_error(method, status))?;
-    request.note_act(act);
-    let call = match request.try_authorize_fast(act, freshness) {
+    let (action, freshness) = message.validate(&incoming).map_err(|status| adapt_error(method, status))?;
+    request.note_action(action);
+    let call = match request.try_authorize_fast(action, freshness) {
         Some(call) => call,
-        None => request.authorize(act, freshness).await.map_err(|status| adapt_error(method, status))?,
+        None => request.authorize(action, freshness).await.map_err(|status| adapt_error(method, status))?,
     };
-    let waiting = match call.admit_owned(act) {
+    let waiting = match call.admit_owned(action) {
         Ok(call) => return Ok((call, message)),
         Err(waiting) => waiting,
     };
@@ -121,7 +121,7 @@ pub(super) async fn handle(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::Resign => handle!(election::resign),
 
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
-            request.authorize(Act::Call(method), Freshness::Applied).await?;
+            request.authorize(AuthAction::Call(method), Freshness::Applied).await?;
             match method {
                 Method::HealthCheck => health::check(bytes).map(Reply::from),
                 Method::HealthList => health::list(bytes).map(Reply::from),

@@ -14,8 +14,8 @@ use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use quorate_store::auth::Act;
-use quorate_store::kv::lock_queue::{Access, Observer, Place, Queue, made_at, put, revision};
+use quorate_store::auth::AuthAction;
+use quorate_store::kv::lock_queue::{Observer, Queue, QueueEntry, StoreAccess, created_at, put, revision};
 
 fn election_error(text: &'static str) -> Status {
     Status::new(Code::Unknown, text)
@@ -29,8 +29,8 @@ pub(super) async fn campaign(call: &Authorized, request: CampaignRequest) -> Res
     let lease = lease_or_grant(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
-    let response = enqueue(call, &queue, &key, Place::take(&key, request.value.clone(), lease)).await?;
-    let (place, existing) = Place::taken(key.clone(), &response);
+    let response = enqueue(call, &queue, &key, QueueEntry::create(&key, request.value.clone(), lease)).await?;
+    let (place, existing) = QueueEntry::from_response(key.clone(), &response);
     let create_revision = place.revision;
     let place = Waiter::new(call, &queue, place);
     if existing.is_some_and(|existing| existing.value != request.value) {
@@ -56,7 +56,7 @@ async fn update_value(
     let response = commit(
         call,
         TxnRequest {
-            compare: vec![made_at(key, create_revision)],
+            compare: vec![created_at(key, create_revision)],
             success: vec![put(key, value, lease)],
             failure: Vec::new(),
         },
@@ -74,7 +74,7 @@ pub(super) async fn proclaim(call: &Authorized, request: ProclaimRequest) -> Res
 
 pub(super) async fn resign(call: &Authorized, request: ResignRequest) -> Result<Bytes, Status> {
     let leader = request.leader.unwrap_or_default();
-    let txn = Place { key: leader.key, revision: leader.rev }.leave();
+    let txn = QueueEntry { key: leader.key, revision: leader.rev }.leave();
     let response = commit(call, txn).await?;
     Ok(framed(&ResignResponse { header: response.header }))
 }
@@ -93,7 +93,7 @@ pub(super) fn observe(call: &Authorized, request: LeaderRequest) -> Reply {
     let stream = futures::stream::try_unfold((observer, request.name), |(mut observer, name)| async move {
         let (header, kv) = observer.next().await?;
         // End the stream if the user has lost the read permission.
-        observer.store().0.check(Act::Observe(&name))?;
+        observer.store().0.check(AuthAction::Observe(&name))?;
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
         Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, (observer, name))))
     });

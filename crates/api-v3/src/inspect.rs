@@ -6,7 +6,7 @@ use quorate_api_core::RepairWait;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::{BrowseRequest, BrowseResponse, HistoryRequest, UsageRequest, UsageResponse};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 
 /// The longest text that a search looks for.
@@ -21,10 +21,10 @@ pub(super) async fn history(call: &Authorized, request: HistoryRequest) -> Resul
             read => break read,
         }
     };
-    let mut response = call.reauthorize_read(Act::Inspect { key: &request.key, range_end: b"" }, read)?;
+    let mut response = call.reauthorize_read(AuthAction::Inspect { key: &request.key, range_end: b"" }, read)?;
 
     // The right to read a key does not include the addresses of other clients.
-    if call.check(Act::AuthChange).is_err() {
+    if call.check(AuthAction::AuthChange).is_err() {
         response.versions.iter_mut().for_each(|version| version.address.clear());
     }
     call.request().note_keys_touched(response.versions.len() as u64);
@@ -40,13 +40,13 @@ pub(super) async fn browse(call: &Authorized, request: BrowseRequest) -> Result<
     let (reader, browse) = (call.reader().clone(), request.clone());
     let read = call.read_on_blocking_thread(false, move || reader.browse(&browse)).await;
     let response =
-        call.reauthorize_read(Act::Inspect { key: &request.key, range_end: &request.range_end }, Ok(read))?;
+        call.reauthorize_read(AuthAction::Inspect { key: &request.key, range_end: &request.range_end }, Ok(read))?;
     call.request().note_keys_touched(response.entries.len() as u64);
-    Ok(framed(&BrowseResponse { header: Some(call.gate().newest_header()), ..response }))
+    Ok(framed(&BrowseResponse { header: Some(call.api().newest_header()), ..response }))
 }
 
 pub(super) async fn usage(call: &Authorized, request: UsageRequest) -> Result<Bytes, Status> {
     let reader = call.reader().clone();
     let response = call.read_on_blocking_thread(false, move || reader.usage(&request.prefix)).await;
-    Ok(framed(&UsageResponse { header: Some(call.gate().newest_header()), ..response }))
+    Ok(framed(&UsageResponse { header: Some(call.api().newest_header()), ..response }))
 }

@@ -1,8 +1,8 @@
 //! The handlers of the KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
 //!
-//! Many connections share one thread, and a fair scheduler (`turns`) divides its time among them. Before
-//! expensive work, a handler waits until the scheduler picks its connection (`turns::next`). Afterwards it tells the
-//! scheduler how much work it did (`turns::made`).
+//! Many connections share one thread, and a fair scheduler (`scheduler`) divides its time among them. Before
+//! expensive work, a handler waits until the scheduler picks its connection (`scheduler::acquire_slot`). Afterwards it tells the
+//! scheduler how much work it did (`scheduler::record_work`).
 
 use crate::checks::is_read_only_txn;
 use crate::header::header_only;
@@ -11,20 +11,20 @@ use bytes::Bytes;
 use quorate_api_core::RepairWait;
 use quorate_api_core::{Authorized, Reply, log_if_slow_range};
 use quorate_member::CallError;
-use quorate_net::beat;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::scheduler::{self, LARGE_BYTES};
+use quorate_net::ticker;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::cost::needs_allowance;
 use quorate_store::apply::outcome::{Reply as Applied, ReplyBody};
-use quorate_store::apply::reply::TxnAnswer;
-use quorate_store::auth::Act;
+use quorate_store::apply::reply::TxnReply;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
-use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
+use quorate_store::reader::{LongRange, RangeReply, RangeStart, ReadOnlyTxn, StoreReader, TxnProgress};
 use std::time::Duration;
 use std::time::Instant;
 
@@ -46,7 +46,7 @@ pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<R
 }
 
 async fn try_range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
-    let reply = call.reauthorize_read(Act::Range(request), read(call, request).await)?;
+    let reply = call.reauthorize_read(AuthAction::Range(request), read(call, request).await)?;
     range_reply(&call.header_of_read(reply.revision), reply, call.connection())
 }
 
@@ -67,13 +67,13 @@ async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Resul
 }
 
 pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Result<Reply, Status> {
-    let reply = call.reauthorize_read(Act::Range(&request), read(call, &request).await)?;
+    let reply = call.reauthorize_read(AuthAction::Range(&request), read(call, &request).await)?;
     Ok(range_stream_reply(call.header_of_read(reply.revision), reply, call.connection()))
 }
 
 /// Reads a key or a range of keys.
 ///
-/// If the reply may be large, this function also waits until the thread's scheduler (`turns::next`) lets this
+/// If the reply may be large, this function also waits until the thread's scheduler (`scheduler::acquire_slot`) lets this
 /// connection do expensive work. The caller may therefore encode the reply at once.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
@@ -83,43 +83,43 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
     // A future stores every value that lives across an `await`. So the rare case gets a boxed future of its own, which
     // keeps the future of every other call small.
     let rest = match call.reader().begin_range(request)? {
-        Ranged::Done(reply) if reply.items.encoded_bytes() < LARGE_BYTES => return Ok(reply),
+        RangeStart::Done(reply) if reply.items.encoded_bytes() < LARGE_BYTES => return Ok(reply),
         ranged => Box::pin(finish_large_key(call, ranged)),
     };
     rest.await
 }
 
 /// Finishes the read of one key that has a large value.
-async fn finish_large_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Error> {
+async fn finish_large_key(call: &Authorized, ranged: RangeStart) -> Result<RangeReply, Error> {
     let reply = match ranged {
-        Ranged::Done(reply) => reply,
-        Ranged::Long(long) => read_long(call, long).await?.ok_or(Error::Compacted)?,
+        RangeStart::Done(reply) => reply,
+        RangeStart::Long(long) => read_long(call, long).await?.ok_or(Error::Compacted)?,
     };
 
     // Encoding a large value takes long, so wait until the thread's scheduler picks this connection.
-    turns::next(call.connection()).await;
-    turns::made(reply.items.encoded_bytes());
+    scheduler::acquire_slot(call.connection()).await;
+    scheduler::record_work(reply.items.encoded_bytes());
     Ok(reply)
 }
 
 /// Reads a range of keys. A long scan runs on another thread, so that it does not block this thread's connections.
 async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
-    turns::next(call.connection()).await;
+    scheduler::acquire_slot(call.connection()).await;
     let started = Instant::now();
     let reply = match call.reader().begin_range(request) {
-        Ok(Ranged::Done(reply)) => {
-            turns::made(reply.items.encoded_bytes().max(reply.work));
+        Ok(RangeStart::Done(reply)) => {
+            scheduler::record_work(reply.items.encoded_bytes().max(reply.work));
             Ok(reply)
         }
-        Ok(Ranged::Long(long)) => {
-            turns::made(SHORT_WORK_MAX);
+        Ok(RangeStart::Long(long)) => {
+            scheduler::record_work(SHORT_WORK_MAX);
             read_long(call, long).await.and_then(|reply| reply.ok_or(Error::Compacted))
         }
         Err(error) => Err(error),
     };
 
     reply.iter().for_each(|reply| call.request().note_range(reply));
-    log_if_slow_range(call.gate(), request, &reply, started.elapsed());
+    log_if_slow_range(call.api(), request, &reply, started.elapsed());
     reply
 }
 
@@ -161,7 +161,7 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
             }
             repair.wait().await;
         };
-        call.reauthorize_read(Act::Txn(&request), read)?.expect("it was begun")
+        call.reauthorize_read(AuthAction::Txn(&request), read)?.expect("it was begun")
     } else {
         // A client's lock recipe takes the lock without a put if its key already exists. A recovery may have restored that key,
         // so refuse the transaction if its lease is frozen.
@@ -199,7 +199,7 @@ fn any_lease(txn: &TxnRequest, predicate: &dyn Fn(i64) -> bool) -> bool {
 ///
 /// Returns `None` if the caller must propose the transaction. A failed read of the store also gives `None`: the client
 /// sent a write, so it should not get a read error.
-async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
+async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnReply>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
     // Do not try to serve an expensive transaction as a read, because that work is wasted if the transaction turns out
     // to write. The cost depends on the stored data, which may grow while this call waits for the read barrier. So
@@ -209,11 +209,11 @@ async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Opt
             return true;
         }
         let cost = call.cost(operation, TXN_AS_READ_WORK_MAX);
-        turns::made(cost.map_or(TXN_AS_READ_WORK_MAX, |cost| cost.work));
+        scheduler::record_work(cost.map_or(TXN_AS_READ_WORK_MAX, |cost| cost.work));
         cost.is_some()
     };
     if needs_allowance(operation) {
-        turns::next(call.connection()).await;
+        scheduler::acquire_slot(call.connection()).await;
     }
     if !is_cheap() || !call.reader().txn_only_reads(request) {
         return Ok(None);
@@ -229,7 +229,7 @@ async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Opt
     let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
     // Authorize the transaction again. If either branch has a put with a lease, the user needs write permission for all
     // keys of that lease. Other clients may have attached more keys to the lease since the first check.
-    Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
+    Ok(read.ok().flatten().filter(|_| call.check(AuthAction::Txn(request)).is_ok()))
 }
 
 /// Runs a transaction as a read, in steps, and lets other connections run between the steps. Starts again if compaction
@@ -238,46 +238,46 @@ async fn try_txn_as_read(call: &Authorized, operation: &Operation) -> Result<Opt
 /// `begin` starts an attempt at the current revision. If `begin` returns `None`, so does this function.
 async fn read_txn<'a>(
     call: &Authorized,
-    begin: impl Fn(&StoreReader) -> Option<TxnReading<'a>> + Send + Sync,
-) -> Result<Option<TxnAnswer>, Error> {
+    begin: impl Fn(&StoreReader) -> Option<ReadOnlyTxn<'a>> + Send + Sync,
+) -> Result<Option<TxnReply>, Error> {
     let (reader, connection) = (call.reader(), call.connection());
     for _ in 0..READ_ATTEMPTS_MAX {
-        turns::next(connection).await;
+        scheduler::acquire_slot(connection).await;
         let Some(mut reading) = begin(reader) else { return Ok(None) };
         loop {
             let turn = reading.turn(reader)?;
             let work = reading.take_work();
-            turns::made(work);
+            scheduler::record_work(work);
             call.request().note_txn_work(work);
             if reading.held_bytes() > HELD_BYTES_MAX {
                 return Err(Error::AnswerTooLarge);
             }
 
-            let _held = connection.waits(reading.held_bytes());
+            let _held = connection.charge_response(reading.held_bytes());
             match turn {
-                Turn::Done(result) => return Ok(Some(result)),
-                Turn::Overtaken => break,
-                Turn::Needs(long) => match read_long(call, long).await? {
+                TxnProgress::Done(result) => return Ok(Some(result)),
+                TxnProgress::Compacted => break,
+                TxnProgress::NeedsRange(long) => match read_long(call, long).await? {
                     Some(reply) => {
                         call.request().note_txn_work(reply.work);
                         reading.found(reply);
                     }
                     None => break,
                 },
-                Turn::GoesOn => {}
+                TxnProgress::Pending => {}
             }
-            turns::next_piece(connection, true).await;
+            scheduler::acquire_chunk_slot(connection, true).await;
         }
     }
     Err(Error::Compacted)
 }
 
 /// Proposes a valid transaction, and returns its result once it is applied.
-pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnAnswer, Status> {
+pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnReply, Status> {
     // Wait while locks are paused, because clients' lock recipes expect to wait but give up on an error. If the pause begins
     // after this check, the store refuses the transaction.
     while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().leases().are_locks_paused())) {
-        beat::next(PAUSE_POLL_INTERVAL).await;
+        ticker::tick(PAUSE_POLL_INTERVAL).await;
     }
 
     match call.propose(txn).await?.body {

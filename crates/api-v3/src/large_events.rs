@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use quorate_api_core::{RepairWait, Request};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::status::Status;
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::quoratepb::Counts;
-use quorate_store::watch::{Holding, LargeEvents};
+use quorate_store::watch::{LargeEvents, MemoryUse};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -29,19 +29,19 @@ pub(super) fn responses(request: Arc<Request>, mut batches: VecDeque<Batch>) -> 
         let (mut holdings, mut bytes) = (Vec::new(), 0);
         for Batch { events, .. } in &mut batches {
             while !events.is_measured() {
-                turns::next(&connection).await;
-                turns::made(events.measure());
+                scheduler::acquire_slot(&connection).await;
+                scheduler::record_work(events.measure());
             }
-            let holding = events.holding();
+            let holding = events.memory_use();
             bytes += holding.bytes();
             holdings.push(holding);
         }
 
         // A client that has stalled may be the last one to hold the events, so it is charged anew.
-        let held = Mutex::new(connection.waits(bytes));
+        let held = Mutex::new(connection.charge_response(bytes));
         let pins_deleted_files = move || {
             *held.lock() = None;
-            *held.lock() = connection.waits(holdings.iter().map(Holding::bytes).sum());
+            *held.lock() = connection.charge_response(holdings.iter().map(MemoryUse::bytes).sum());
             holdings.iter().any(|holding| holding.files.pins_deleted_files())
         };
         let chunks = stream::try_unfold(Sending { request, batches, missing_bytes: 0 }, Sending::next_chunk);
@@ -59,7 +59,7 @@ struct Sending {
 
 impl Sending {
     async fn next_chunk(mut self) -> Result<Option<(Chunk, Self)>, Status> {
-        turns::next(self.request.connection()).await;
+        scheduler::acquire_slot(self.request.connection()).await;
         let mut out = Vec::new();
         if self.missing_bytes == 0 && !self.begin_message(&mut out)? {
             return Ok(None);
@@ -71,7 +71,7 @@ impl Sending {
             let before = out.len();
             match events.put_next(&mut out) {
                 Err(_) if repair.should_retry(events.awaits_repair()) => repair.wait().await,
-                work => turns::made(work?),
+                work => scheduler::record_work(work?),
             }
             self.missing_bytes -= out.len() - before;
         }
@@ -83,11 +83,11 @@ impl Sending {
 
     /// Appends all of the next message but its events. Returns false if there is none.
     fn begin_message(&mut self, out: &mut Vec<u8>) -> Result<bool, Status> {
-        let gate = self.request.gate();
+        let api = self.request.api();
         while let Some(Batch { events, takes_fragments }) = self.batches.front() {
-            let header = gate.header(events.revision);
+            let header = api.header(events.revision);
             let fields = Fields { fragment: true, ..Fields::new(&header, events.watch_id) };
-            let bytes_max = if *takes_fragments { gate.message_bytes_max() - fields.bytes() } else { usize::MAX };
+            let bytes_max = if *takes_fragments { api.message_bytes_max() - fields.bytes() } else { usize::MAX };
             let Some(portion) = events.next_portion(bytes_max) else {
                 self.batches.pop_front();
                 continue;
@@ -96,7 +96,7 @@ impl Sending {
             let fields = Fields { fragment: portion.is_fragment, ..fields };
             begin_response(out, &fields, check_reply_size((fields.bytes() + portion.bytes) as u64)?);
             self.missing_bytes = portion.bytes;
-            gate.metrics.counts.events_sent.add(portion.events as u64);
+            api.metrics.counts.events_sent.add(portion.events as u64);
             self.request.count(&Counts { work: portion.events as u64, ..Counts::default() });
             return Ok(true);
         }

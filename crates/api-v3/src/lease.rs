@@ -13,7 +13,7 @@ use quorate_member::Urgency;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::{MessageReader, framed};
 use quorate_net::grpc::status::Status;
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -24,7 +24,7 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::PAUSE_LEASE;
@@ -43,7 +43,7 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// CPU cost of listing one key or lease, as reported to the thread's scheduler (`turns::made`). The unit is the time to
+/// CPU cost of listing one key or lease, as reported to the thread's scheduler (`scheduler::record_work`). The unit is the time to
 /// encode one byte of a reply.
 const LISTING_WORK: usize = 256;
 
@@ -82,7 +82,7 @@ pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Re
     // Any user may revoke a lease without keys. But revoking this one ends the pause of all locks, so it needs the role root, as
     // a compaction does.
     if request.id == PAUSE_LEASE && call.reader().leases().are_locks_paused() {
-        call.check(Act::Compact)?;
+        call.check(AuthAction::Compact)?;
     }
 
     let keys = call.reader().leases().key_count(request.id);
@@ -98,7 +98,8 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let abort_signal = AbortSignal::new(&request);
-    let renewals = Renewals { request, reader, in_flight: FuturesOrdered::new(), urgency: Urgency::Awaited, end: None };
+    let renewals =
+        Renewals { request, reader, in_flight: FuturesOrdered::new(), urgency: Urgency::Immediate, end: None };
     abort_signal.wrap(Box::pin(renewals))
 }
 
@@ -124,11 +125,10 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
     /// Reads the client's requests and starts their renewals, up to the limits of this stream and of the member.
     fn read_requests(&mut self, cx: &mut Context<'_>) {
         while self.end.is_none() && self.in_flight.len() < RENEWALS_MAX {
-            let gate = self.request.gate();
-            // The semaphore `gate.renewals` limits the renewals in flight on all streams together. A stream with no
+            let api = self.request.api();
+            // The semaphore `api.renewals` limits the renewals in flight on all streams together. A stream with no
             // renewal in flight needs no permit, so it makes progress even if other streams hold all permits.
-            let Ok(permit) =
-                (!self.in_flight.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
+            let Ok(permit) = (!self.in_flight.is_empty()).then(|| api.renewals.clone().try_acquire_owned()).transpose()
             else {
                 return;
             };
@@ -147,7 +147,7 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
                     }));
                 }
                 Some(Err(status)) => {
-                    gate.metrics.stream_failed(StreamFailure::LeaseReceive);
+                    api.metrics.stream_failed(StreamFailure::LeaseReceive);
                     self.end = Some(Err(status));
                 }
                 None => self.end = Some(Ok(())),
@@ -193,8 +193,8 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 /// Decodes and authorizes one keep-alive request, renews its lease, and returns the framed response.
 async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
     let LeaseKeepAliveRequest { id } = decode_streamed(Method::LeaseKeepAlive, bytes)?;
-    let call = request.authorize(Act::LeaseRenew(id), Freshness::Provisional).await?;
-    if let Some(admission) = call.admit(Act::LeaseRenew(id)) {
+    let call = request.authorize(AuthAction::LeaseRenew(id), Freshness::Provisional).await?;
+    if let Some(admission) = call.admit(AuthAction::LeaseRenew(id)) {
         admission.await?;
     }
     let handle = call.member();
@@ -208,8 +208,8 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
         renew_in_log(&call, id).await?
     };
     if ttl_s.is_some() {
-        call.gate().metrics.counts.leases_renewed.increment();
-        call.gate().activity.note_lease(call.connection(), id);
+        call.api().metrics.counts.leases_renewed.increment();
+        call.api().activity.note_lease(call.connection(), id);
     }
 
     let header = Some(call.header(handle.reader().revision()));
@@ -234,7 +234,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
     let remaining_ms =
         call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.leases().is_frozen(id));
     if request.keys {
-        turns::next(call.connection()).await;
+        scheduler::acquire_slot(call.connection()).await;
     }
 
     let header = Some(call.header(reader.revision()));
@@ -251,19 +251,19 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
     // request was authorized.
     response.keys = reader.leases().keys(id);
     for key in &response.keys {
-        call.check(Act::Range(&RangeRequest { key: key.clone(), ..RangeRequest::default() }))?;
+        call.check(AuthAction::Range(&RangeRequest { key: key.clone(), ..RangeRequest::default() }))?;
     }
 
     let bytes = response.encoded_len();
-    turns::made((bytes + LISTING_WORK * response.keys.len()) as u64);
+    scheduler::record_work((bytes + LISTING_WORK * response.keys.len()) as u64);
     if bytes > KEYS_BYTES_MAX { Err(Error::AnswerTooLarge.into()) } else { Ok(framed(&response)) }
 }
 
 pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<Bytes, Status> {
-    turns::next(call.connection()).await;
+    scheduler::acquire_slot(call.connection()).await;
     let (revision, mut leases) =
-        call.reauthorize_read(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
-    turns::made((LISTING_WORK * leases.len()) as u64);
+        call.reauthorize_read(AuthAction::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
+    scheduler::record_work((LISTING_WORK * leases.len()) as u64);
 
     // etcd sorts leases by their expiry time. Here only the leader knows the exact expiry times, and any member may
     // serve this call. So sort by the granted TTL instead.

@@ -36,5 +36,5 @@ mod validate;
 mod watch;
 mod watch_response;
 
-pub use call::{Opened, UnaryCall, call, open};
+pub use call::{CallStart, UnaryCall, call, open};
 pub use promotion::promotion;

@@ -11,20 +11,20 @@ use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::kv::lock_queue::{Place, Queue, found, range, revision};
+use quorate_store::kv::lock_queue::{Queue, QueueEntry, found, range, revision};
 
 pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
     let lease = lease_or_grant(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
-    let mut txn = Place::take(&key, Bytes::new(), lease);
+    let mut txn = QueueEntry::create(&key, Bytes::new(), lease);
     // Read the oldest key in the same transaction, so that an uncontended lock needs no further read.
     for operations in [&mut txn.success, &mut txn.failure] {
         operations.push(range(queue.oldest()));
     }
 
     let response = enqueue(call, &queue, &key, txn).await?;
-    let (place, _) = Place::taken(key.clone(), &response);
+    let (place, _) = QueueEntry::from_response(key.clone(), &response);
     let granted = |revision: i64| framed(&LockResponse { header: Some(call.header(revision)), key });
     if found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {
         return Ok(granted(revision(response.header.as_ref())));

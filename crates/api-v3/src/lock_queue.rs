@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_api_core::Authorized;
 use quorate_net::grpc::failure::STOPPED;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
@@ -19,10 +19,10 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::auth::{Act, cluster_caller};
-use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue, get, revision};
+use quorate_store::auth::{AuthAction, cluster_caller};
+use quorate_store::kv::lock_queue::{EventStream, Queue, QueueEntry, StoreAccess, get, revision};
 use quorate_store::kv::range::KeyRange;
-use quorate_store::reader::{Ranged, StoreReader};
+use quorate_store::reader::{RangeStart, StoreReader};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use scopeguard::ScopeGuard;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) async fn lease_or_grant(call: &Authorized, lease: i64) -> Result<i64,
 
 /// Proposes a transaction that the lock or election service has built, and returns its response.
 pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<TxnResponse, Status> {
-    check_size(&request, request.encoded_len(), call.gate().limits().request_bytes_max)?;
+    check_size(&request, request.encoded_len(), call.api().limits().request_bytes_max)?;
     let mut response = write_txn(call, Operation::Txn(request)).await?.into_response()?;
     response.header = response.header.map(|header| call.header(header.revision));
 
@@ -59,24 +59,24 @@ pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<Txn
 /// Charges the connection for a key-value pair that a waiting call holds. Another client may have made the value large.
 fn charge_memory(call: &Authorized, kv: &mut KeyValue) {
     let connection = call.connection();
-    turns::made((kv.key.len() + kv.value.len()) as u64);
+    scheduler::record_work((kv.key.len() + kv.value.len()) as u64);
     // The copies let the key outlive the record that holds both.
-    kv.key = connection.keep_answer(Bytes::copy_from_slice(&kv.key));
-    kv.value = connection.keep_answer(Bytes::copy_from_slice(&kv.value));
+    kv.key = connection.track_response(Bytes::copy_from_slice(&kv.key));
+    kv.value = connection.track_response(Bytes::copy_from_slice(&kv.value));
 }
 
 /// Reads this member's store with the permissions of a call.
 pub(super) struct LocalStore(pub(super) Authorized);
 
-impl Access for LocalStore {
+impl StoreAccess for LocalStore {
     type Error = Status;
-    type Changes = KeyEvents;
+    type EventStream = KeyEvents;
 
     async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Status> {
         let Self(call) = self;
         call.member().read_barrier().await?;
-        call.check(Act::Range(&request))?;
-        let reply = call.reauthorize_read(Act::Range(&request), kv::read(call, &request).await)?;
+        call.check(AuthAction::Range(&request))?;
+        let reply = call.reauthorize_read(AuthAction::Range(&request), kv::read(call, &request).await)?;
 
         let header = Some(call.header(reply.revision));
         let mut kvs = reply.items.decode()?;
@@ -84,7 +84,7 @@ impl Access for LocalStore {
         Ok(RangeResponse { header, kvs, ..Default::default() })
     }
 
-    fn follow(&mut self, request: WatchCreateRequest) -> KeyEvents {
+    fn watch_keys(&mut self, request: WatchCreateRequest) -> KeyEvents {
         let woken = Arc::new(Notify::new());
         let wake = woken.clone();
         let limits = StreamLimits { queue_bytes_max: WATCH_BYTES, watchers_max: 1 };
@@ -111,12 +111,12 @@ pub(crate) struct KeyEvents {
     woken: Arc<Notify>,
 }
 
-impl Changes for KeyEvents {
+impl EventStream for KeyEvents {
     type Error = Status;
 
     async fn next(&mut self) -> Result<Option<(ResponseHeader, Vec<Event>)>, Status> {
         loop {
-            turns::next(self.call.connection()).await;
+            scheduler::acquire_slot(self.call.connection()).await;
             let mut reached = 0;
             let mut decoded = Vec::new();
             for delivery in self.stream.next(WATCH_BYTES) {
@@ -131,7 +131,7 @@ impl Changes for KeyEvents {
                         }
                     }
                     Delivery::Progress { .. } | Delivery::WatcherProgress { .. } => {}
-                    Delivery::Compacted { .. } | Delivery::Broken { .. } => return Ok(None),
+                    Delivery::Compacted { .. } | Delivery::Unreadable { .. } => return Ok(None),
                 }
             }
             if !decoded.is_empty() {
@@ -146,12 +146,12 @@ impl Changes for KeyEvents {
 pub(super) struct Waiter<'a> {
     call: &'a Authorized,
     queue: &'a Queue,
-    place: Place,
+    place: QueueEntry,
     is_settled: bool,
 }
 
 impl<'a> Waiter<'a> {
-    pub(super) fn new(call: &'a Authorized, queue: &'a Queue, place: Place) -> Self {
+    pub(super) fn new(call: &'a Authorized, queue: &'a Queue, place: QueueEntry) -> Self {
         Self { call, queue, place, is_settled: false }
     }
 
@@ -201,26 +201,26 @@ pub(super) async fn enqueue(
 }
 
 /// Returns the queue entry of `key`, if this member's store shows that the key was created after the revision `since`.
-fn entry_created_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<Place> {
-    let Ranged::Done(reply) = reader.begin_range(&RangeRequest { keys_only: true, ..get(key) }).ok()? else {
+fn entry_created_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<QueueEntry> {
+    let RangeStart::Done(reply) = reader.begin_range(&RangeRequest { keys_only: true, ..get(key) }).ok()? else {
         return None;
     };
     let revision = reply.items.decode().ok()?.first()?.create_revision;
-    (revision > since).then(|| Place { key: key.clone(), revision })
+    (revision > since).then(|| QueueEntry { key: key.clone(), revision })
 }
 
 /// Removes the key of a call that has ended, unless that key holds the lock. If this fails, the key remains until its lease ends.
-fn dequeue(call: &Authorized, queue: &Queue, place: &Place) -> impl Future<Output = ()> + use<> {
+fn dequeue(call: &Authorized, queue: &Queue, place: &QueueEntry) -> impl Future<Output = ()> + use<> {
     let member = call.member().clone();
     let (operation, author) = (Some(Operation::Txn(place.abandon(queue))), call.request().author());
     // The server is the caller, because the client may have lost its permission for the key while it waited.
     let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
     async move {
-        let _ = member.propose_noted(None, None, command).await;
+        let _ = member.propose_for_client(None, None, command).await;
     }
 }
 
-fn dequeue_in_background(call: &Authorized, queue: &Queue, place: &Place) {
+fn dequeue_in_background(call: &Authorized, queue: &Queue, place: &QueueEntry) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(dequeue(call, queue, place));
     }

@@ -19,10 +19,10 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::meta::quota::SHORTAGE;
-use quorate_store::meta::times::Unknown;
+use quorate_store::meta::quota::QUOTA_ALARM;
+use quorate_store::meta::times::UnknownTime;
 use quorate_store::mvcc::compaction_hashes::HashKv;
-use quorate_store::reader::upkeep::shown;
+use quorate_store::reader::space::client_alarms;
 use quorate_telemetry::metrics::Histogram;
 use std::time::{Duration, Instant};
 
@@ -62,15 +62,15 @@ pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<By
         AlarmAction::Activate | AlarmAction::Deactivate => {
             let mut applied = call.propose(Operation::Alarm(request)).await?;
             // Clients see both etcd's NOSPACE and Quorate's own quota alarm as NOSPACE, so deactivate both.
-            let quota_alarm = AlarmRequest { alarm: SHORTAGE, ..request };
-            if action == AlarmAction::Deactivate && kind == AlarmType::Nospace && reader.space().is_short() {
+            let quota_alarm = AlarmRequest { alarm: QUOTA_ALARM, ..request };
+            if action == AlarmAction::Deactivate && kind == AlarmType::Nospace && reader.space().has_quota_alarm() {
                 let further = call.propose(Operation::Alarm(quota_alarm)).await?;
                 if let (ReplyBody::Alarms(alarms), ReplyBody::Alarms(more)) = (&mut applied.body, further.body) {
                     alarms.extend(more);
                 }
             }
             match applied.body {
-                ReplyBody::Alarms(alarms) => Ok(response(applied.revision, shown(alarms))),
+                ReplyBody::Alarms(alarms) => Ok(response(applied.revision, client_alarms(alarms))),
                 body => Err(unexpected_reply(&body)),
             }
         }
@@ -92,8 +92,10 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         let mut answer = RevisionAnswer::default();
         match reader.times().revision_at(unix_s) {
             Ok(revision) => answer.revision = revision,
-            Err(Unknown::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
-            Err(Unknown::Between(earlier, later)) => (answer.earlier_unix_s, answer.later_unix_s) = (earlier, later),
+            Err(UnknownTime::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
+            Err(UnknownTime::Between(earlier, later)) => {
+                (answer.earlier_unix_s, answer.later_unix_s) = (earlier, later)
+            }
         }
         return Ok(framed(&answer));
     }
@@ -123,7 +125,7 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         WriteBlocker::Alarm(alarm) => alarm_text(&alarm),
         WriteBlocker::Refusal(status) => status.message.into_owned(),
     };
-    let errors = call.gate().write_blockers().into_iter().map(text).collect();
+    let errors = call.api().write_blockers().into_iter().map(text).collect();
     Ok(framed(&StatusResponse {
         header: Some(call.header(stats.revision)),
         version: version::reported().to_owned(),
@@ -136,7 +138,7 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         db_size_in_use: shown_size(stats.live_bytes) as i64,
         is_learner: node.is_learner,
         storage_version: version::storage(&reader.cluster().version()).to_owned(),
-        db_size_quota: call.member().limits().quota.shown(),
+        db_size_quota: call.member().limits().quota.reported_bytes(),
         downgrade_info: Some(DowngradeInfo { enabled: !downgrade_target.is_empty(), target_version: downgrade_target }),
     }))
 }
@@ -159,13 +161,13 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
         call.member().read_barrier().await?;
     }
     match call.member().defragment().await? {
-        Defragmented::Wholly => {}
-        Defragmented::AsFarAsItFits => return Err(Status::new(Code::ResourceExhausted, NO_SPACE_TO_DEFRAGMENT)),
-        Defragmented::ExceptForDamage => return Err(quorate_store::error::Error::Corrupt.into()),
+        Defragmented::Complete => {}
+        Defragmented::OutOfSpace => return Err(Status::new(Code::ResourceExhausted, NO_SPACE_TO_DEFRAGMENT)),
+        Defragmented::BlockedByCorruption => return Err(quorate_store::error::Error::Corrupt.into()),
     }
 
     let took = started.elapsed();
-    call.gate().metrics.counts.defragment_seconds.observe(took.as_secs_f64());
+    call.api().metrics.counts.defragment_seconds.observe(took.as_secs_f64());
     let bytes = call.reader().stats().disk_bytes;
     tracing::info!(took = duration_text(took), "current-db-size-bytes" = bytes, "finished defragment");
     Ok(framed(&DefragmentResponse::default()))
@@ -181,7 +183,7 @@ async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> 
 }
 
 pub(super) async fn hash(call: &Authorized, _: HashRequest) -> Result<Bytes, Status> {
-    let hashed = hash_history(call, 0, &call.gate().metrics.counts.hash_seconds).await?;
+    let hashed = hash_history(call, 0, &call.api().metrics.counts.hash_seconds).await?;
     Ok(framed(&HashResponse { header: Some(call.header(hashed.revision)), hash: hashed.hash }))
 }
 
@@ -190,7 +192,7 @@ pub(super) async fn hash_kv(call: &Authorized, request: HashKvRequest) -> Result
     if request.revision <= call.reader().compact_revision() {
         call.member().wait_compacted(request.revision).await?;
     }
-    let hashed = hash_history(call, request.revision, &call.gate().metrics.counts.hash_revision_seconds).await?;
+    let hashed = hash_history(call, request.revision, &call.api().metrics.counts.hash_revision_seconds).await?;
     Ok(framed(&HashKvResponse {
         header: Some(call.header(hashed.revision)),
         hash: hashed.hash,
@@ -213,7 +215,7 @@ pub(super) async fn move_leader(call: &Authorized, request: MoveLeaderRequest) -
     if target != own_id {
         let mut changes = call.member().subscribe_status();
         call.member().transfer_leader(target);
-        let timeout = 2 * call.gate().settings.election_timeout + TRANSFER_EXTRA_TIMEOUT;
+        let timeout = 2 * call.api().settings.election_timeout + TRANSFER_EXTRA_TIMEOUT;
         let transferred = tokio::time::timeout(timeout, changes.wait_for(|status| status.leader == target)).await;
         if !matches!(transferred, Ok(Ok(_))) {
             return Err(Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long"));

@@ -31,9 +31,9 @@ fn invalid(text: &str) -> Status {
 }
 
 pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
-    let activity = &call.gate().activity;
+    let activity = &call.api().activity;
     let mut response = ActivityResponse {
-        header: Some(call.gate().newest_header()),
+        header: Some(call.api().newest_header()),
         member_name: call.member().identity().name.clone(),
         unix_s: activity.unix_s(),
         applied_index: call.reader().applied_index(),
@@ -74,8 +74,8 @@ pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, St
             || (!request.user.is_empty() && client.user().as_deref() == Some(&request.user) && !client.is_shared())
     };
 
-    let mut response = KillResponse { header: Some(call.gate().newest_header()), ..KillResponse::default() };
-    for connection in call.gate().activity.connections() {
+    let mut response = KillResponse { header: Some(call.api().newest_header()), ..KillResponse::default() };
+    for connection in call.api().activity.connections() {
         if let Some(client) = Client::of(&connection).filter(is_target)
             && connection.number() != call.connection().number()
         {
@@ -97,7 +97,7 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
     }
 
     // The clock is truncated to whole seconds, so add one second to make the limit last at least as long as requested.
-    let now_unix_s = call.gate().activity.unix_s();
+    let now_unix_s = call.api().activity.unix_s();
     let until_unix_s = if request.seconds == 0 { 0 } else { now_unix_s + request.seconds.cast_signed() + 1 };
     let mut change = LimitChange { now_unix_s, ..LimitChange::default() };
     for limit in request.set {
@@ -144,7 +144,7 @@ fn normalize_target(limit: Limit) -> Result<Limit, Status> {
 
 fn check_restriction(call: &Authorized, limit: &Limit) -> Result<(), Status> {
     let names_root =
-        |name: &str| name == "root" || call.gate().is_root(name, call.reader().access().auth().user(name).is_none());
+        |name: &str| name == "root" || call.api().is_root(name, call.reader().access().auth().user(name).is_none());
     let is_root = || str::from_utf8(&limit.name).is_ok_and(names_root);
     let refusal = match (Kind::try_from(limit.kind), limit.scope()) {
         (Err(_), _) => "the kind of a limit is unknown",

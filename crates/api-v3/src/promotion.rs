@@ -3,24 +3,24 @@
 use super::call::call;
 use http::header::AUTHORIZATION;
 use http_body_util::Full;
-use quorate_api_core::{ClientProtocol, Gate, Origin};
-use quorate_member::peer::Promotion;
+use quorate_api_core::{ApiState, ClientProtocol, Origin};
+use quorate_member::peer::PromotionHandler;
 use quorate_net::grpc::request::framed;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_proto::etcdserverpb::MemberPromoteRequest;
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
 /// Returns the peer port's handler for promotions. They pass the same checks as a client's.
-pub fn promotion(gate: Arc<Gate>, connection: Opened) -> Promotion {
+pub fn promotion(api: Arc<ApiState>, connection: ConnectionHandle) -> PromotionHandler {
     let origin = Origin { protocol: ClientProtocol::Peer, connection, common_name: None };
     Arc::new(move |id, headers| {
-        let (gate, origin) = (gate.clone(), origin.clone());
+        let (api, origin) = (api.clone(), origin.clone());
         Box::pin(async move {
             let token = headers.get(AUTHORIZATION).map(|token| (AUTHORIZATION, token.clone()));
             let body = Full::new(framed(&MemberPromoteRequest { id }));
             let (method, metadata) = (Method::MemberPromote, token.into_iter().collect());
-            call(&gate, origin, method, &metadata, body).await.map(drop)
+            call(&api, origin, method, &metadata, body).await.map(drop)
         })
     })
 }

@@ -16,10 +16,10 @@ use quorate_api_core::Reply;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened};
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
+use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_store::apply::reply::AnswerFields;
+use quorate_store::apply::reply::ReplyFields;
 use quorate_store::error::Error;
 use quorate_store::reader::{RangeItems, RangeReply};
 
@@ -85,7 +85,7 @@ impl Records for RangeItems {
     }
 }
 
-impl Records for AnswerFields {
+impl Records for ReplyFields {
     fn encoded_bytes(&self) -> u64 {
         Self::encoded_bytes(self)
     }
@@ -119,8 +119,8 @@ struct Unsent<R> {
 }
 
 impl<R: Records> Unsent<R> {
-    fn new(records: R, connection: &Opened) -> Self {
-        Self { bytes: records.encoded_bytes(), _held: connection.waits(records.held_bytes()), records }
+    fn new(records: R, connection: &ConnectionHandle) -> Self {
+        Self { bytes: records.encoded_bytes(), _held: connection.charge_response(records.held_bytes()), records }
     }
 
     /// Returns the size of the next chunk, judging by the average size of the records that are left.
@@ -137,7 +137,7 @@ impl<R: Records> Unsent<R> {
             let work_before = self.records.reading_work();
             let outcome = self.records.next_encoded(out, bytes_max);
             if work_before >= LARGE_BYTES {
-                turns::made(work_before - self.records.reading_work());
+                scheduler::record_work(work_before - self.records.reading_work());
             }
 
             let taken = (out.len() - before) as u64;
@@ -185,8 +185,8 @@ impl Tail {
 /// results of ranges. If they are large, they are read chunk by chunk while the reply is sent.
 pub(super) async fn write_reply(
     header: &ResponseHeader,
-    fields: AnswerFields,
-    connection: &Opened,
+    fields: ReplyFields,
+    connection: &ConnectionHandle,
 ) -> Result<Reply, Status> {
     let nothing = Tail { more: false, count: 0 };
     let total = total_bytes(header, fields.encoded_bytes(), nothing)?;
@@ -202,7 +202,7 @@ pub(super) async fn write_reply(
     while fields.bytes > 0 {
         fields.take_awaiting_repair(&mut out, usize::MAX).await?;
     }
-    turns::made(out.len() as u64);
+    scheduler::record_work(out.len() as u64);
     Ok(Reply::Message(Bytes::from(out)))
 }
 
@@ -223,7 +223,11 @@ pub(super) fn check_reply_size(total: u64) -> Result<usize, Status> {
 }
 
 /// Builds the reply to a Range call.
-pub(super) fn range_reply(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
+pub(super) fn range_reply(
+    header: &ResponseHeader,
+    reply: RangeReply,
+    connection: &ConnectionHandle,
+) -> Result<Reply, Status> {
     let files = reply.items.needs_chunks().then(|| reply.items.kept_files());
     match (
         encode_range_response(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?,
@@ -241,7 +245,7 @@ fn encode_range_response<R: Records>(
     header: &ResponseHeader,
     records: R,
     tail: Tail,
-    connection: &Opened,
+    connection: &ConnectionHandle,
 ) -> Result<Reply, Status> {
     let mut records = Unsent::new(records, connection);
     let total = total_bytes(header, records.bytes, tail)?;
@@ -270,7 +274,7 @@ fn stream_in_chunks<R: Records>(
     records: Unsent<R>,
     tail: Tail,
     total: usize,
-    connection: &Opened,
+    connection: &ConnectionHandle,
 ) -> ChunkStream {
     // Allocate only the start of the message here: the gRPC length prefix and the response header. The buffer for
     // records is allocated later, because a slow client may not ask for the first chunk for a long time.
@@ -288,13 +292,13 @@ fn stream_in_chunks<R: Records>(
             // Let other calls run between two chunks.
             tokio::task::yield_now().await;
         }
-        turns::next(&connection).await;
+        scheduler::acquire_slot(&connection).await;
 
         let chunk_bytes = records.chunk_bytes();
         out.reserve(chunk_bytes);
         let bytes_max = out.len() + chunk_bytes;
         records.take_awaiting_repair(&mut out, bytes_max).await?;
-        turns::made(out.len() as u64);
+        scheduler::record_work(out.len() as u64);
 
         let done = records.bytes == 0;
         if done {
@@ -307,14 +311,19 @@ fn stream_in_chunks<R: Records>(
 }
 
 /// Builds the reply to a RangeStream call. Only the last message carries the header, `count` and `more`.
-pub(super) fn range_stream_reply(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
+pub(super) fn range_stream_reply(header: ResponseHeader, reply: RangeReply, connection: &ConnectionHandle) -> Reply {
     let files = reply.items.kept_files();
     let messages = stream_in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
     Reply::Stream(with_watchdog(messages, move || files.pins_deleted_files()))
 }
 
 /// Streams the records as `RangeStreamResponse` messages of about [`MESSAGE_BYTES`] each.
-fn stream_in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
+fn stream_in_messages<R: Records>(
+    header: ResponseHeader,
+    records: R,
+    tail: Tail,
+    connection: &ConnectionHandle,
+) -> ChunkStream {
     let connection = connection.clone();
     futures::stream::try_unfold(Some((Unsent::new(records, &connection), connection)), move |state| async move {
         let Some((mut records, connection)) = state else {
@@ -324,11 +333,11 @@ fn stream_in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail
         // Read the records of one message chunk by chunk, so that other calls can run in between.
         let mut fields = Vec::new();
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
-            turns::next_piece(&connection, !fields.is_empty()).await;
+            scheduler::acquire_chunk_slot(&connection, !fields.is_empty()).await;
             let before = fields.len();
             let bytes_max = (before + records.chunk_bytes()).min(MESSAGE_BYTES);
             records.take_awaiting_repair(&mut fields, bytes_max).await?;
-            turns::made((fields.len() - before) as u64);
+            scheduler::record_work((fields.len() - before) as u64);
             tokio::task::yield_now().await;
         }
 

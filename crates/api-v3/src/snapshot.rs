@@ -51,7 +51,7 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
     let memory_kib = MEMORY_KIB.saturating_add(u32::try_from(leases / LEASES_PER_KIB).unwrap_or(u32::MAX));
     // Cap the amount, so that even a very large snapshot can be sent if it is the only one.
     let memory_kib = memory_kib.min(SNAPSHOTS_KIB_MAX as u32);
-    let Ok(permit) = call.gate().snapshots.clone().try_acquire_many_owned(memory_kib) else {
+    let Ok(permit) = call.api().snapshots.clone().try_acquire_many_owned(memory_kib) else {
         return Err(TOO_MANY_REQUESTS);
     };
 
@@ -123,7 +123,7 @@ impl ChunkSender {
     }
 
     fn is_disk_low(&self) -> bool {
-        let free_bytes = u64::try_from(self.call.gate().metrics.counts.disk_free_bytes.get()).unwrap_or(0);
+        let free_bytes = u64::try_from(self.call.api().metrics.counts.disk_free_bytes.get()).unwrap_or(0);
         // Zero means that the free space is unknown.
         (1..self.call.reader().stats().disk_bytes).contains(&free_bytes)
     }

@@ -1,4 +1,4 @@
-//! Validates each request as etcd does, and names the permission (the `Act`) that it needs before its handler runs.
+//! Validates each request as etcd does, and names the permission (the `AuthAction`) that it needs before its handler runs.
 //!
 //! Validation has no access to the store. So an error that is returned before authorization cannot reveal stored data.
 
@@ -15,7 +15,7 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{self as own, BackupRequest};
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::lease::LEASE_TTL_S_MAX;
 
@@ -33,18 +33,18 @@ pub(super) struct IncomingRequest<'a> {
 
 impl IncomingRequest<'_> {
     fn check_size(&self, message: &impl Message) -> Result<(), Status> {
-        check_size(message, self.bytes, self.request.gate().limits().request_bytes_max)
+        check_size(message, self.bytes, self.request.api().limits().request_bytes_max)
     }
 
     /// Returns the result of `RequestMessage::validate` for a request whose permission depends only on its gRPC method.
     fn by_method(&self, freshness: Freshness) -> Validated<'static> {
-        Ok((Act::Call(self.method), freshness))
+        Ok((AuthAction::Call(self.method), freshness))
     }
 }
 
-/// The result of validating a request: the `Act` to authorize, and how up to date this member's users and roles must be
+/// The result of validating a request: the `AuthAction` to authorize, and how up to date this member's users and roles must be
 /// for that check. An invalid request gives the error for the client.
-pub(super) type Validated<'a> = Result<(Act<'a>, Freshness), Status>;
+pub(super) type Validated<'a> = Result<(AuthAction<'a>, Freshness), Status>;
 
 /// The request message of a gRPC method.
 pub(super) trait RequestMessage: Message + Default {
@@ -74,7 +74,7 @@ by_method!(Provisional: pb::AuthRoleDeleteRequest, pb::AuthRoleGrantPermissionRe
 
 impl RequestMessage for RangeRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
-        if !self.serializable && incoming.request.gate().is_plain_learner() {
+        if !self.serializable && incoming.request.api().is_plain_learner() {
             return Err(NOT_FOR_LEARNERS);
         }
         check_range(self)?;
@@ -82,7 +82,7 @@ impl RequestMessage for RangeRequest {
             check_streamable(self)?;
         }
 
-        Ok((Act::Range(self), if self.serializable { Freshness::Applied } else { Freshness::Linearizable }))
+        Ok((AuthAction::Range(self), if self.serializable { Freshness::Applied } else { Freshness::Linearizable }))
     }
 }
 
@@ -117,14 +117,17 @@ fn validate_inspection<'a>(key: &'a [u8], range_end: &'a [u8], serializable: boo
     if key.is_empty() {
         return Err(KEY_NOT_PROVIDED);
     }
-    Ok((Act::Inspect { key, range_end }, if serializable { Freshness::Applied } else { Freshness::Linearizable }))
+    Ok((
+        AuthAction::Inspect { key, range_end },
+        if serializable { Freshness::Applied } else { Freshness::Linearizable },
+    ))
 }
 
 impl RequestMessage for PutRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_put(self)?;
         incoming.check_size(self)?;
-        Ok((Act::Put(self), Freshness::Provisional))
+        Ok((AuthAction::Put(self), Freshness::Provisional))
     }
 }
 
@@ -132,20 +135,20 @@ impl RequestMessage for DeleteRangeRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
         check_delete(self)?;
         incoming.check_size(self)?;
-        Ok((Act::DeleteRange(self), Freshness::Provisional))
+        Ok((AuthAction::DeleteRange(self), Freshness::Provisional))
     }
 }
 
 impl RequestMessage for TxnRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
-        check_txn(self, incoming.request.gate().limits().txn_operations_max)?;
+        check_txn(self, incoming.request.api().limits().txn_operations_max)?;
         if !is_read_only_txn(self) {
             incoming.check_size(self)?;
-            return Ok((Act::Txn(self), Freshness::Provisional));
+            return Ok((AuthAction::Txn(self), Freshness::Provisional));
         }
 
         incoming.request.mark_read_only();
-        Ok((Act::Txn(self), if is_serializable(self) { Freshness::Applied } else { Freshness::Linearizable }))
+        Ok((AuthAction::Txn(self), if is_serializable(self) { Freshness::Applied } else { Freshness::Linearizable }))
     }
 }
 
@@ -154,25 +157,25 @@ impl RequestMessage for pb::LeaseGrantRequest {
         if self.ttl > LEASE_TTL_S_MAX {
             return Err(Error::LeaseTtlTooLarge.into());
         }
-        Ok((Act::LeaseGrant, Freshness::Provisional))
+        Ok((AuthAction::LeaseGrant, Freshness::Provisional))
     }
 }
 
 impl RequestMessage for pb::LeaseRevokeRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::LeaseRevoke(self.id), Freshness::Provisional))
+        Ok((AuthAction::LeaseRevoke(self.id), Freshness::Provisional))
     }
 }
 
 impl RequestMessage for pb::LeaseTimeToLiveRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::LeaseTimeToLive { id: self.id, keys: self.keys }, Freshness::Linearizable))
+        Ok((AuthAction::LeaseTimeToLive { id: self.id, keys: self.keys }, Freshness::Linearizable))
     }
 }
 
 impl RequestMessage for pb::LeaseLeasesRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::LeaseLeases, Freshness::Linearizable))
+        Ok((AuthAction::LeaseLeases, Freshness::Linearizable))
     }
 }
 
@@ -185,7 +188,7 @@ impl RequestMessage for pb::MemberAddRequest {
 
 impl RequestMessage for pb::AlarmRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::Alarm(self.action), Freshness::Applied))
+        Ok((AuthAction::Alarm(self.action), Freshness::Applied))
     }
 }
 
@@ -219,19 +222,19 @@ impl RequestMessage for pb::AuthRoleAddRequest {
 
 impl RequestMessage for pb::AuthUserGetRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::UserGet(&self.name), Freshness::Linearizable))
+        Ok((AuthAction::UserGet(&self.name), Freshness::Linearizable))
     }
 }
 
 impl RequestMessage for pb::AuthRoleGetRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::RoleGet(&self.role), Freshness::Linearizable))
+        Ok((AuthAction::RoleGet(&self.role), Freshness::Linearizable))
     }
 }
 
 impl RequestMessage for LockRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
+        Ok((AuthAction::LockOrCampaign { name: &self.name, lease: self.lease }, Freshness::Provisional))
     }
 }
 
@@ -240,13 +243,13 @@ impl RequestMessage for UnlockRequest {
         if self.key.is_empty() {
             return Err(KEY_NOT_PROVIDED);
         }
-        Ok((Act::Unlock(&self.key), Freshness::Provisional))
+        Ok((AuthAction::Unlock(&self.key), Freshness::Provisional))
     }
 }
 
 impl RequestMessage for CampaignRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
+        Ok((AuthAction::LockOrCampaign { name: &self.name, lease: self.lease }, Freshness::Provisional))
     }
 }
 
@@ -260,19 +263,19 @@ fn required_leader_key(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status>
 impl RequestMessage for ProclaimRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
         let leader = required_leader_key(self.leader.as_ref())?;
-        Ok((Act::Proclaim { key: &leader.key, lease: leader.lease }, Freshness::Provisional))
+        Ok((AuthAction::Proclaim { key: &leader.key, lease: leader.lease }, Freshness::Provisional))
     }
 }
 
 impl RequestMessage for ResignRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::Resign(&required_leader_key(self.leader.as_ref())?.key), Freshness::Provisional))
+        Ok((AuthAction::Resign(&required_leader_key(self.leader.as_ref())?.key), Freshness::Provisional))
     }
 }
 
 impl RequestMessage for LeaderRequest {
     fn validate(&self, _: &IncomingRequest<'_>) -> Validated<'_> {
-        Ok((Act::Observe(&self.name), Freshness::Provisional))
+        Ok((AuthAction::Observe(&self.name), Freshness::Provisional))
     }
 }
 

@@ -21,14 +21,14 @@ use quorate_net::fair::CALL_WORK;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{MemoryPermit, Resource};
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::memory::{MemoryPermit, Resource};
+use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::Counts;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, LargeEvents, StreamLimits, WatchRefused, WatchSpec, WatchStream};
@@ -108,7 +108,7 @@ struct WatchCall<B> {
     large: Option<ChunkStream>,
     /// Counts `unsent` against the memory budget.
     unsent_held: Option<MemoryPermit>,
-    /// Set while the stream waits for the thread's scheduler (`turns::next`) to pick this connection.
+    /// Set while the stream waits for the thread's scheduler (`scheduler::acquire_slot`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
     abort_signal: AbortSignal,
 }
@@ -157,7 +157,7 @@ where
         stream: None,
         wakeup: Arc::default(),
         sizes: BTreeMap::new(),
-        held: request.connection().nothing(Resource::Watchers),
+        held: request.connection().empty_permit(Resource::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
         eager: EagerProgress::new(Client::of(request.connection()).map_or("", |client| client.library())),
@@ -253,17 +253,17 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
 
         if chunk.bytes.len() as u64 >= LARGE_BYTES {
-            turns::made(chunk.bytes.len() as u64);
+            scheduler::record_work(chunk.bytes.len() as u64);
         }
         Poll::Ready(Ok(chunk))
     }
 
     /// Keeps a busy stream from starving the thread's other connections. If the thread has done much expensive work
-    /// recently, waits until its scheduler (`turns`) picks this connection. Otherwise returns `Ready` at
+    /// recently, waits until its scheduler (`scheduler`) picks this connection. Otherwise returns `Ready` at
     /// once.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.turn.is_none() && turns::are_taken() {
-            self.turn = Some(Box::pin(turns::next(self.request.connection())));
+        if self.turn.is_none() && scheduler::is_saturated() {
+            self.turn = Some(Box::pin(scheduler::acquire_slot(self.request.connection())));
         }
         if let Some(turn) = &mut self.turn {
             ready!(turn.as_mut().poll(cx));
@@ -304,7 +304,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
 
         if !self.unsent.is_empty() {
-            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent));
+            self.unsent_held = self.request.connection().charge_response(shared_bytes(&self.unsent));
         }
         Poll::Ready(Ok(()))
     }
@@ -332,7 +332,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 // As in etcd, watchers continue after the client has closed its side of the stream.
                 Poll::Ready(None) => self.half_closed = true,
                 Poll::Ready(Some(Err(status))) => {
-                    self.request.gate().metrics.stream_failed(StreamFailure::WatchReceive);
+                    self.request.api().metrics.stream_failed(StreamFailure::WatchReceive);
                     return Err(status);
                 }
                 Poll::Ready(Some(Ok(bytes))) => {
@@ -352,7 +352,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// and is then passed to this method again. `stage` tells which waits are already over.
     fn handle_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         let started = Instant::now();
-        turns::made(CALL_WORK + bytes.len() as u64);
+        scheduler::record_work(CALL_WORK + bytes.len() as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
 
         match request.request_union {
@@ -373,7 +373,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             None => {}
         }
 
-        self.request.gate().metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
+        self.request.api().metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
     }
 
@@ -394,10 +394,10 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         bytes: Bytes,
         stage: Stage,
     ) -> Option<Result<Authorized, Status>> {
-        let act = Act::Watch { key: &create.key, range_end: &create.range_end };
+        let action = AuthAction::Watch { key: &create.key, range_end: &create.range_end };
         let outcome = match stage {
-            Stage::New => self.request.authorize_unless_behind(act),
-            Stage::CaughtUp | Stage::Admitted => Some(self.request.authorize_applied(act)),
+            Stage::New => self.request.authorize_unless_behind(action),
+            Stage::CaughtUp | Stage::Admitted => Some(self.request.authorize_applied(action)),
         };
 
         let (wait, stage) = match &outcome {
@@ -407,7 +407,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 let request = self.request.clone();
                 (async move { request.catch_up().await.or(Ok(())) }.boxed(), Stage::CaughtUp)
             }
-            Some(Ok(call)) if stage != Stage::Admitted => match call.admit(act) {
+            Some(Ok(call)) if stage != Stage::Admitted => match call.admit(action) {
                 Some(wait) => (wait, Stage::Admitted),
                 None => return outcome,
             },
@@ -456,7 +456,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.fragmented.insert(watch_id);
         }
         if request.progress_notify {
-            self.progress.get_or_insert_with(|| periodic_timer(call.gate().limits().progress_interval));
+            self.progress.get_or_insert_with(|| periodic_timer(call.api().limits().progress_interval));
             self.eager.subscribe(watch_id);
         }
         if call.is_identified() {
@@ -469,7 +469,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
     fn refuse(&self, create: &WatchCreateRequest, reason: &str, chunk: &mut ResponseBuffer) {
         self.request.note_watch(create, Some(reason));
-        let header = self.request.gate().newest_header();
+        let header = self.request.api().newest_header();
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
@@ -490,7 +490,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             let revision = watcher.call.reader().access().auth_revision();
             if std::mem::replace(&mut watcher.checked_revision, revision) != revision
                 && let Err(status) =
-                    watcher.call.check_user(Act::Watch { key: &watcher.key, range_end: &watcher.range_end })
+                    watcher.call.check_user(AuthAction::Watch { key: &watcher.key, range_end: &watcher.range_end })
             {
                 ended.insert(watch_id, status.go_text());
             }
@@ -510,7 +510,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         stream.cancel(watch_id);
         self.forget(watch_id);
 
-        let header = self.request.gate().newest_header();
+        let header = self.request.api().newest_header();
         chunk.put(&Fields { canceled: true, reason, ..Fields::new(&header, watch_id) }, &[]);
     }
 
@@ -529,7 +529,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// left, or when `chunk` reaches twice `CHUNK_BYTES`. Records the time since `started` in the watch latency
     /// metrics.
     fn deliver(&mut self, chunk: &mut ResponseBuffer, started: Instant) {
-        let mut header = self.request.gate().header(0);
+        let mut header = self.request.api().header(0);
         let mut events_sent = 0;
         while let Some(delivery) = self.unsent.pop_front() {
             match delivery {
@@ -558,7 +558,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                     self.forget(watch_id);
                     chunk.put(&Fields { canceled: true, compact_revision, ..Fields::new(&header, watch_id) }, &[]);
                 }
-                Delivery::Broken { watch_id } => {
+                Delivery::Unreadable { watch_id } => {
                     header.revision = 0;
                     self.forget(watch_id);
                     let reason = Error::Corrupt.to_string();
@@ -574,12 +574,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.unsent_held = None;
         }
 
-        let counts = &self.request.gate().metrics.counts;
+        let counts = &self.request.api().metrics.counts;
         let seconds = started.elapsed().as_secs_f64();
         if events_sent == 0 {
             counts.watch_progress_seconds.observe(seconds);
         } else {
-            turns::made(EVENT_WORK * events_sent);
+            scheduler::record_work(EVENT_WORK * events_sent);
             counts.events_sent.add(events_sent);
             self.request.count(&Counts { work: events_sent, ..Counts::default() });
             counts.watch_send_seconds.observe(seconds);
@@ -617,7 +617,7 @@ fn watcher_of(delivery: &Delivery) -> Option<i64> {
         Delivery::Events { watch_id, .. }
         | Delivery::WatcherProgress { watch_id, .. }
         | Delivery::Compacted { watch_id, .. }
-        | Delivery::Broken { watch_id } => Some(watch_id),
+        | Delivery::Unreadable { watch_id } => Some(watch_id),
         Delivery::Progress { .. } => None,
     }
 }

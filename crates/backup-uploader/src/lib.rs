@@ -20,8 +20,8 @@ use quorate_datadir::layout::DataDirectories;
 use quorate_member::LogHold;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
-use quorate_net::beat;
 use quorate_net::thread::spawn_low_priority;
+use quorate_net::ticker;
 use quorate_proto::quoratepb::BackupManifest;
 use quorate_server_config::BackupSettings;
 use quorate_store::meta::backup::BackupView;
@@ -128,7 +128,7 @@ impl BackupService {
             self.ensure_upload_thread();
 
             tokio::select! {
-                () = beat::next(POLL_INTERVAL) => {}
+                () = ticker::tick(POLL_INTERVAL) => {}
                 () = self.poll_now.notified() => {}
             }
         }
@@ -174,7 +174,7 @@ impl BackupService {
     /// See [`quorate_backup::upload::TickInput::stale_since_s`].
     fn stale_since_s(&self) -> Option<i64> {
         match *self.confirmed.lock() {
-            _ if self.handle.status().is_newest => None,
+            _ if self.handle.status().is_up_to_date => None,
             Some((at, _)) if at.elapsed() < CONFIRMATION_TIMEOUT => None,
             confirmed => Some(confirmed.map_or(0, |(_, unix_s)| unix_s)),
         }

@@ -11,7 +11,7 @@ use quorate_backup::names;
 use quorate_backup_storage::{Purpose, open};
 use quorate_member::CallError;
 use quorate_member::require_feature_level;
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -135,7 +135,7 @@ pub(super) async fn follow_flag(backup: Arc<BackupService>) {
                 }
             }
         }
-        beat::next(POLL_INTERVAL).await;
+        ticker::tick(POLL_INTERVAL).await;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each chunk has a key of its own, derived from a random salt. That makes a constant nonce safe.
 
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use rand::Rng;
 use rand::rngs::StdRng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -43,7 +43,7 @@ impl Key {
             return Err(KeyError::TooShort { length: raw.len() });
         }
 
-        let text = saved::text(contents);
+        let text = user_file::text(contents);
         let secret = text.as_ref().map_or(raw, |text| text.as_bytes().trim_ascii());
         let marked = ["\u{feff}".as_bytes(), secret].concat();
         Ok(Self { variants: [secret, raw, &marked].map(|secret| blake3::derive_key(CONTEXT, secret)) })

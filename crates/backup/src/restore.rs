@@ -262,6 +262,6 @@ impl<'a> BackupReader<'a> {
 /// Frees the space of compacted revisions, and makes the store durable.
 fn compact_and_checkpoint(store: &mut Store) -> Result<(), DiskError> {
     while store.maintain(MAINTAIN_BYTES)? {}
-    store.give_back(usize::MAX);
+    store.free_garbage(usize::MAX);
     store.checkpoint().map(drop)
 }

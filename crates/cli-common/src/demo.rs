@@ -107,7 +107,7 @@ fn own_command() -> anyhow::Result<Command> {
 
 /// Prints a text. Unlike `print!`, it returns if the pipe is closed, so that the members are stopped.
 fn print_text(text: &str) -> anyhow::Result<()> {
-    output::write(text.as_bytes()).map_err(|error| anyhow!(output::fault(&error)))
+    output::write(text.as_bytes()).map_err(|error| anyhow!(output::write_error_text(&error)))
 }
 
 /// A member, which may be down.

@@ -34,7 +34,7 @@ impl Discovery {
 }
 
 /// Leaves out the discovered endpoints without TLS, and names each.
-pub fn ignore_plain(endpoints: &mut Vec<String>) {
+pub fn drop_insecure(endpoints: &mut Vec<String>) {
     for plain in endpoints.extract_if(.., |endpoint| endpoint.starts_with("http://")) {
         eprintln!("ignoring discovered insecure endpoint {}", quote(plain.as_bytes()));
     }

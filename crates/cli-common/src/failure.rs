@@ -90,7 +90,7 @@ impl CallError {
     }
 
     /// Reads the reason of a cancelled watch, which is a status in the form of [`Self::as_grpc`], or only its message.
-    pub fn of_reason(reason: &str) -> Self {
+    pub fn from_cancel_reason(reason: &str) -> Self {
         let status = reason.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
         let (name, message) = status.unwrap_or(("", reason));
         let code = Code::ALL.into_iter().find(|&code| code_name(code) == name);
@@ -98,7 +98,7 @@ impl CallError {
     }
 
     /// Returns whether the request asked for a compacted revision.
-    pub fn is_of_compaction(&self) -> bool {
+    pub fn is_compacted(&self) -> bool {
         self.message.contains("required revision has been compacted")
     }
 
@@ -150,8 +150,11 @@ mod tests {
     #[test]
     fn the_reason_of_a_cancelled_watch_is_read_as_a_status() {
         let error = CallError { code: Code::Unavailable, message: "a desc = b".to_owned() };
-        assert_eq!(CallError::of_reason(&error.as_grpc()), error);
-        assert_eq!(CallError::of_reason("plain"), CallError { code: Code::Unknown, message: "plain".to_owned() });
+        assert_eq!(CallError::from_cancel_reason(&error.as_grpc()), error);
+        assert_eq!(
+            CallError::from_cancel_reason("plain"),
+            CallError { code: Code::Unknown, message: "plain".to_owned() }
+        );
     }
 
     #[test]

@@ -15,8 +15,8 @@ use crate::failure::Failure;
 const OTHERS: [(SignalKind, Stop); 4] = [
     (SignalKind::hangup(), Stop::Terminate),
     (SignalKind::quit(), Stop::Quit),
-    (SignalKind::user_defined1(), Stop::Foreign(Number::USR1)),
-    (SignalKind::user_defined2(), Stop::Foreign(Number::USR2)),
+    (SignalKind::user_defined1(), Stop::Forward(Number::USR1)),
+    (SignalKind::user_defined2(), Stop::Forward(Number::USR2)),
 ];
 
 /// Listens for SIGINT and SIGTERM, and on request for the `OTHERS`.
@@ -54,7 +54,7 @@ impl Interrupt {
     ///
     /// # Errors
     /// The system does not let this process listen.
-    pub fn listen_beside_hangup() -> Result<(Self, Signal), Failure> {
+    pub fn listen_with_separate_hangup() -> Result<(Self, Signal), Failure> {
         let mut interrupt = Self::listen_for_all()?;
         interrupt.others.retain(|(_, stop)| *stop != Stop::Terminate);
         Ok((interrupt, listen(SignalKind::hangup())?))
@@ -62,7 +62,7 @@ impl Interrupt {
 
     /// Waits for a signal that asks for the end.
     pub async fn wait(&mut self) {
-        while matches!(self.next().await, Stop::Foreign(_)) {}
+        while matches!(self.next().await, Stop::Forward(_)) {}
     }
 
     /// Waits for a signal, and returns what it means for a child.

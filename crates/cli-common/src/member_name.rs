@@ -25,7 +25,7 @@ impl From<NameError> for Failure {
 }
 
 /// Returns the ID in a word that cannot be a name, so that the member list is not needed.
-pub fn evident_id(word: &str) -> Option<u64> {
+pub fn unambiguous_id(word: &str) -> Option<u64> {
     parse_uint(word, 16).ok().filter(|_| word.len() >= ID_DIGITS_MIN)
 }
 
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn the_host_name_of_a_container_is_no_evident_id() {
-        assert_eq!(evident_id("8e9e05c52164694d"), Some(0x8e9e_05c5_2164_694d));
-        assert_eq!(evident_id("8e9e05c52164"), None);
+        assert_eq!(unambiguous_id("8e9e05c52164694d"), Some(0x8e9e_05c5_2164_694d));
+        assert_eq!(unambiguous_id("8e9e05c52164"), None);
     }
 }

@@ -49,7 +49,7 @@ pub fn write(bytes: &[u8]) -> Result<(), Error> {
 pub fn print(text: Arguments<'_>) {
     if let Err(error) = write(&word::bytes(&text.to_string())) {
         if error.kind() != ErrorKind::BrokenPipe {
-            eprint(format_args!("Error: {}\n", fault(&error)));
+            eprint(format_args!("Error: {}\n", write_error_text(&error)));
             std::process::exit(1);
         }
         std::process::exit(READER_GONE);
@@ -80,6 +80,6 @@ pub fn exit_if_print_failed(panic: &PanicHookInfo<'_>) {
 }
 
 /// Returns the message for a failed write to the standard output.
-pub fn fault(error: &Error) -> String {
+pub fn write_error_text(error: &Error) -> String {
     format!("write /dev/stdout: {error}")
 }

@@ -13,10 +13,10 @@ use quorate_go_compat::word;
 ///
 /// # Errors
 /// An input that cannot be read.
-pub fn ask(prompt: &str) -> Result<String, Failure> {
+pub fn prompt(text: &str) -> Result<String, Failure> {
     // Echo is disabled before the prompt appears, so that nothing typed right after it is visible.
     let echo_guard = std::io::stdin().is_terminal().then(EchoGuard::new);
-    let line = write_out(&word::bytes(prompt)).and_then(|()| read_line());
+    let line = write_out(&word::bytes(text)).and_then(|()| read_line());
     drop(echo_guard);
     write_out(b"\n")?;
     Ok(word::from_bytes(&line?).trim().to_owned())
@@ -41,13 +41,13 @@ fn read_line() -> Result<Vec<u8>, Failure> {
 /// Asks for a new password, twice.
 ///
 /// # Errors
-/// An empty line, two different answers, or as [`ask`].
-pub fn ask_new(user: &str) -> Result<String, Failure> {
-    let password = ask(&format!("Password of {user}: "))?;
+/// An empty line, two different answers, or as [`prompt`].
+pub fn prompt_new(user: &str) -> Result<String, Failure> {
+    let password = prompt(&format!("Password of {user}: "))?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    if ask(&format!("Type password of {user} again for confirmation: "))? != password {
+    if prompt(&format!("Type password of {user} again for confirmation: "))? != password {
         return Err(Failure::arguments("given passwords are different"));
     }
     Ok(password)

@@ -47,12 +47,12 @@ impl Progress {
     }
 
     /// Reports the count so far.
-    pub fn tell(&mut self, count: u64) {
-        self.report_of(count, 0);
+    pub fn update(&mut self, count: u64) {
+        self.update_with_total(count, 0);
     }
 
     /// Reports the count so far and the total, which is 0 if it is unknown.
-    pub fn report_of(&mut self, count: u64, total: u64) {
+    pub fn update_with_total(&mut self, count: u64, total: u64) {
         if !self.is_terminal || count < self.next_clock_check {
             return;
         }

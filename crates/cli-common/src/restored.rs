@@ -16,7 +16,7 @@ use quorate_datadir::from_backup::{RestoreError, RestoreOutcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_store::error::Error;
 use quorate_store::storage::disk::Disk;
@@ -40,7 +40,7 @@ pub const BACKUP_SERIES: Flag = Flag::new(
 );
 pub const KEY_FILE: Flag =
     Flag::new("key-file", Kind::Text, "The members' --quorate-backup-key-file, if the backup is encrypted")
-        .offering(Hint::File);
+        .with_hint(Hint::File);
 
 impl From<Point> for Target {
     fn from(point: Point) -> Self {
@@ -62,7 +62,7 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     if file.is_empty() {
         return Ok(None);
     }
-    let contents = saved::read_bytes(path(file)).with_context(|| format!("open {file}"))?;
+    let contents = user_file::read_bytes(path(file)).with_context(|| format!("open {file}"))?;
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 
@@ -111,7 +111,7 @@ impl Restored {
     pub fn of(found: &mut RestorePoint) -> Result<(Self, RestoreOutcome), RestoreError> {
         found.restore(&mut |note| eprintln!("{note}"), |source| {
             let mut progress = Progress::of_bytes();
-            Ok(Self::restore_into_temp(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))?)
+            Ok(Self::restore_into_temp(source, &mut |bytes| progress.update_with_total(bytes, source.base().bytes))?)
         })
     }
 

@@ -126,7 +126,7 @@ pub(super) fn name_and_password(text: &str, prompt: &str) -> Result<(String, Str
     if let Some((name, password)) = text.split_once(':') {
         return Ok((name.to_owned(), password.to_owned()));
     }
-    let password = password::ask(prompt);
+    let password = password::prompt(prompt);
     let password =
         password.map_err(|failure| CommandError::usage(format!("Error reading password: {}", failure.message)))?;
     Ok((text.to_owned(), password))

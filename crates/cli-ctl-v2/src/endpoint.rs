@@ -2,7 +2,7 @@
 
 use super::CommandError;
 use super::flags::ParsedFlags;
-use quorate_cli_common::discovery::{Discovery, ignore_plain};
+use quorate_cli_common::discovery::{Discovery, drop_insecure};
 use quorate_dns::look_up;
 use quorate_go_compat::quote;
 
@@ -31,7 +31,7 @@ fn discovered(args: &ParsedFlags) -> Result<Vec<String>, CommandError> {
     let service_name = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
     let mut found = Discovery { domain, service_name }.endpoints(look_up).map_err(CommandError::usage)?;
     if !insecure {
-        ignore_plain(&mut found);
+        drop_insecure(&mut found);
     }
     Ok(found)
 }

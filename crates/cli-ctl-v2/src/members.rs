@@ -72,7 +72,7 @@ pub(super) async fn add(context: Context) -> Result<(), CommandError> {
 
 /// Returns the ID of the member that a word means. etcdctl takes only IDs.
 async fn member_id(context: &Context, client: &Client, word: &str) -> Result<String, CommandError> {
-    if context.is_etcdctl || member_name::evident_id(word).is_some() {
+    if context.is_etcdctl || member_name::unambiguous_id(word).is_some() {
         return Ok(word.to_owned());
     }
 

@@ -4,9 +4,9 @@
 
 use super::action::config;
 use super::advice::advice;
-use super::invocation::{Action, Invocation, OWN_PROGRAM};
+use super::invocation::{Action, Invocation, QUORATE_PROGRAM};
 use super::{lookup, tree};
-use quorate_cli_common::command_line::select::{Selection, names_for, select};
+use quorate_cli_common::command_line::select::{Selection, command_names, select};
 use quorate_cli_common::command_line::{Called, complete, manual};
 use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::print::write_out;
@@ -15,11 +15,11 @@ use quorate_cli_common::print::write_out;
 pub fn main(arguments: Vec<String>, called: Called) -> i32 {
     let program = match called {
         Called::AsEtcd => "etcdctl",
-        Called::AsQuorate => OWN_PROGRAM,
+        Called::AsQuorate => QUORATE_PROGRAM,
     };
     let completions = match called {
-        Called::AsEtcd => complete::answer(tree::root(program), &arguments),
-        Called::AsQuorate => complete::answer_with(tree::root(program), &arguments, lookup::words),
+        Called::AsEtcd => complete::respond(tree::root(program), &arguments),
+        Called::AsQuorate => complete::respond_with(tree::root(program), &arguments, lookup::words),
     };
     let selection = match completions {
         Some(answer) => Selection::Help(answer),
@@ -29,13 +29,13 @@ pub fn main(arguments: Vec<String>, called: Called) -> i32 {
 }
 
 /// Returns whether a word is a command of `quorate ctl`, or a flag that all its commands take.
-pub fn knows(word: &str) -> bool {
-    let root = tree::root(OWN_PROGRAM);
+pub fn has_command(word: &str) -> bool {
+    let root = tree::root(QUORATE_PROGRAM);
     root.has_child(word) || root.inherited.iter().any(|flag| word.strip_prefix("--") == Some(flag.name))
 }
 
 pub fn manual_pages() -> Vec<manual::Page> {
-    manual::pages(tree::root(OWN_PROGRAM), OWN_PROGRAM)
+    manual::pages(tree::root(QUORATE_PROGRAM), QUORATE_PROGRAM)
 }
 
 /// Does what was selected; returns the exit code.
@@ -59,7 +59,7 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
             if !failure.message.is_empty() {
                 eprintln!("Error: {}", failure.message);
             }
-            if program == OWN_PROGRAM
+            if program == QUORATE_PROGRAM
                 && let Some(advice) = advice(&failure.message, names_revision)
             {
                 eprintln!("What to do: {advice}");
@@ -72,7 +72,7 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
 /// Returns whether refused words were meant as `config diff`. An unknown flag takes the next word for its value, so the
 /// words may lead to no command.
 fn is_config_diff(program: &'static str, arguments: &[String]) -> bool {
-    let names = names_for(tree::root(program), program, arguments);
+    let names = command_names(tree::root(program), program, arguments);
     let words: Vec<&str> = arguments.iter().map(String::as_str).filter(|word| !word.starts_with('-')).collect();
     let names = if matches!(names[..], [] | ["config"]) { &words[..] } else { &names[..] };
     names.windows(2).any(|pair| pair == ["config", "diff"])
@@ -94,14 +94,14 @@ fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{OWN_PROGRAM, tree};
+    use super::{QUORATE_PROGRAM, tree};
     use quorate_cli_common::command_line::usage::help;
 
     #[test]
     fn summaries_name_the_tool_as_it_was_called() {
         let shown = |program: &str| help(&[tree::root(program)], program);
         assert!(shown("etcdctl").contains("Use `etcdctl lease --help`"));
-        let ours = shown(OWN_PROGRAM);
+        let ours = shown(QUORATE_PROGRAM);
         assert!(ours.contains("Use `quorate ctl lease --help`") && !ours.contains("`etcdctl "), "{ours}");
         assert!(shown("etcdctl").contains("version of etcdctl") && ours.contains("version of quorate ctl"), "{ours}");
     }

@@ -15,7 +15,7 @@ use quorate_dns::look_up;
 use quorate_go_compat::flags::Values;
 
 /// The command path under this program's own name.
-pub(crate) const OWN_PROGRAM: &str = "quorate ctl";
+pub(crate) const QUORATE_PROGRAM: &str = "quorate ctl";
 
 /// The function that runs for a command.
 pub(crate) type Action = &'static dyn AsyncAction<Invocation, Failure>;
@@ -49,12 +49,12 @@ impl Invocation {
     pub(crate) fn settings(&mut self) -> Result<Arc<Settings>, Failure> {
         let environment = Environment {
             variable: &|variable| std::env::var(variable).ok(),
-            prompt: &password::ask,
+            prompt: &password::prompt,
             discover: &|discovery| discovery.endpoints(look_up),
         };
         let mut settings = Settings::read(&mut self.values, &environment)?;
-        settings.speaks_plainly = self.program == OWN_PROGRAM;
-        settings.gives_up_early = settings.speaks_plainly && !self.values.is_given("command-timeout");
+        settings.is_quorate_ctl = self.program == QUORATE_PROGRAM;
+        settings.fails_fast = settings.is_quorate_ctl && !self.values.is_given("command-timeout");
         warn_of_unknown_variables(&self.values);
         Ok(Arc::new(settings))
     }
@@ -75,7 +75,7 @@ impl Invocation {
     /// # Errors
     /// As [`Invocation::client`].
     pub(crate) async fn waiting_client(&mut self, limit: Option<Duration>) -> Result<(Client, Printer), Failure> {
-        if self.program != OWN_PROGRAM {
+        if self.program != QUORATE_PROGRAM {
             return self.client().await;
         }
 

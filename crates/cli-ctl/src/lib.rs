@@ -17,4 +17,4 @@ mod lookup;
 mod settings;
 mod tree;
 
-pub use entry::{knows, main, manual_pages};
+pub use entry::{has_command, main, manual_pages};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cli_common::command_line::complete::Inquiry;
+use quorate_cli_common::command_line::complete::LookupRequest;
 use quorate_cli_common::command_line::tree::Lookup;
 use quorate_cli_common::failure::Failure;
 use quorate_go_compat::word;
@@ -28,7 +28,7 @@ const PAGES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 400;
 
 /// Returns the words that the cluster has for an inquiry.
-pub(crate) fn words(Inquiry { lookup, mut values, typed }: Inquiry<'_>) -> Vec<String> {
+pub(crate) fn words(LookupRequest { lookup, mut values, typed }: LookupRequest<'_>) -> Vec<String> {
     let environment = Environment {
         variable: &|variable| std::env::var(variable).ok(),
         prompt: &|_| Err(Failure::input("a completion does not ask for a password")),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_cli_common::discovery::{Discovery, ignore_plain};
+use quorate_cli_common::discovery::{Discovery, drop_insecure};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
@@ -26,7 +26,7 @@ pub(crate) static FLAGS: &[Flag] = &[
     Flag::new("write-out", Kind::Text, "set the output format (fields, json, protobuf, simple, table)")
         .short('w')
         .or("simple")
-        .offering(Hint::OneOf(&["fields", "json", "protobuf", "simple", "table"])),
+        .with_hint(Hint::OneOf(&["fields", "json", "protobuf", "simple", "table"])),
     Flag::new("hex", Kind::Bool, "print byte strings as hex encoded strings"),
     Flag::new("dial-timeout", Kind::Duration, "dial timeout for client connections").or("2s"),
     Flag::new("command-timeout", Kind::Duration, "timeout for short running command (excluding dial timeout)").or("5s"),
@@ -49,10 +49,10 @@ pub(crate) static FLAGS: &[Flag] = &[
         Kind::Bool,
         "skip server certificate verification (CAUTION: this option should be enabled only for testing purposes)",
     ),
-    Flag::new("cert", Kind::Text, "identify secure client using this TLS certificate file").offering(Hint::File),
-    Flag::new("key", Kind::Text, "identify secure client using this TLS key file").offering(Hint::File),
+    Flag::new("cert", Kind::Text, "identify secure client using this TLS certificate file").with_hint(Hint::File),
+    Flag::new("key", Kind::Text, "identify secure client using this TLS key file").with_hint(Hint::File),
     Flag::new("cacert", Kind::Text, "verify certificates of TLS-enabled secure servers using this CA bundle")
-        .offering(Hint::File),
+        .with_hint(Hint::File),
     Flag::new(
         "auth-jwt-token",
         Kind::Text,
@@ -73,7 +73,7 @@ pub(crate) static FLAGS: &[Flag] = &[
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
     /// No credentials.
-    Nobody,
+    Anonymous,
     /// With a token that was made elsewhere.
     Token(String),
     /// By a login with name and password.
@@ -99,9 +99,9 @@ pub(crate) struct Settings {
     pub(crate) is_quiet: bool,
     /// Whether the program runs as `quorate ctl` and not as etcdctl. It then explains a failed connection in a plain
     /// sentence instead of etcdctl's log line, and its watches request progress notifications.
-    pub(crate) speaks_plainly: bool,
+    pub(crate) is_quorate_ctl: bool,
     /// Whether a command fails early if connections are refused. This holds if the user gave no timeout.
-    pub(crate) gives_up_early: bool,
+    pub(crate) fails_fast: bool,
 }
 
 /// The environment, terminal and DNS that reading the flags needs. Tests replace them.
@@ -148,8 +148,8 @@ impl Settings {
             tls,
             identity,
             is_quiet: false,
-            speaks_plainly: false,
-            gives_up_early: false,
+            is_quorate_ctl: false,
+            fails_fast: false,
         })
     }
 
@@ -232,7 +232,7 @@ fn endpoints(
     let service_name = values.text("discovery-srv-name").to_owned();
     let mut found = discover(&Discovery { domain: domain.to_owned(), service_name }).map_err(Failure::failed)?;
     if !values.is_set("insecure-discovery") {
-        ignore_plain(&mut found);
+        drop_insecure(&mut found);
     }
     Ok(if found.is_empty() { typed() } else { found })
 }
@@ -274,13 +274,13 @@ pub(crate) fn identity(
     prompt: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<Identity, Failure> {
     let (name, password) = match user.split_once(':') {
-        _ if user.is_empty() => return Ok(Identity::Nobody),
+        _ if user.is_empty() => return Ok(Identity::Anonymous),
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((name, password)) => (name, password.to_owned()),
         None => (user, prompt()?),
     };
     if name.is_empty() || password.is_empty() {
-        return Ok(Identity::Nobody);
+        return Ok(Identity::Anonymous);
     }
     Ok(Identity::Login { name: name.to_owned(), password })
 }
@@ -336,11 +336,11 @@ mod tests {
         let identity = |line| read(line, &[]).expect("valid").identity;
         let login =
             |name: &str, password: &str| Identity::Login { name: name.to_owned(), password: password.to_owned() };
-        assert_eq!(identity(""), Identity::Nobody);
-        assert_eq!(identity("--password x"), Identity::Nobody);
-        assert_eq!(identity("--user :x"), Identity::Nobody);
+        assert_eq!(identity(""), Identity::Anonymous);
+        assert_eq!(identity("--password x"), Identity::Anonymous);
+        assert_eq!(identity("--user :x"), Identity::Anonymous);
         assert_eq!(identity("--user root:a:b"), login("root", "a:b"));
-        assert_eq!(identity("--user root:"), Identity::Nobody);
+        assert_eq!(identity("--user root:"), Identity::Anonymous);
         assert_eq!(identity("--user root:a --password x"), login("root:a", "x"));
         assert_eq!(identity("--user root --password x"), login("root", "x"));
         assert_eq!(identity("--user root"), login("root", "asked"));

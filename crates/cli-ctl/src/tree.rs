@@ -13,20 +13,20 @@ mod members;
 mod recipes;
 mod utility;
 
-use super::invocation::{Action, OWN_PROGRAM};
+use super::invocation::{Action, QUORATE_PROGRAM};
 use super::settings;
-use accounts::{AUTH, OWN_AUTH, ROLE, USER};
+use accounts::{AUTH, QUORATE_AUTH, ROLE, USER};
 use activity::{CLIENTS, DU, LIMIT, SLOW};
 use cluster::{
-    ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, OWN_MOVE_LEADER, SNAPSHOT, TOP,
+    ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, QUORATE_MOVE_LEADER, SNAPSHOT, TOP,
 };
 use config::CONFIG;
-use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
+use keys::{COMPACTION, DEL, GET, HISTORY, PUT, QUORATE_GET, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
-use members::{MEMBER, OWN_MEMBER};
+use members::{MEMBER, QUORATE_MEMBER};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
-use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, OWN_ELECT, OWN_LOCK, REGISTER, RENDER};
+use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, QUORATE_ELECT, QUORATE_LOCK, REGISTER, RENDER};
 use utility::{CHECK, COMPLETION, HELP, MAKE_MIRROR, MAN, OPTIONS, VERSION};
 
 /// A command that does something. The type of `action` lets callers name any `async fn`.
@@ -51,7 +51,7 @@ const UTILITY: &str = "Utility commands";
 
 const CONSISTENCY: Flag = Flag::new("consistency", Kind::Text, "Linearizable(l) or Serializable(s)")
     .or("l")
-    .offering(Hint::OneOf(&["l", "s"]));
+    .with_hint(Hint::OneOf(&["l", "s"]));
 
 const QUIET_PERIOD: Flag = Flag::new(
     "wait",
@@ -62,19 +62,19 @@ const QUIET_PERIOD: Flag = Flag::new(
 
 /// Returns the tree of commands for this program name. `quorate ctl` has more commands than etcdctl.
 pub(crate) fn root(program: &str) -> &'static Command<Action> {
-    if program == OWN_PROGRAM { &OWN_ROOT } else { &ROOT }
+    if program == QUORATE_PROGRAM { &QUORATE_ROOT } else { &ROOT }
 }
 
-static OWN_ROOT: Command<Action> = Command {
+static QUORATE_ROOT: Command<Action> = Command {
     long: "The command-line client for a running cluster. It is compatible with etcdctl.",
     inherited: settings::FLAGS,
     shows_inherited: false,
-    lesson: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",
+    example: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",
     children: &[
         COMPACTION,
         CONFIG,
         DEL,
-        OWN_GET,
+        QUORATE_GET,
         HISTORY,
         LEASE,
         PUT,
@@ -92,19 +92,19 @@ static OWN_ROOT: Command<Action> = Command {
         HEALTH,
         IMPORT,
         LIMIT,
-        OWN_MEMBER,
-        OWN_MOVE_LEADER,
+        QUORATE_MEMBER,
+        QUORATE_MOVE_LEADER,
         SLOW,
         SNAPSHOT,
         TOP,
         DISCOVER,
-        OWN_ELECT,
-        OWN_LOCK,
+        QUORATE_ELECT,
+        QUORATE_LOCK,
         MEMBERS,
         OBSERVE,
         REGISTER,
         RENDER,
-        OWN_AUTH,
+        QUORATE_AUTH,
         ROLE,
         USER,
         CHECK,
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_sorted_within_their_group() {
-        let mut parents = vec![&ROOT, &OWN_ROOT];
+        let mut parents = vec![&ROOT, &QUORATE_ROOT];
         while let Some(parent) = parents.pop() {
             let names: Vec<&str> = parent.children.iter().map(Command::name).collect();
             assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{}", parent.name());
@@ -185,15 +185,15 @@ mod tests {
             let is_unique =
                 |start: &&str| start == name || released.iter().filter(|other| other.starts_with(*start)).count() == 1;
             for start in (1..=name.len()).map(|length| &name[..length]).filter(is_unique) {
-                assert_eq!(OWN_ROOT.find_child(start).map(Command::name), Some(*name), "{start}");
+                assert_eq!(QUORATE_ROOT.find_child(start).map(Command::name), Some(*name), "{start}");
             }
         }
-        assert_eq!(OWN_ROOT.find_child("sl").map(Command::name), Some("slow"));
+        assert_eq!(QUORATE_ROOT.find_child("sl").map(Command::name), Some("slow"));
     }
 
     #[test]
     fn every_default_is_a_value_of_its_kind() {
-        let mut commands = vec![&ROOT, &OWN_ROOT];
+        let mut commands = vec![&ROOT, &QUORATE_ROOT];
         while let Some(command) = commands.pop() {
             for flag in command.flags.iter().chain(command.inherited).filter(|flag| !flag.default.is_empty()) {
                 assert_eq!(flag.check(flag.default), Ok(()), "{} --{}", command.name(), flag.name);

@@ -4,7 +4,7 @@
 
 use super::certificate::{Certificate, CertificateAndKey, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_go_compat::{hex, io_text, saved};
+use quorate_go_compat::{hex, io_text, user_file};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -140,7 +140,7 @@ impl Directory {
     }
 
     pub(crate) fn read(&self, file: &str) -> anyhow::Result<String> {
-        saved::text(&self.bytes(file)?).map_err(|error| anyhow!("cannot read {}: {error}", self.show(file)))
+        user_file::text(&self.bytes(file)?).map_err(|error| anyhow!("cannot read {}: {error}", self.show(file)))
     }
 
     pub(crate) fn read_if_present(&self, file: &str) -> anyhow::Result<Option<String>> {

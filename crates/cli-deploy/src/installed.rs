@@ -5,7 +5,7 @@ use super::document::Document;
 use super::member::update_member_lists;
 use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
 use anyhow::{Context, anyhow, ensure};
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use std::io::Read;
 use std::path::Path;
 
@@ -16,7 +16,7 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let mut bytes = Vec::new();
     std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
-    let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
+    let text = user_file::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
     let installed = Document::read(&text).with_context(|| format!("the file on the machine of {name}"))?;
 
     let sources = Sources::load(directory)?;

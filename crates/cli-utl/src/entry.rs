@@ -6,7 +6,7 @@ use quorate_cli_common::command_line::execute::execute;
 use quorate_cli_common::command_line::{Called, manual};
 
 /// Returns whether a word is a command of `quorate utl`.
-pub fn knows(word: &str) -> bool {
+pub fn has_command(word: &str) -> bool {
     ROOT.has_child(word)
 }
 

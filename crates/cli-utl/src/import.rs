@@ -20,7 +20,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     let mut progress = Progress::new("records");
     let imported =
         import_directory(&path(from), old_wal.as_deref(), &directories, &cluster, revision_bump, &mut |count| {
-            progress.tell(count)
+            progress.update(count)
         })?;
     drop(progress);
     let checkpoint = &imported.built.checkpoint;

@@ -22,7 +22,7 @@ mod recover;
 mod snapshot;
 mod tree;
 
-pub use entry::{backup_main, backup_manual_pages, knows, main, manual_pages};
+pub use entry::{backup_main, backup_manual_pages, has_command, main, manual_pages};
 
 /// The command path under this program's own name.
 const OWN_PROGRAM: &str = "quorate utl";

@@ -14,7 +14,7 @@ use quorate_datadir::recover::{LogEnd, RecoveryPreview, open_stopped};
 use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
 use quorate_store::meta::timeline::{NextSeries, TimelineStart};
-use quorate_store::store::salvage::{Doubt, Gap, Losses};
+use quorate_store::store::salvage::{Gap, Losses, UncertainTail};
 use std::io::{BufRead, IsTerminal, Write};
 
 /// The server's own default.
@@ -55,7 +55,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let mut progress = Progress::new("records");
     let backup = Some(NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
     let timeline_start = TimelineStart { revision_bump, backup, ..TimelineStart::default() };
-    let built = survivor.recover(&directories, &cluster, timeline_start, move |count| progress.tell(count), agree)?;
+    let built = survivor.recover(&directories, &cluster, timeline_start, move |count| progress.update(count), agree)?;
 
     println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
     if let Some(series) = built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.run != 0) {
@@ -143,7 +143,7 @@ fn report_store(losses: &Losses, lines: &mut Vec<String>) {
              doubt: a key that was last changed then may be missing, have an older value, or be back after its deletion"
         ));
     }
-    if let Some(Doubt { revision, keys }) = &losses.doubt {
+    if let Some(UncertainTail { revision, keys }) = &losses.doubt {
         lines.push(format!(
             "In doubt: revisions from {revision} on. These writes depend on lost data, and may have had another outcome"
         ));
@@ -184,7 +184,7 @@ mod tests {
                 versions: 4,
                 compacted: Some(10),
                 gaps: vec![Gap { path: "store/1.seg".to_owned(), offset: 500, bytes: 20, first: 3, last: 5 }],
-                doubt: Some(Doubt { revision: 8, keys: ["two\nlines".into()].into() }),
+                doubt: Some(UncertainTail { revision: 8, keys: ["two\nlines".into()].into() }),
                 rebuilt: 2,
             },
         };

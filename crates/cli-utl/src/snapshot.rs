@@ -44,7 +44,7 @@ pub(super) fn status(values: &Values) -> Result<(), Failure> {
     let reader = open_sound(file)?;
     let mut progress = Progress::new("records");
     let status =
-        status_of(&reader, &mut |count| progress.tell(count)).map_err(|error| Failure::failed(error.to_string()))?;
+        status_of(&reader, &mut |count| progress.update(count)).map_err(|error| Failure::failed(error.to_string()))?;
     drop(progress);
     print!("{}", output::status(&status, form)?);
     Ok(())
@@ -84,7 +84,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     let mut progress = Progress::new("records");
     let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
     let built =
-        restore_file(&path(file), &directories, &cluster, check, timeline_start, &mut |count| progress.tell(count))?;
+        restore_file(&path(file), &directories, &cluster, check, timeline_start, &mut |count| progress.update(count))?;
     drop(progress);
     info(TRIMMING, "Trimming membership information from the backend...", &[]);
     if revision_bump > 0 {

@@ -95,21 +95,21 @@ pub(super) static ROOT: Command<Action> = Command {
         Flag::new("write-out", Kind::Text, "set the output format (fields, json, protobuf, simple, table)")
             .short('w')
             .or("simple")
-            .offering(Hint::OneOf(&["fields", "json", "protobuf", "simple", "table"])),
+            .with_hint(Hint::OneOf(&["fields", "json", "protobuf", "simple", "table"])),
         Flag::new("timeout", Kind::Duration, "time to wait to obtain a file lock on db file, 0 to block indefinitely")
             .or("10s"),
     ],
     long: "Works on snapshot files and on the data directories of stopped members, as etcdutl does.",
     shows_recovery_guide: true,
-    helps_briefly: true,
+    help_is_usage_only: true,
     ..Command::parent(
         "etcdutl",
         "",
         &[
-            Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS).own(),
+            Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS).quorate_only(),
             Command::leaf("check [data dir]", "Verifies every checksum of a stopped member's files", run(check::check))
                 .with_recovery_guide()
-                .own()
+                .quorate_only()
                 .flags(&[
                     Flag::new("data-dir", Kind::Text, "Path to the data directory of a stopped member"),
                     Flag::new("wal-dir", Kind::Text, "The --wal-dir of the member, if it has one"),
@@ -137,7 +137,7 @@ pub(super) static ROOT: Command<Action> = Command {
                 "Migrates the data directory of a stopped etcd (3.4 to 3.8) into a new data directory",
                 run(import::import),
             )
-            .own()
+            .quorate_only()
             .flags(&IMPORT_FLAGS),
             Command::leaf(
                 "migrate",
@@ -168,7 +168,7 @@ pub(super) static ROOT: Command<Action> = Command {
                  It names every key that is lost. Restart the clients that kept running.",
             )
             .with_recovery_guide()
-            .own()
+            .quorate_only()
             .flags(&RECOVER_FLAGS),
             Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT).with_recovery_guide(),
             Command::leaf("version", "Prints the version of etcdutl", Action::Version(print_version)),

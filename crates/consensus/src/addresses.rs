@@ -30,7 +30,7 @@ impl<A: Clone + PartialEq> Addresses<A> {
     }
 
     /// Sets the peer's addresses as listed in the cluster's table of members. If they differ from the previous ones,
-    /// this also forgets the addresses that the peer itself advertised (see [`Self::hear`]).
+    /// this also forgets the addresses that the peer itself advertised (see [`Self::set_advertised`]).
     pub fn set(&mut self, table: Vec<A>) {
         if table != self.table {
             *self = Self::new(table);
@@ -38,7 +38,7 @@ impl<A: Clone + PartialEq> Addresses<A> {
     }
 
     /// Records the addresses that the peer advertised when it connected.
-    pub fn hear(&mut self, advertised: impl IntoIterator<Item = A>) {
+    pub fn set_advertised(&mut self, advertised: impl IntoIterator<Item = A>) {
         self.advertised =
             advertised.into_iter().take(ADVERTISED_MAX).filter(|address| !self.table.contains(address)).collect();
     }
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn advertised_addresses_count_until_the_table_changes() {
         let mut addresses = Addresses::new(vec!["a"]);
-        addresses.hear(["a", "b"]);
+        addresses.set_advertised(["a", "b"]);
         assert_eq!(addresses.in_order(0), ["a", "b"]);
         assert_eq!(addresses.in_order(3), ["b", "a"]);
         addresses.set(vec!["a"]);

@@ -98,7 +98,7 @@ pub enum Input {
     Propose(Vec<Command>),
     /// The callers of the commands with these ids have stopped waiting. The node will not send or retry these commands.
     /// A command that is already in the log, or on its way to the leader, may still take effect. The others are refused.
-    GivenUp(Vec<u64>),
+    Abandoned(Vec<u64>),
     /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
         /// A number that identifies the request. The node's answer repeats it.
@@ -109,7 +109,7 @@ pub enum Input {
     ///
     /// Renewing in this way needs [`FeatureLevel::V0_3`], which the cluster reaches after all members run release 0.3
     /// or later. Until then, callers must send renewals through the log, with [`Input::Propose`].
-    AskLeases(Vec<LeaseRequest>),
+    LeaseRequests(Vec<LeaseRequest>),
     /// A reading of the wall clock. The driver reports one about twice a second.
     TimeOfDay {
         /// Nanoseconds since 1970.
@@ -188,11 +188,11 @@ pub enum Input {
     },
     /// The store is in quarantine, because it is unreadable or its data differs from that of most members. It applies no more
     /// entries, and waits to be replaced with a copy of another member's store (see [`crate::apply`]).
-    StoreBroken,
+    StoreQuarantined,
     /// The store has corrupt records that no member can supply for now. It stays in use, and the member raises its alarm.
     StoreDamaged,
     /// All records of the store are readable again. This cancels an earlier [`Input::StoreDamaged`].
-    StoreWhole,
+    StoreIntact,
     /// The records that are currently corrupt (have a wrong checksum). The node should fetch intact copies from other members. An
     /// empty list means that no record needs repair. The driver reports the list again after each [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
@@ -200,11 +200,11 @@ pub enum Input {
     /// alarms may have changed.
     OwnAlarm {
         /// Whether the alarm is active.
-        stands: bool,
+        is_active: bool,
     },
     /// The store applied an entry that asks all members for a digest (hash) of their state. The node reports this
     /// member's digest through the log, so that the members can compare them.
-    DigestAsked {
+    DigestRequested {
         /// Index of that entry.
         index: u64,
         /// The hash of the store's state after that entry.
@@ -284,11 +284,11 @@ pub enum Effect {
         /// Why the reads failed.
         reason: Refusal,
     },
-    /// The answers to [`Input::AskLeases`].
+    /// The answers to [`Input::LeaseRequests`].
     LeaseReplies(Vec<LeaseReply>),
     /// These lease requests failed. A renewal among them may still have taken effect.
     LeasesRefused {
-        /// The numbers that identify the requests, from [`Input::AskLeases`].
+        /// The numbers that identify the requests, from [`Input::LeaseRequests`].
         tickets: Vec<u64>,
         /// Why the requests failed.
         reason: Refusal,
@@ -322,10 +322,10 @@ pub enum Effect {
         /// Index of the last log entry that the snapshot contains.
         index: u64,
     },
-    /// The store is corrupt ([`Input::StoreBroken`]), and no other member has the data to replace it.
+    /// The store is corrupt ([`Input::StoreQuarantined`]), and no other member has the data to replace it.
     NoRepairSource,
     /// This leader has begun to transfer leadership to a voter of a higher priority.
-    Yielding {
+    TransferringLeadership {
         /// The voter.
         to: u64,
     },
@@ -416,7 +416,7 @@ pub struct NodeStatus {
     /// - This member is the only one in the cluster.
     /// - Its store has applied every write that a client may have seen. That includes writes that clients saw on other
     ///   members before those members were removed.
-    pub is_newest: bool,
+    pub is_up_to_date: bool,
     /// Whether this member's disk or store has had work and finished none for an election timeout.
     pub is_stalled: bool,
     /// The highest committed index known.

@@ -3,13 +3,13 @@
 //!
 //! [`ApplyLoop`] owns the store. Its *driver* is the code that calls it: the apply thread of a server, or the
 //! simulator. The driver passes in a [`Task`], carries out the [`Step`] that the loop returns, and collects the results
-//! as [`News`]. The driver also transfers snapshots and writes checkpoints. Asking other members for repairs is the
+//! as [`ApplyEvent`]. The driver also transfers snapshots and writes checkpoints. Asking other members for repairs is the
 //! node's job.
 //!
 //! Tasks run in the order in which they arrive, unless the store is damaged. There are two such cases:
 //!
 //! - The loop *stalls* when an entry is partly applied and needs a corrupt record. Until the record is repaired, only
-//!   [`Task::AtOnce`] and the tasks that deal with the damage may run. So the store applies no other entry, and makes no
+//!   [`Task::Immediate`] and the tasks that deal with the damage may run. So the store applies no other entry, and makes no
 //!   checkpoint or snapshot.
 //! - The store goes into *quarantine* when it cannot be trusted. From then on, it applies no entry and makes no
 //!   checkpoint or snapshot. Committed entries wait in memory until another member's store replaces it.
@@ -24,7 +24,7 @@ use quorate_store::apply::outcome::Outcome;
 use quorate_store::error::DiskError;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::store::Store;
-use quorate_store::store::record_repair::Examined;
+use quorate_store::store::record_repair::DamageReport;
 use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
@@ -44,9 +44,9 @@ pub enum Task<W> {
     /// Replace the store with the snapshot that has arrived.
     Install(SnapshotPoint),
     /// A reader found damage that cannot be repaired record by record. The string describes the damage.
-    FoundBroken(String),
+    FoundCorruption(String),
     /// No other member can supply a replacement for this member's damaged store. If the store is in quarantine, the
-    /// loop reports [`News::NoRepairSource`], which stops the process. Otherwise it ignores this task.
+    /// loop reports [`ApplyEvent::NoRepairSource`], which stops the process. Otherwise it ignores this task.
     GiveUpRepair,
     /// Another member sent its copies of records that are corrupt here.
     RepairRecords {
@@ -61,10 +61,10 @@ pub enum Task<W> {
     RecordsLost,
     /// Extra work that the apply thread or the simulator defines, such as a defragmentation. It runs after all earlier
     /// tasks, and is dropped if the store is in quarantine.
-    InTurn(W),
+    Ordered(W),
     /// Extra work that the apply thread or the simulator defines, such as a shutdown. It runs at once, even if an entry waits for
     /// the repair of a corrupt record or the store is in quarantine.
-    AtOnce(W),
+    Immediate(W),
 }
 
 impl<W> Task<W> {
@@ -72,13 +72,13 @@ impl<W> Task<W> {
     /// a corrupt record.
     fn can_overtake(&self) -> bool {
         match self {
-            Self::FoundBroken(_)
+            Self::FoundCorruption(_)
             | Self::GiveUpRepair
             | Self::RepairRecords { .. }
             | Self::RecordsRepaired
             | Self::RecordsLost
-            | Self::AtOnce(_) => true,
-            Self::Entries(_) | Self::BuildSnapshot | Self::Install(_) | Self::InTurn(_) => false,
+            | Self::Immediate(_) => true,
+            Self::Entries(_) | Self::BuildSnapshot | Self::Install(_) | Self::Ordered(_) => false,
         }
     }
 }
@@ -87,19 +87,19 @@ impl<W> Task<W> {
 #[derive(Debug)]
 pub enum Step<W> {
     /// Pass each entry from [`ApplyLoop::next_entry`] to [`ApplyLoop::apply`]. Then report the index from
-    /// [`ApplyLoop::take_reached`] to the node, and call [`ApplyLoop::conclude`].
+    /// [`ApplyLoop::take_applied_index`] to the node, and call [`ApplyLoop::handle_problem`].
     Apply,
     /// Build a snapshot, and report it to the node.
     BuildSnapshot,
     /// Install the snapshot that arrived, and call [`ApplyLoop::installed`].
     Install(SnapshotPoint),
-    /// Run the work from a [`Task::InTurn`] or a [`Task::AtOnce`].
-    Own(W),
+    /// Run the work from a [`Task::Ordered`] or a [`Task::Immediate`].
+    Custom(W),
 }
 
 /// An event that occurred during a task. The driver must forward it to the node, log it, or act on it.
 #[derive(Debug)]
-pub enum News {
+pub enum ApplyEvent {
     /// An input for the node.
     Node(Box<Input>),
     /// The loop has paused, because the current entry must read a record that is corrupt. The loop resumes when the record is
@@ -124,13 +124,13 @@ pub enum News {
     Replaced(u64),
     /// A consistency check found that the member with this id has different data than the majority. The id 0 means that
     /// the members disagree and there is no majority.
-    Differs(u64),
+    DigestMismatch(u64),
     /// The store is in quarantine, and no other member can supply a replacement. The process must stop. An operator can
     /// then restore a backup, or keep the readable data with `utl recover`.
     NoRepairSource,
     /// Too many bytes of committed entries have piled up in memory while the quarantined store waits to be replaced.
     /// The process must restart. No entry is lost, because the write-ahead log has them all.
-    TooMuchHeld,
+    BacklogOverflow,
 }
 
 /// Applies an entry to a store.
@@ -152,7 +152,7 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. Code outside the loop may change it only while [`Self::is_at_rest`] is true, or to carry out a
+    /// The store. Code outside the loop may change it only while [`Self::can_modify_store`] is true, or to carry out a
     /// [`Step`]. At other times, the store may be damaged or hold a partly applied entry.
     pub store: Store,
     own_id: u64,
@@ -163,9 +163,9 @@ pub struct ApplyLoop<W> {
     /// The description of a problem that [`Self::apply`] has just found: the store is damaged, or its data differs from
     /// that of most members.
     ///
-    /// The field is set only briefly, until [`Self::conclude`] decides whether to wait for a repair or to quarantine
+    /// The field is set only briefly, until [`Self::handle_problem`] decides whether to wait for a repair or to quarantine
     /// the store. No entry is applied in the meantime.
-    doubt: Option<String>,
+    problem: Option<String>,
     /// Whether the first of `entries` is blocked until a corrupt record is repaired.
     is_stalled: bool,
     /// Whether the node was told that the store is damaged and stays in use.
@@ -175,7 +175,7 @@ pub struct ApplyLoop<W> {
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
     /// quarantine.
     held: Option<WaitingEntries>,
-    events: Vec<News>,
+    events: Vec<ApplyEvent>,
 }
 
 impl<W> ApplyLoop<W> {
@@ -186,7 +186,7 @@ impl<W> ApplyLoop<W> {
             own_id,
             entries: VecDeque::new(),
             unreported_index: None,
-            doubt: None,
+            problem: None,
             is_stalled: false,
             is_serving_damaged: false,
             postponed: VecDeque::new(),
@@ -208,18 +208,18 @@ impl<W> ApplyLoop<W> {
     /// Returns whether the store may be compacted and checkpointed. Returns `false` in these cases:
     /// - The store is in quarantine.
     /// - A partly applied entry waits for the repair of a corrupt record.
-    /// - [`Self::apply`] has found a problem with the store, and [`Self::conclude`] has not handled it yet.
-    pub fn is_at_rest(&self) -> bool {
-        !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
+    /// - [`Self::apply`] has found a problem with the store, and [`Self::handle_problem`] has not handled it yet.
+    pub fn can_modify_store(&self) -> bool {
+        !self.is_quarantined() && !self.is_stalled && self.problem.is_none()
     }
 
     /// Returns whether the cluster has other members, which could supply records or a replacement store.
-    pub fn has_others(&self) -> bool {
+    pub fn has_other_members(&self) -> bool {
         self.store.reader().cluster().members().len() > 1
     }
 
     /// Takes the events that the driver has yet to log or to pass to the node, oldest first.
-    pub fn take_news(&mut self) -> Vec<News> {
+    pub fn take_events(&mut self) -> Vec<ApplyEvent> {
         std::mem::take(&mut self.events)
     }
 
@@ -234,14 +234,14 @@ impl<W> ApplyLoop<W> {
         if reader.health().is_quarantined() {
             self.quarantine(reader.health().corrupt_reason().unwrap_or_default());
         } else if let Some(reason) = reader.health().corrupt_reason()
-            && !self.has_others()
+            && !self.has_other_members()
         {
             // The store has a damaged file, and no other member exists that could repair it. But the damage may affect
             // only records that the store no longer needs (`Whole`). Then no data is lost, and `renew` makes compaction
             // move the needed records to new files.
             match reader.repair().examine() {
-                Examined::Whole => self.store.renew(),
-                Examined::Wanted(_) | Examined::TooMany => self.handle_corruption(reason),
+                DamageReport::Intact => self.store.rewrite_damaged_segments(),
+                DamageReport::Damaged(_) | DamageReport::TooMany => self.handle_corruption(reason),
             }
         }
     }
@@ -269,15 +269,15 @@ impl<W> ApplyLoop<W> {
             // A quarantined store must not be sent. The node requests a snapshot again after the store is replaced.
             Task::BuildSnapshot => self.notify_node(Input::SnapshotBuilt(None)),
             Task::Install(point) => return Some(Step::Install(point)),
-            Task::FoundBroken(reason) => self.handle_corruption(reason),
+            Task::FoundCorruption(reason) => self.handle_corruption(reason),
             Task::GiveUpRepair if is_trusted => {}
-            Task::GiveUpRepair => self.events.push(News::NoRepairSource),
+            Task::GiveUpRepair => self.events.push(ApplyEvent::NoRepairSource),
             Task::RepairRecords { from, reply } if is_trusted => return self.repair_records(from, reply),
             Task::RecordsRepaired if is_trusted => return self.records_repaired(),
             Task::RecordsLost => self.give_up_on_records(),
-            Task::InTurn(work) if is_trusted => return Some(Step::Own(work)),
-            Task::AtOnce(work) => return Some(Step::Own(work)),
-            Task::RepairRecords { .. } | Task::RecordsRepaired | Task::InTurn(_) => {}
+            Task::Ordered(work) if is_trusted => return Some(Step::Custom(work)),
+            Task::Immediate(work) => return Some(Step::Custom(work)),
+            Task::RepairRecords { .. } | Task::RecordsRepaired | Task::Ordered(_) => {}
         }
         None
     }
@@ -300,7 +300,7 @@ impl<W> ApplyLoop<W> {
 
     /// Returns the next entry to apply, or `None` if no entry is left or a problem has stopped the loop.
     pub fn next_entry(&self) -> Option<CommittedEntry> {
-        if self.is_at_rest() { self.entries.front().cloned() } else { None }
+        if self.can_modify_store() { self.entries.front().cloned() } else { None }
     }
 
     /// Applies the entry that [`Self::next_entry`] returned. Returns `Ok(None)` if the store turns out to be damaged
@@ -320,9 +320,9 @@ impl<W> ApplyLoop<W> {
                 self.report_outcome(&outcome);
                 Ok(Some(outcome))
             }
-            Err(error @ DiskError::Corrupt { .. }) if self.has_others() => {
+            Err(error @ DiskError::Corrupt { .. }) if self.has_other_members() => {
                 self.unreported_index = Some(index - 1);
-                self.doubt = Some(error.to_string());
+                self.problem = Some(error.to_string());
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -335,7 +335,7 @@ impl<W> ApplyLoop<W> {
     /// case this method stops the loop, unless the cluster has no other member.
     fn report_outcome(&mut self, outcome: &Outcome) {
         if let Some((index, digest)) = outcome.digest_asked {
-            self.notify_node(Input::DigestAsked { index, digest });
+            self.notify_node(Input::DigestRequested { index, digest });
         }
         if let Some(level) = outcome.feature_level {
             self.notify_node(Input::FeatureLevel(level));
@@ -347,21 +347,21 @@ impl<W> ApplyLoop<W> {
             self.report_own_alarm();
         }
 
-        self.events.extend(outcome.differing.iter().map(|member| News::Differs(*member)));
-        if outcome.differing.contains(&self.own_id) && self.has_others() {
-            self.doubt = Some("its digest is not that of the majority of the members".to_owned());
+        self.events.extend(outcome.differing.iter().map(|member| ApplyEvent::DigestMismatch(*member)));
+        if outcome.differing.contains(&self.own_id) && self.has_other_members() {
+            self.problem = Some("its digest is not that of the majority of the members".to_owned());
         }
     }
 
     /// Returns the index of the last fully applied entry, for the driver to report to the node. Further calls return
     /// `None` until the loop has processed more entries.
-    pub fn take_reached(&mut self) -> Option<u64> {
+    pub fn take_applied_index(&mut self) -> Option<u64> {
         self.unreported_index.take()
     }
 
     /// Returns the problem that keeps the remaining entries from being applied, if there is one.
-    pub fn doubt(&self) -> Option<&str> {
-        self.doubt.as_deref()
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
     }
 
     /// Handles the problem that [`Self::apply`] found with the store, if there was one:
@@ -369,11 +369,11 @@ impl<W> ApplyLoop<W> {
     /// - For any other problem, the store goes into quarantine.
     ///
     /// The driver first sends the results of the successfully applied entries to their callers, and then calls this.
-    pub fn conclude(&mut self) {
-        let Some(reason) = self.doubt.take() else { return };
+    pub fn handle_problem(&mut self) {
+        let Some(reason) = self.problem.take() else { return };
         if self.store.is_unfinished() {
             self.is_stalled = true;
-            self.events.push(News::Stalled(reason));
+            self.events.push(ApplyEvent::Stalled(reason));
         } else {
             self.quarantine(reason);
         }
@@ -385,7 +385,7 @@ impl<W> ApplyLoop<W> {
         if self.is_quarantined() {
             return;
         }
-        if self.has_others() {
+        if self.has_other_members() {
             return self.quarantine(reason);
         }
         self.keep_serving_damaged(reason);
@@ -395,29 +395,29 @@ impl<W> ApplyLoop<W> {
     fn keep_serving_damaged(&mut self, reason: String) {
         // The reported damage cannot be repaired. But other files may be damaged only in records that the store no
         // longer needs. `renew` makes compaction move the needed records out of those files.
-        self.store.renew();
+        self.store.rewrite_damaged_segments();
         if !std::mem::replace(&mut self.is_serving_damaged, true) {
-            self.events.push(News::Unrepaired(reason));
+            self.events.push(ApplyEvent::Unrepaired(reason));
             self.notify_node(Input::StoreDamaged);
         }
     }
 
     fn quarantine(&mut self, reason: String) {
         self.store.quarantine(&reason);
-        self.events.push(News::Quarantined(reason));
+        self.events.push(ApplyEvent::Quarantined(reason));
         self.held = Some(WaitingEntries::default());
         self.is_stalled = false;
-        self.doubt = None;
+        self.problem = None;
 
         let entries = std::mem::take(&mut self.entries);
         self.hold(entries);
-        self.notify_node(Input::StoreBroken);
+        self.notify_node(Input::StoreQuarantined);
     }
 
     fn hold(&mut self, entries: impl IntoIterator<Item = CommittedEntry>) {
         let held = self.held.as_mut().expect("only a store in quarantine holds entries back");
         if held.hold(entries).is_err() {
-            self.events.push(News::TooMuchHeld);
+            self.events.push(ApplyEvent::BacklogOverflow);
         }
     }
 
@@ -425,7 +425,7 @@ impl<W> ApplyLoop<W> {
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
         let repaired = reader.repair().repair_records(reply);
-        self.events.push(News::RecordsRepaired {
+        self.events.push(ApplyEvent::RecordsRepaired {
             from,
             records: repaired.records,
             bytes: repaired.bytes,
@@ -437,7 +437,7 @@ impl<W> ApplyLoop<W> {
         }
 
         // The records that are left may never come, so the repaired ones are put to use.
-        self.store.renew();
+        self.store.rewrite_damaged_segments();
         (repaired.records > 0 && std::mem::take(&mut self.is_stalled)).then_some(Step::Apply)
     }
 
@@ -447,9 +447,9 @@ impl<W> ApplyLoop<W> {
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
         if std::mem::take(&mut self.is_serving_damaged) {
-            self.notify_node(Input::StoreWhole);
+            self.notify_node(Input::StoreIntact);
         }
-        self.store.renew();
+        self.store.rewrite_damaged_segments();
         std::mem::take(&mut self.is_stalled).then_some(Step::Apply)
     }
 
@@ -483,18 +483,18 @@ impl<W> ApplyLoop<W> {
         self.notify_node(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
 
         if let Some(held) = self.held.take() {
-            self.events.push(News::Replaced(index));
+            self.events.push(ApplyEvent::Replaced(index));
             self.report_own_alarm();
             self.entries.extend(held.release(index));
         }
     }
 
     fn report_own_alarm(&mut self) {
-        let stands = self.store.reader().health().has_corrupt_alarm(self.own_id);
-        self.notify_node(Input::OwnAlarm { stands });
+        let is_active = self.store.reader().health().has_corrupt_alarm(self.own_id);
+        self.notify_node(Input::OwnAlarm { is_active });
     }
 
     fn notify_node(&mut self, input: Input) {
-        self.events.push(News::Node(Box::new(input)));
+        self.events.push(ApplyEvent::Node(Box::new(input)));
     }
 }

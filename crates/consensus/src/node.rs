@@ -154,12 +154,12 @@ impl Node {
                 let ids = self.core.proposals.add(now_ms, &self.core.config, commands);
                 self.core.refuse(ids, Refusal::TooManyRequests);
             }
-            Input::GivenUp(ids) => {
+            Input::Abandoned(ids) => {
                 let dropped = self.core.proposals.abandon(&ids.into_iter().collect());
                 self.core.refuse(dropped, Refusal::Stopped);
             }
             Input::Read { ticket } => self.read_index.add(&mut self.core, now_ms, ticket),
-            Input::AskLeases(requests) => self.leases.add_requests(&mut self.core, now_ms, requests),
+            Input::LeaseRequests(requests) => self.leases.add_requests(&mut self.core, now_ms, requests),
             Input::TimeOfDay { unix_ns, at_ms, v2_deadline_ns } => self.v2_clock.handle_time_of_day(
                 &mut self.core,
                 now_ms,
@@ -210,15 +210,15 @@ impl Node {
                     self.core.raft.step(message.from, message);
                 }
             }
-            Input::StoreBroken => {
+            Input::StoreQuarantined => {
                 self.record_repair = RecordRepair::default();
                 self.integrity.store_quarantined(&mut self.core, &mut self.leader_transfer, now_ms);
             }
             Input::StoreDamaged => self.integrity.store_damaged(),
-            Input::StoreWhole => self.integrity.store_intact(&mut self.core),
+            Input::StoreIntact => self.integrity.store_intact(&mut self.core),
             Input::RecordsWanted(names) => self.record_repair.records_wanted(&mut self.core, names),
-            Input::OwnAlarm { stands } => self.integrity.own_alarm(&self.core, stands),
-            Input::DigestAsked { index, digest } => integrity::report_digest(&mut self.core, now_ms, index, digest),
+            Input::OwnAlarm { is_active } => self.integrity.own_alarm(&self.core, is_active),
+            Input::DigestRequested { index, digest } => integrity::report_digest(&mut self.core, now_ms, index, digest),
             Input::SnapshotInstalled { point, leases, .. } if self.integrity.is_repairing() => {
                 assert!(
                     self.integrity.store_replaced(&mut self.core, point.index),
@@ -279,12 +279,12 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // The flag `is_newest` lets client threads serve linearizable reads without a read-index round. That is
+            // The flag `is_up_to_date` lets client threads serve linearizable reads without a read-index round. That is
             // safe only while this member is alone in the cluster.
             //
             // When a member is added, the threads must see the flag cleared before the node sends any message to the
             // new member. So if the flag was set, publish the new status before all other effects.
-            let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
+            let was_newest = self.status_reported.is_some_and(|reported| reported.is_up_to_date);
             let position = if was_newest { 0 } else { self.core.effects.len() };
             self.status_reported = Some(status);
             self.core.effects.insert(position, Effect::Status(status));
@@ -318,7 +318,7 @@ impl Node {
             is_replica: self.core.raft.is_replica(),
             is_superseded: self.core.raft.is_retired(),
             sole_voter: self.core.raft.is_leader() && self.core.raft.is_sole_voter(),
-            is_newest: self.read_index.is_newest(&self.core),
+            is_up_to_date: self.read_index.is_up_to_date(&self.core),
             is_stalled: self.leader_transfer.is_stalled(&self.core) && !self.core.is_store_quarantined,
             commit: self.core.raft.commit(),
             last_index: self.core.raft.last_index(),

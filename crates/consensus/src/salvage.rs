@@ -48,12 +48,16 @@ impl SalvagedLog {
         let damage = match Wal::read(disk, directory) {
             Ok(Some((identity, log))) => {
                 return Ok(
-                    match log.check_whole(directory, (applied, checkpoint.applied_term), checkpoint.received_index) {
-                        Ok(()) => Self::whole(identity, &log, applied),
+                    match log.check_contains_applied(
+                        directory,
+                        (applied, checkpoint.applied_term),
+                        checkpoint.received_index,
+                    ) {
+                        Ok(()) => Self::from_intact(identity, &log, applied),
                         Err(gap) => Self {
                             entries: Vec::new(),
                             end: LogEnd::Lost(gap.to_string()),
-                            ..Self::whole(identity, &log, applied)
+                            ..Self::from_intact(identity, &log, applied)
                         },
                     },
                 );
@@ -72,7 +76,7 @@ impl SalvagedLog {
         };
         let usable = fragments.iter().rposition(continues);
         let mut salvaged =
-            Self::whole(identity, usable.map_or(&Recovered::default(), |found| &fragments[found]), applied);
+            Self::from_intact(identity, usable.map_or(&Recovered::default(), |found| &fragments[found]), applied);
         if usable != Some(fragments.len() - 1) {
             salvaged.end = LogEnd::Lost(damage);
         }
@@ -86,7 +90,7 @@ impl SalvagedLog {
     }
 
     /// Builds the result from a log that lacks no entry after the index `applied`.
-    pub fn whole(identity: Identity, log: &Recovered, applied: u64) -> Self {
+    pub fn from_intact(identity: Identity, log: &Recovered, applied: u64) -> Self {
         Self {
             identity,
             entries: log.entries.iter().filter(|entry| entry.index > applied).cloned().collect(),

@@ -138,7 +138,12 @@ impl Recovered {
     ///
     /// `received_index` is the index of a snapshot that the store installed from another member. If the store has
     /// applied nothing after that snapshot, the log may lack the entry, and this is not an error.
-    pub fn check_whole(&self, directory: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
+    pub fn check_contains_applied(
+        &self,
+        directory: &str,
+        applied: (u64, u64),
+        received_index: u64,
+    ) -> Result<(), DiskError> {
         self.check(directory, applied.0)?;
         let found = self.term_at(applied.0);
         if found == Some(applied.1) || received_index == applied.0 {

@@ -126,8 +126,9 @@ pub fn check(directories: &DataDirectories) -> anyhow::Result<Report> {
             report.commit_index = recovered.hard_state.commit;
             report.last_index = recovered.entries.last().map_or(recovered.start.index, |entry| entry.index);
             // Without a store there is nothing that it could lack.
-            let gap =
-                (applied.0 > 0).then(|| recovered.check_whole(&wal_name, applied, received_index).err()).flatten();
+            let gap = (applied.0 > 0)
+                .then(|| recovered.check_contains_applied(&wal_name, applied, received_index).err())
+                .flatten();
             report.findings.extend(gap.map(|error| finding(&error, advice(members))));
         }
         Ok(None) => report.findings.push(of_file(

@@ -101,7 +101,7 @@ fn try_open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
 
     let applied = store.checkpoint().applied_index;
     log.check(&name, applied).with_context(in_directory)?;
-    Ok(Survivor { store, log: SalvagedLog::whole(identity, &log, applied) })
+    Ok(Survivor { store, log: SalvagedLog::from_intact(identity, &log, applied) })
 }
 
 impl Survivor {

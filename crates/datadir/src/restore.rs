@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
-use quorate_etcd_files::import::{Taken, load_records};
+use quorate_etcd_files::import::{CopiedRecords, load_records};
 use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::storage::disk::DiskFile;
@@ -67,7 +67,7 @@ fn numbers(bytes: &[u8]) -> String {
 }
 
 /// Returns the checkpoint for a snapshot's content, without the old cluster's members and version.
-pub(crate) fn checkpoint_of(content: Content, taken: Taken) -> Checkpoint {
+pub(crate) fn checkpoint_of(content: Content, taken: CopiedRecords) -> Checkpoint {
     Checkpoint {
         revision: taken.revision.max(content.checkpoint.compact_revision).max(FIRST_REVISION),
         bump_marker: taken.bump_marker,

@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, UserRecord, V2Record};
-use quorate_store::reader::upkeep::shown;
+use quorate_store::reader::space::client_alarms;
 use quorate_store::v2::Replay;
 use std::collections::BTreeMap;
 use thiserror::Error;
@@ -168,7 +168,7 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
     let mut pairs = SmallBucket::new();
     match name {
         schema::ALARM => {
-            let keys = shown(checkpoint.alarms.iter().copied()).into_iter().map(|alarm| alarm.encode_to_vec());
+            let keys = client_alarms(checkpoint.alarms.iter().copied()).into_iter().map(|alarm| alarm.encode_to_vec());
             pairs.extend(keys.filter(|key| !key.is_empty()).map(|key| (key, Vec::new())));
         }
         schema::CLUSTER if !checkpoint.cluster_version.is_empty() => {

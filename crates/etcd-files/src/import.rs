@@ -14,7 +14,7 @@ const PROGRESS_RECORDS: u64 = 10_000;
 
 /// A summary of the copied records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct CopiedRecords {
     /// Number of records.
     pub records: u64,
     /// The newest revision that the file names.
@@ -45,7 +45,7 @@ pub fn load_records(
     reader: &Reader,
     builder: &mut StoreBuilder,
     progress: &mut dyn FnMut(u64),
-) -> Result<Taken, ContentError> {
+) -> Result<CopiedRecords, ContentError> {
     take_records(reader, progress, |revision, deletion, key_value| builder.append(revision, deletion, key_value))
 }
 
@@ -54,8 +54,8 @@ pub fn take_records(
     reader: &Reader,
     progress: &mut dyn FnMut(u64),
     mut append: impl FnMut(Revision, bool, &[u8]) -> Result<(), DiskError>,
-) -> Result<Taken, ContentError> {
-    let mut taken = Taken::default();
+) -> Result<CopiedRecords, ContentError> {
+    let mut taken = CopiedRecords::default();
     each_record(reader, |_, revision, deletion, value| {
         taken.revision = taken.revision.max(revision.main);
         // A restore that raised the revision left an empty value there: it marks the revision and holds no key.

@@ -60,7 +60,7 @@ impl Flag {
     }
 
     /// The same flag with what a shell may offer for its value.
-    pub const fn offering(mut self, hint: Hint) -> Self {
+    pub const fn with_hint(mut self, hint: Hint) -> Self {
         self.hint = hint;
         self
     }
@@ -98,7 +98,7 @@ const HELP: &Flag = &Flag::new("help", Kind::Bool, "").short('h');
 
 /// Why a command line could not be parsed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ParseError {
     /// `--help` or `-h` was given.
     Help,
     /// The text to show.
@@ -127,7 +127,7 @@ impl Values {
     ///
     /// # Errors
     /// The first flag that is unknown, lacks its value, or has one that is not of its kind.
-    pub fn read(flags: &[&'static Flag], arguments: &[String]) -> Result<Self, Fault> {
+    pub fn read(flags: &[&'static Flag], arguments: &[String]) -> Result<Self, ParseError> {
         let mut values =
             Self { defaults: flags.iter().map(|flag| (flag.name, flag.default)).collect(), ..Self::default() };
         let flags = &[flags, &[HELP]].concat();
@@ -147,7 +147,7 @@ impl Values {
             }
             help |= values.given.remove(HELP.name).is_some_and(|value| parse_bool(&value) == Ok(true));
         }
-        if help { Err(Fault::Help) } else { Ok(values) }
+        if help { Err(ParseError::Help) } else { Ok(values) }
     }
 
     fn read_long<'words>(
@@ -156,23 +156,23 @@ impl Values {
         argument: &str,
         long: &str,
         rest: &mut impl Iterator<Item = &'words String>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ParseError> {
         let (name, value) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (long, None),
         };
         if name.is_empty() || name.starts_with('-') {
-            return Err(Fault::Message(format!("bad flag syntax: {argument}")));
+            return Err(ParseError::Message(format!("bad flag syntax: {argument}")));
         }
         let Some(flag) = flags.iter().find(|flag| flag.name == name) else {
-            return Err(Fault::Message(format!("unknown flag: --{name}")));
+            return Err(ParseError::Message(format!("unknown flag: --{name}")));
         };
         let value = match (value, flag.kind) {
             (Some(value), _) => value,
             (None, Kind::Bool) => "true".to_owned(),
             (None, _) => match rest.next() {
                 Some(value) => value.clone(),
-                None => return Err(Fault::Message(format!("flag needs an argument: --{name}"))),
+                None => return Err(ParseError::Message(format!("flag needs an argument: --{name}"))),
             },
         };
         self.set(flag, value)
@@ -183,12 +183,12 @@ impl Values {
         flags: &[&'static Flag],
         argument: &str,
         rest: &mut impl Iterator<Item = &'words String>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ParseError> {
         let mut letters = &argument[1..];
         while let Some(letter) = letters.chars().next() {
             let after = &letters[letter.len_utf8()..];
             let Some(flag) = flags.iter().find(|flag| flag.shorthand == Some(letter)) else {
-                return Err(Fault::Message(format!("unknown shorthand flag: '{letter}' in -{letters}")));
+                return Err(ParseError::Message(format!("unknown shorthand flag: '{letter}' in -{letters}")));
             };
             if let Some(value) = after.strip_prefix('=').filter(|value| !value.is_empty()) {
                 return self.set(flag, value.to_owned());
@@ -199,7 +199,7 @@ impl Values {
                 } else if let Some(value) = rest.next() {
                     value.clone()
                 } else {
-                    return Err(Fault::Message(format!("flag needs an argument: '{letter}' in -{letters}")));
+                    return Err(ParseError::Message(format!("flag needs an argument: '{letter}' in -{letters}")));
                 };
                 return self.set(flag, value);
             }
@@ -209,11 +209,11 @@ impl Values {
         Ok(())
     }
 
-    fn set(&mut self, flag: &'static Flag, value: String) -> Result<(), Fault> {
+    fn set(&mut self, flag: &'static Flag, value: String) -> Result<(), ParseError> {
         flag.check(&value).map_err(|reason| {
             let shorthand = flag.shorthand.map(|letter| format!("-{letter}, ")).unwrap_or_default();
             let value = quote(&word::bytes(&value));
-            Fault::Message(format!("invalid argument {value} for \"{shorthand}--{}\" flag: {reason}", flag.name))
+            ParseError::Message(format!("invalid argument {value} for \"{shorthand}--{}\" flag: {reason}", flag.name))
         })?;
         self.occurrences.push((flag.name, value.clone()));
         let joined = match (flag.kind, self.given.get(flag.name)) {
@@ -313,14 +313,14 @@ mod tests {
     static MAX: Flag = Flag::new("max", Kind::Uint, "").or("128");
     static ENDPOINTS: Flag = Flag::new("endpoints", Kind::Texts, "");
 
-    fn read(line: &str) -> Result<Values, Fault> {
+    fn read(line: &str) -> Result<Values, ParseError> {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         Values::read(&[&WRITE_OUT, &HEX, &LIMIT, &LISTEN, &ENDPOINTS, &MAX], &arguments)
     }
 
     fn fault(line: &str) -> String {
         match read(line) {
-            Err(Fault::Message(message)) => message,
+            Err(ParseError::Message(message)) => message,
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -364,8 +364,8 @@ mod tests {
             fault("-l=7"),
             "invalid argument \"7\" for \"-l, --listen\" flag: strconv.ParseBool: parsing \"7\": invalid syntax"
         );
-        assert_eq!(read("a -h").map(|_| ()), Err(Fault::Help));
-        assert_eq!(read("a -hw json").map(|_| ()), Err(Fault::Help));
+        assert_eq!(read("a -h").map(|_| ()), Err(ParseError::Help));
+        assert_eq!(read("a -hw json").map(|_| ()), Err(ParseError::Help));
         assert_eq!(fault("a -hw"), "flag needs an argument: 'w' in -w");
         assert!(read("a --help=false").is_ok());
     }

@@ -15,7 +15,7 @@ pub struct Reader<'words> {
 
 /// A flag as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written<'words> {
+pub struct RawFlag<'words> {
     /// Without dashes.
     pub name: &'words str,
     /// What follows `=` in the same word.
@@ -32,7 +32,7 @@ impl<'words> Reader<'words> {
     ///
     /// # Errors
     /// A word begins as a flag and has no name.
-    pub fn flag(&mut self) -> Result<Option<Written<'words>>, String> {
+    pub fn flag(&mut self) -> Result<Option<RawFlag<'words>>, String> {
         let Some((word, rest)) = self.rest.split_first() else { return Ok(None) };
         let Some(body) = word.strip_prefix('-').filter(|body| !body.is_empty()) else { return Ok(None) };
         self.rest = rest;
@@ -41,7 +41,7 @@ impl<'words> Reader<'words> {
             body if body.starts_with(['-', '=']) => Err(format!("bad flag syntax: {word}")),
             body => {
                 let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
-                Ok(Some(Written { name, value }))
+                Ok(Some(RawFlag { name, value }))
             }
         }
     }
@@ -50,7 +50,7 @@ impl<'words> Reader<'words> {
     ///
     /// # Errors
     /// The command line ends where the value should be.
-    pub fn value(&mut self, flag: Written<'words>, is_bool: bool) -> Result<&'words str, String> {
+    pub fn value(&mut self, flag: RawFlag<'words>, is_bool: bool) -> Result<&'words str, String> {
         if let Some(value) = flag.value.or(is_bool.then_some("true")) {
             return Ok(value);
         }
@@ -64,7 +64,7 @@ impl<'words> Reader<'words> {
     }
 }
 
-impl Written<'_> {
+impl RawFlag<'_> {
     /// The error for a flag that the program does not have.
     pub fn unknown(self) -> String {
         format!("flag provided but not defined: -{}", self.name)

@@ -15,9 +15,9 @@ mod number;
 pub mod percent;
 mod quote;
 mod rfc3339;
-pub mod saved;
 mod timestamp;
 pub mod urls;
+pub mod user_file;
 pub mod word;
 
 pub use alert::alert_text;

@@ -166,7 +166,7 @@ impl Address {
     }
 
     /// Whether both are one socket, encrypted or not.
-    pub fn is_same_place(&self, other: &Self) -> bool {
+    pub fn is_same_socket(&self, other: &Self) -> bool {
         self.is_unix() == other.is_unix() && (&self.host, self.port) == (&other.host, other.port)
     }
 

@@ -21,7 +21,7 @@ const ENTRY_BYTES_MAX: usize = 2 << 20;
 const LOG_BYTES_MAX: usize = 16 << 20;
 /// The term of a member before the first election. etcd writes a new cluster's first entries in this term, so the first leader has
 /// term 2 in both programs.
-pub const FOUNDING_TERM: u64 = 1;
+pub const BOOTSTRAP_TERM: u64 = 1;
 
 /// The settings of a member.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct MemberConfig {
     /// `--name`.
     pub name: String,
     /// The peer URLs that the flags give this member.
-    pub given_peer_urls: Vec<String>,
+    pub explicit_peer_urls: Vec<String>,
     /// `--heartbeat-interval`.
     pub heartbeat_interval_ms: u64,
     /// `--election-timeout`.

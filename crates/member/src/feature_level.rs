@@ -41,7 +41,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         }
 
         let is_excused = |member: &Member| {
-            let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
+            let has_run = !member.client_ur_ls.is_empty() || peers.seen_members().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
         let next_level = || {

@@ -29,7 +29,7 @@ use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::export::PointInTime;
 use quorate_telemetry::metrics::Metrics;
-use quorate_telemetry::spans::{self, FollowedCommand};
+use quorate_telemetry::spans::{self, TracedCommand};
 use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,7 +48,7 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
 /// After a client thread has sent a batch of lease requests (renewals and TTL queries) to the node, it waits this long
-/// before it sends the next batch. A request with [`Urgency::Awaited`] ends the wait early.
+/// before it sends the next batch. A request with [`Urgency::Immediate`] ends the wait early.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
@@ -141,7 +141,7 @@ struct LeaseBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// Send at once, because the client application is probably blocked on the reply.
-    Awaited,
+    Immediate,
     /// The request may be delayed to join a batch. This suits periodic lease renewals, which clients send long before
     /// the lease would expire.
     Background,
@@ -155,7 +155,7 @@ struct PendingProposal<'a> {
     answer: oneshot::Receiver<Result<Reply, CallError>>,
     is_completed: bool,
     /// Records tracing spans for the command. It is `None` if the call is not traced.
-    followed: Option<Box<FollowedCommand>>,
+    followed: Option<Box<TracedCommand>>,
 }
 
 impl Drop for PendingProposal<'_> {
@@ -214,7 +214,7 @@ impl MemberHandle {
     ///
     /// Each batch costs a round of messages between the members. So requests are collected until `RENEWAL_INTERVAL` has
     /// passed since the previous batch. A batch is sent earlier if it reaches `RENEWAL_BATCH` requests, or if it holds
-    /// a request with [`Urgency::Awaited`].
+    /// a request with [`Urgency::Immediate`].
     pub async fn run_lease_batching(self) {
         let batches = self.inner.batches.own();
         let mut next_batch = tokio::time::Instant::now();
@@ -226,7 +226,7 @@ impl MemberHandle {
 
             let requests = std::mem::take(&mut *batches.leases.lock()).requests;
             if !requests.is_empty() {
-                self.inner.parts.mailbox.post(Input::AskLeases(requests));
+                self.inner.parts.mailbox.post(Input::LeaseRequests(requests));
                 next_batch = tokio::time::Instant::now() + RENEWAL_INTERVAL;
             }
         }
@@ -300,7 +300,7 @@ impl MemberHandle {
     /// Returns whether [`Self::read_barrier`] would return at once. That is so only if this is the cluster's only
     /// member, and its store has applied every acknowledged write.
     pub fn is_up_to_date(&self) -> bool {
-        self.inner.parts.status.is_newest()
+        self.inner.parts.status.is_up_to_date()
     }
 
     /// Returns whether this member is a learner, and no replica. It takes no lock, because it runs for every client request.
@@ -350,14 +350,14 @@ impl MemberHandle {
         caller: Option<Caller>,
         operation: Operation,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + '_ {
-        self.propose_noted(None, None, Command { id: 0, operation: Some(operation), caller, ..Command::default() })
+        self.propose_for_client(None, None, Command { id: 0, operation: Some(operation), caller, ..Command::default() })
     }
 
     /// Like [`Self::propose`], but on behalf of a client. The command owns `permit` until its fate is known.
     ///
     /// If `command_id` is given, this method stores the command's id in it at once, before the future is polled. Pass that id
     /// to [`Self::stages`] to get the command's timing.
-    pub fn propose_noted<'a>(
+    pub fn propose_for_client<'a>(
         &'a self,
         permit: Option<WritePermit>,
         command_id: Option<&AtomicU64>,
@@ -386,7 +386,7 @@ impl MemberHandle {
     }
 
     /// Registers the caller and queues its command for the node. The returned value holds the receiver for the outcome.
-    /// This is a separate function so that its local variables do not enlarge the future of [`Self::propose_noted`].
+    /// This is a separate function so that its local variables do not enlarge the future of [`Self::propose_for_client`].
     fn submit(
         &self,
         permit: Option<WritePermit>,
@@ -441,7 +441,7 @@ impl MemberHandle {
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
     pub async fn read_barrier(&self) -> Result<(), CallError> {
         let parts = &self.inner.parts;
-        if parts.status.is_newest() {
+        if parts.status.is_up_to_date() {
             return Ok(());
         }
 
@@ -490,7 +490,7 @@ impl MemberHandle {
 
     /// Asks the leader for the remaining time of a lease, in ms. Returns `None` if the lease does not exist.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
-        self.request_lease(id, false, Urgency::Awaited).await
+        self.request_lease(id, false, Urgency::Immediate).await
     }
 
     /// Renews a lease without writing a log entry. The cluster must be at [`FeatureLevel::V0_3`] or above. Returns the
@@ -509,7 +509,7 @@ impl MemberHandle {
             let mut batch = batches.leases.lock();
             batch.requests.push(LeaseRequest { ticket, id, renews });
             let was_urgent = batch.is_urgent;
-            batch.is_urgent |= urgency == Urgency::Awaited || batch.requests.len() >= RENEWAL_BATCH;
+            batch.is_urgent |= urgency == Urgency::Immediate || batch.requests.len() >= RENEWAL_BATCH;
             batch.requests.len() == 1 || batch.is_urgent != was_urgent
         };
         if needs_wake {
@@ -537,7 +537,7 @@ impl MemberHandle {
     async fn run_on_store<T>(&self, work: fn(oneshot::Sender<T>) -> StoreWork) -> Result<T, CallError> {
         let (answer, receiver) = oneshot::channel();
         let busy = |_| CallError::Refused(Refusal::TooManyRequests);
-        self.inner.parts.apply.try_send(ApplyTask::InTurn(work(answer))).map_err(busy)?;
+        self.inner.parts.apply.try_send(ApplyTask::Ordered(work(answer))).map_err(busy)?;
         receiver.await.map_err(|_| CallError::TimedOut)
     }
 

@@ -8,12 +8,12 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use quorate_consensus::api::Input;
 use quorate_consensus::wal::Recovered;
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_store::error::Error;
-use quorate_store::mvcc::scrub::Scrubbed;
+use quorate_store::mvcc::scrub::ScrubProgress;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
-use quorate_store::store::record_repair::Examined;
+use quorate_store::store::record_repair::DamageReport;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,17 +37,17 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
     let mut is_reported = false;
     let mut next_examination: Option<Instant> = None;
     loop {
-        beat::next(POLL_INTERVAL).await;
+        ticker::tick(POLL_INTERVAL).await;
         if disk.is_displaced() {
             return;
         }
-        let Some(reason) = reader.repair().doubt() else {
+        let Some(reason) = reader.repair().damage_reason() else {
             // The store is intact, or has been repaired or replaced.
             (is_reported, next_examination) = (false, None);
             continue;
         };
         if reader.health().is_quarantined() {
-            is_reported = is_reported || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
+            is_reported = is_reported || apply.try_send(ApplyTask::FoundCorruption(reason)).is_ok();
             continue;
         }
         if next_examination.is_some_and(|at| Instant::now() < at) {
@@ -56,7 +56,7 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
         let (examining, began) = (reader.clone(), Instant::now());
         let Ok(examined) = tokio::task::spawn_blocking(move || examining.repair().examine()).await else { continue };
         match examined {
-            Examined::Whole => {
+            DamageReport::Intact => {
                 if next_examination.is_none() {
                     tracing::warn!(
                         reason,
@@ -66,14 +66,14 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
                 }
                 // Retry until the task is queued. The store already counts as intact, so no later poll would send it.
                 while apply.try_send(ApplyTask::RecordsRepaired).is_err() {
-                    beat::next(POLL_INTERVAL).await;
+                    ticker::tick(POLL_INTERVAL).await;
                 }
             }
             // A single-node cluster has no member that could supply the records.
             _ if !reader.repair().awaits_repair() => {
-                is_reported = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok()
+                is_reported = apply.try_send(ApplyTask::FoundCorruption(reason)).is_ok()
             }
-            Examined::Wanted(records) => {
+            DamageReport::Damaged(records) => {
                 if next_examination.is_none() {
                     tracing::error!(
                         reason,
@@ -84,7 +84,7 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
                 }
                 mailbox.post(Input::RecordsWanted(reader.repair().wanted()));
             }
-            Examined::TooMany => drop(apply.try_send(ApplyTask::FoundBroken(reason))),
+            DamageReport::TooMany => drop(apply.try_send(ApplyTask::FoundCorruption(reason))),
         }
         next_examination = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
@@ -128,8 +128,8 @@ async fn scrub_once(
         let Ok((step, rest)) = stepped else { return Ok(total) };
         scrub = rest;
         let (bytes, has_ended) = match step {
-            Ok(Scrubbed::Bytes(bytes)) => (bytes, false),
-            Ok(Scrubbed::Ended(bytes)) => (bytes, true),
+            Ok(ScrubProgress::Bytes(bytes)) => (bytes, false),
+            Ok(ScrubProgress::Ended(bytes)) => (bytes, true),
             // Continue, because damage that stays unrepaired must not hide damage in later files.
             Err(error) => {
                 outcome = Err(error);
@@ -156,7 +156,7 @@ pub(crate) fn is_single_node_with_corrupt_alarm(reader: &StoreReader) -> bool {
 pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
     let mut scrub = reader.health().scrub();
-    while !matches!(scrub.step(STEP_BYTES), Ok(Scrubbed::Ended(_))) {}
+    while !matches!(scrub.step(STEP_BYTES), Ok(ScrubProgress::Ended(_))) {}
     match reader.health().corrupt_reason() {
         None => tracing::info!("initial corruption checking passed; no corruption"),
         Some(_) => tracing::error!("found a corrupt record before anybody was served"),

@@ -5,7 +5,7 @@
 
 use crate::handle::MemberHandle;
 use parking_lot::Mutex;
-use quorate_net::beat;
+use quorate_net::ticker;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ impl Lag {
             if handle.read_barrier().await.is_ok() {
                 *self.0.lock() = Probes { confirmed: Some((began, began.elapsed())), waiting_since: None };
             }
-            beat::next(PROBE_PAUSE).await;
+            ticker::tick(PROBE_PAUSE).await;
         }
     }
 }

@@ -34,7 +34,7 @@ mod waiting;
 
 pub use call_error::CallError;
 pub use command_times::Stages;
-pub use config::{FOUNDING_TERM, MemberConfig, Storage};
+pub use config::{BOOTSTRAP_TERM, MemberConfig, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
 pub use handle::{Identity, Limits, MemberHandle, Urgency};
 pub use lag::Lag;

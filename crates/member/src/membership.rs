@@ -36,7 +36,7 @@ impl Removal {
     }
 
     /// Returns when any peer has reported this member's removal.
-    pub async fn posted(&self) {
+    pub async fn confirmed(&self) {
         // The sender lives as long as `self`.
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
     }

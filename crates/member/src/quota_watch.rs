@@ -7,12 +7,12 @@
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
-use quorate_store::meta::quota::SHORTAGE;
+use quorate_store::meta::quota::QUOTA_ALARM;
 use std::time::Duration;
 
 /// How often the store's size is checked.
@@ -22,14 +22,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let mut is_warned = false;
     loop {
-        beat::next(POLL_INTERVAL).await;
+        ticker::tick(POLL_INTERVAL).await;
         let quota = handle.limits().quota;
         let live_bytes = handle.reader().space().live_bytes();
-        if quota.is_warned(live_bytes) != is_warned {
+        if quota.should_warn(live_bytes) != is_warned {
             is_warned = !is_warned;
             log_usage(is_warned, live_bytes, quota.bytes);
         }
-        if handle.limits().sticky_nospace || !quota.has_room(live_bytes) || handle.reader().health().is_quarantined() {
+        if handle.limits().sticky_nospace
+            || !quota.has_headroom(live_bytes)
+            || handle.reader().health().is_quarantined()
+        {
             continue;
         }
         for AlarmMember { member_id, alarm } in clearable_alarms(&handle, &peers) {
@@ -55,7 +58,7 @@ fn clearable_alarms(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember
     alarms.retain(|alarm| {
         let is_behind = peers.active_since(alarm.member_id).is_none() || handle.sees_lagging(alarm.member_id);
         let is_mine = alarm.member_id == own_id || (leads && is_behind);
-        [AlarmType::Nospace as i32, SHORTAGE].contains(&alarm.alarm) && is_mine
+        [AlarmType::Nospace as i32, QUOTA_ALARM].contains(&alarm.alarm) && is_mine
     });
     alarms
 }

@@ -17,7 +17,7 @@ pub struct SharedStatus {
 
 /// Status fields that are read or written so often that they are kept in atomics.
 struct AtomicFields {
-    is_newest: AtomicBool,
+    is_up_to_date: AtomicBool,
     is_plain_learner: AtomicBool,
     term: AtomicU64,
     commit: AtomicU64,
@@ -27,7 +27,7 @@ struct AtomicFields {
 impl SharedStatus {
     pub fn new(status: NodeStatus) -> Self {
         let atomics = AtomicFields {
-            is_newest: AtomicBool::new(status.is_newest),
+            is_up_to_date: AtomicBool::new(status.is_up_to_date),
             is_plain_learner: AtomicBool::new(status.is_learner && !status.is_replica),
             term: AtomicU64::new(status.term),
             commit: AtomicU64::new(status.commit),
@@ -40,7 +40,7 @@ impl SharedStatus {
     pub fn publish(&self, status: NodeStatus) {
         self.atomics.is_plain_learner.store(status.is_learner && !status.is_replica, Ordering::Release);
         self.atomics.term.store(status.term, Ordering::Release);
-        self.atomics.is_newest.store(status.is_newest, Ordering::Release);
+        self.atomics.is_up_to_date.store(status.is_up_to_date, Ordering::Release);
         self.publish_log(&status);
         self.view.send_replace(status);
     }
@@ -69,8 +69,8 @@ impl SharedStatus {
     }
 
     /// Returns whether the local store is known to be up to date, so that a linearizable read needs no read index.
-    pub fn is_newest(&self) -> bool {
-        self.atomics.is_newest.load(Ordering::Acquire)
+    pub fn is_up_to_date(&self) -> bool {
+        self.atomics.is_up_to_date.load(Ordering::Acquire)
     }
 
     pub fn is_plain_learner(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Maps revisions to the time of day: while there are writes, the leader records the time in the log.
 
 use crate::handle::MemberHandle;
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_proto::quoratepb::TimeMark;
 use quorate_proto::quoratepb::command::Operation;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub(crate) async fn run(handle: MemberHandle) {
     let mut marked_digest = handle.reader().boundary().digest;
     loop {
         if !handle.is_leader() {
-            beat::next(Duration::from_secs(1)).await;
+            ticker::tick(Duration::from_secs(1)).await;
             continue;
         }
         let wait_ns = NS_PER_S - (now_ns() + LEAD_NS).rem_euclid(NS_PER_S);

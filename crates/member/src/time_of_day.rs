@@ -4,7 +4,7 @@ use crate::cluster_clock::wall_ns;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_consensus::api::Input;
-use quorate_net::beat;
+use quorate_net::ticker;
 use std::time::{Duration, Instant};
 
 /// How often the clocks and the next v2 deadline are checked. etcd checks v2 deadlines at the same interval.
@@ -30,7 +30,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             config.mailbox.post_quietly(input);
         }
 
-        config.metrics.look(handle.status().leader);
-        beat::next(POLL_INTERVAL).await;
+        config.metrics.sample_self_stats(handle.status().leader);
+        ticker::tick(POLL_INTERVAL).await;
     }
 }

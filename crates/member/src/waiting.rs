@@ -14,9 +14,9 @@ use crate::command_times::CommandTimes;
 use crate::permit::WritePermit;
 use parking_lot::Mutex;
 use quorate_consensus::api::Refusal;
-use quorate_net::client_threads::{self, PerThread, own_number};
+use quorate_net::client_threads::{self, PerThread, current_thread_number};
 use quorate_store::apply::outcome::Reply;
-use quorate_telemetry::spans::FollowedCommands;
+use quorate_telemetry::spans::TracedCommands;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use tokio::sync::{Notify, oneshot};
 /// Maximum number of commands that wait for their outcome at one member.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum number of reads and lease requests that wait on one client thread. These requests need no separate limit
-/// per connection, because `quorate_net::load` already limits the open calls of each connection.
+/// per connection, because `quorate_net::memory` already limits the open calls of each connection.
 pub(crate) const READS_MAX: usize = 524_288;
 
 /// A ticket is the number of its client thread plus a multiple of this.
@@ -71,7 +71,7 @@ impl<A> ReplyChannel<A> {
     /// Creates the channel for a caller on the current thread.
     fn new() -> (Self, oneshot::Receiver<A>) {
         let (sender, receiver) = oneshot::channel();
-        (Self { sender, thread: own_number() }, receiver)
+        (Self { sender, thread: current_thread_number() }, receiver)
     }
 }
 
@@ -194,7 +194,7 @@ pub struct Waiting {
     /// belongs to a caller from `commands` or `reads`, and those tables limit the number of callers.
     deliveries: PerThread<Deliveries>,
     /// The commands of calls that are sampled for tracing.
-    followed: Arc<FollowedCommands>,
+    followed: Arc<TracedCommands>,
     command_times: CommandTimes,
 }
 
@@ -217,7 +217,7 @@ impl Waiting {
     }
 
     /// Returns the commands of calls that are sampled for tracing.
-    pub fn followed(&self) -> &Arc<FollowedCommands> {
+    pub fn followed(&self) -> &Arc<TracedCommands> {
         &self.followed
     }
 
@@ -468,7 +468,7 @@ impl Reads {
 
     fn new_ticket(&mut self) -> u64 {
         self.tickets_issued += 1;
-        self.tickets_issued * TICKET_STEP + own_number() as u64
+        self.tickets_issued * TICKET_STEP + current_thread_number() as u64
     }
 
     /// Removes the reads that share the read-index request with the id `ticket`, and appends their callers to `into`.

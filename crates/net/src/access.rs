@@ -69,7 +69,7 @@ impl HttpSettings {
     }
 
     /// Returns the value of `Access-Control-Allow-Origin` for a request, or `None` if its origin is not allowed.
-    pub fn opened_to(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+    pub fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let any = HeaderValue::from_static("*");
         if self.origins == Allowed::Any {
             return Some(any);
@@ -80,7 +80,7 @@ impl HttpSettings {
 }
 
 /// Adds the CORS headers that let pages of `origin` read the response.
-pub fn open(headers: &mut HeaderMap, origin: HeaderValue) {
+pub fn add_cors_headers(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
@@ -146,10 +146,10 @@ mod tests {
     #[test]
     fn cors_allows_listed_origins() {
         let mut headers = HeaderMap::new();
-        assert_eq!(settings("*", "*").opened_to(&headers).unwrap(), "*");
-        assert_eq!(settings("http://a:1", "*").opened_to(&headers), None);
+        assert_eq!(settings("*", "*").allowed_origin(&headers).unwrap(), "*");
+        assert_eq!(settings("http://a:1", "*").allowed_origin(&headers), None);
         headers.insert(ORIGIN, HeaderValue::from_static("http://a:1"));
-        assert_eq!(settings("http://a:1,http://b:1", "*").opened_to(&headers).unwrap(), "http://a:1");
-        assert_eq!(settings("http://b:1", "*").opened_to(&headers), None);
+        assert_eq!(settings("http://a:1,http://b:1", "*").allowed_origin(&headers).unwrap(), "http://a:1");
+        assert_eq!(settings("http://b:1", "*").allowed_origin(&headers), None);
     }
 }

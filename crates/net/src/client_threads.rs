@@ -47,7 +47,7 @@ fn count_for(processors: usize) -> usize {
 }
 
 /// Returns the number of the current client thread, or 0 on any other thread.
-pub fn own_number() -> usize {
+pub fn current_thread_number() -> usize {
     NUMBER.get()
 }
 
@@ -69,7 +69,7 @@ impl<T: Default> PerThread<T> {
 impl<T> PerThread<T> {
     /// Returns the value of the current thread.
     pub fn own(&self) -> &T {
-        self.of(own_number())
+        self.of(current_thread_number())
     }
 
     /// Returns the value of the thread with this number.
@@ -115,7 +115,7 @@ impl ClientThreads {
     }
 
     /// Returns a set that consists only of the current runtime.
-    pub fn only_this() -> Self {
+    pub fn current_only() -> Self {
         Self([ClientThread { runtime: Handle::current(), connections: AtomicUsize::new(0) }].into())
     }
 
@@ -150,7 +150,7 @@ impl ClientThreads {
             threads.0[number].connections.fetch_sub(1, Relaxed);
         });
 
-        let is_current_thread = number == own_number();
+        let is_current_thread = number == current_thread_number();
         let serving = serve(if is_current_thread { connection } else { connection.moved_to(runtime)? });
         runtime.spawn(async move {
             serving.await;
@@ -199,7 +199,7 @@ mod tests {
             let serve = |mut socket: Socket| async move {
                 while let Ok(byte) = socket.read_u8().await {
                     own.own().fetch_add(1, Relaxed);
-                    let _ = reports.send((own_number(), std::thread::current().id()));
+                    let _ = reports.send((current_thread_number(), std::thread::current().id()));
                     socket.write_u8(byte + 1).await.expect("connected");
                 }
             };

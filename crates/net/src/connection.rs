@@ -3,6 +3,7 @@
 
 mod admission;
 mod authority;
+mod draining_body;
 mod flow_control;
 mod frames;
 #[cfg(test)]
@@ -15,12 +16,11 @@ mod http1;
 mod huffman;
 mod metered;
 mod ping_pacer;
-mod sent;
 mod stop;
 mod streaming_response;
 
 use crate::grpc::body::ReplyBody;
-use crate::load::{CALL_BYTES, Loads, MemoryPermit, Opened, Registration, Resource};
+use crate::memory::{CALL_BYTES, ConnectionHandle, MemoryPermit, MemoryPool, Registration, Resource};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
@@ -44,8 +44,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-pub use half_close::ANSWER_WAIT;
-pub use sent::Sent;
+pub use draining_body::DrainingBody;
+pub use half_close::HALF_CLOSE_GRACE;
 
 /// The preface with which every HTTP/2 connection starts.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -141,7 +141,7 @@ impl Traffic {
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
     /// The connection's number, remote address and memory usage.
-    pub connection: Opened,
+    pub connection: ConnectionHandle,
     /// The common name of the client's verified certificate, which may be empty. It is set only with
     /// `--client-cert-auth`, and may then serve as a user name.
     pub common_name: Option<Arc<str>>,
@@ -152,15 +152,15 @@ pub struct ConnectionInfo {
 }
 
 impl ConnectionInfo {
-    /// Registers a connection in `loads`. It stays registered until the returned [`Registration`] is dropped.
-    pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, Registration) {
+    /// Registers a connection in `memory_pool`. It stays registered until the returned [`Registration`] is dropped.
+    pub fn open(accepted: &Accepted, traffic: Traffic, memory_pool: &Arc<MemoryPool>) -> (Self, Registration) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
-        if loads.is_small() {
+        if memory_pool.is_small() {
             // A socket that refuses the option is served without it.
             let _ = accepted.stream.socket().limit_unsent(UNSENT_BYTES_MAX);
         }
 
-        let registration = loads.open(Some(Arc::new(accepted.remote.to_string())));
+        let registration = memory_pool.open(Some(Arc::new(accepted.remote.to_string())));
         let connection = registration.connection().clone();
         (Self { connection, common_name: accepted.common_name.clone(), is_encrypted, traffic }, registration)
     }
@@ -196,11 +196,11 @@ fn window_bytes(budget: usize, others: usize) -> u32 {
     share.clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
-/// Serves a connection that shares the bounds of `loads` with other connections. `handler` is called with each request.
+/// Serves a connection that shares the bounds of `memory_pool` with other connections. `handler` is called with each request.
 /// When `shutdown` turns true, the connection waits for its replies, so endless ones, such as watches, must end then.
 pub async fn serve<A, F>(
     settings: ConnectionSettings,
-    loads: Arc<Loads>,
+    memory_pool: Arc<MemoryPool>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     handler: A,
     shutdown: watch::Receiver<bool>,
@@ -212,7 +212,7 @@ where
     let parameters = ServeParameters {
         settings,
         window_bytes: CONNECTION_WINDOW_BYTES_MAX,
-        registration: loads.open(None),
+        registration: memory_pool.open(None),
         traffic: Traffic::All,
         is_encrypted: false,
     };
@@ -315,7 +315,10 @@ where
 }
 
 /// Returns the permits for a call and, if they are large, for its headers. Returns `None` if the budget refuses them.
-fn reserve_call(connection: &Opened, request: &Request<Incoming>) -> Option<(MemoryPermit, Option<Box<MemoryPermit>>)> {
+fn reserve_call(
+    connection: &ConnectionHandle,
+    request: &Request<Incoming>,
+) -> Option<(MemoryPermit, Option<Box<MemoryPermit>>)> {
     let call = connection.take(Resource::Calls, CALL_BYTES, || admission::priority(request))?;
     match admission::head_bytes(request) {
         ..=SMALL_HEAD_BYTES => Some((call, None)),

@@ -4,7 +4,6 @@
 //! Members, proxies and tools share this crate. It knows neither the store nor the services that a connection carries.
 
 pub mod access;
-pub mod beat;
 pub mod client;
 pub mod client_threads;
 pub mod connection;
@@ -15,12 +14,13 @@ mod fuzz_mutate;
 pub mod grpc;
 pub mod json;
 pub mod listen;
-pub mod load;
+pub mod memory;
 pub mod query;
 pub mod reply;
 pub mod routes;
+pub mod scheduler;
 pub mod socket;
 pub mod thread;
+pub mod ticker;
 pub mod tls;
-pub mod turns;
 pub mod version;

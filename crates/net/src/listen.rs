@@ -3,7 +3,7 @@
 //! Invariant: the number of connections is bounded, and a slow TLS handshake delays no other connection.
 
 use crate::client_threads::ClientThreads;
-use crate::socket::{Bound, ListeningSocket, UnixSocketFile};
+use crate::socket::{ListenAddr, ListeningSocket, UnixSocketFile};
 use crate::tls::{Accepted, Security, TlsAcceptor, handshakes_max};
 use anyhow::Context;
 use quorate_go_compat::urls::Address;
@@ -69,7 +69,7 @@ pub enum ReusePort {
 
 /// A listening socket with its TLS settings.
 pub struct Listener {
-    pub address: Bound,
+    pub address: ListenAddr,
     pub socket: ListeningSocket,
     pub security: Security,
 }
@@ -78,8 +78,8 @@ impl Listener {
     /// Returns the listener's URL. If it serves both plaintext and TLS, the URL has the plaintext scheme.
     pub fn url(&self) -> String {
         let (plain, encrypted) = match self.address {
-            Bound::Ip(_) => ("http", "https"),
-            Bound::Unix(_) => ("unix", "unixs"),
+            ListenAddr::Ip(_) => ("http", "https"),
+            ListenAddr::Unix(_) => ("unix", "unixs"),
         };
         let scheme = if matches!(self.security, Security::Tls(_)) { encrypted } else { plain };
         format!("{scheme}://{}", self.address)
@@ -87,7 +87,7 @@ impl Listener {
 }
 
 /// An address that is bound but does not listen yet. Clients are refused, so they try another member at once.
-pub struct Claim {
+pub struct BoundSocket {
     address: Address,
     pending: UnopenedSocket,
     security: Security,
@@ -102,18 +102,18 @@ enum UnopenedSocket {
 
 /// Binds every address. An error names the address that failed. If a host and port are given with both http and https,
 /// one socket serves both. `acceptor` must be set if any address uses TLS.
-pub fn claim_all(
+pub fn bind_all(
     addresses: &[Address],
     acceptor: Option<&Arc<TlsAcceptor>>,
     reuse_port: ReusePort,
-) -> anyhow::Result<Vec<Claim>> {
+) -> anyhow::Result<Vec<BoundSocket>> {
     let mut wanted: Vec<(&Address, Security)> = Vec::new();
     for address in addresses {
         let security = match address.scheme.as_str() {
             "https" | "unixs" => Security::Tls(acceptor.context("an https URL without a certificate")?.clone()),
             _ => Security::Plain,
         };
-        let is_same = |(known, _): &&mut (&Address, Security)| known.is_same_place(address);
+        let is_same = |(known, _): &&mut (&Address, Security)| known.is_same_socket(address);
         match wanted.iter_mut().find(is_same) {
             Some((known, both)) if known.scheme != address.scheme => {
                 *both = Security::Either(acceptor.context("an https URL without a certificate")?.clone());
@@ -122,7 +122,7 @@ pub fn claim_all(
             None => wanted.push((address, security)),
         }
     }
-    let claim = |(address, security): (&Address, Security)| {
+    let bind_one = |(address, security): (&Address, Security)| {
         // If an IPv6 address is listed with the same port, `0.0.0.0` binds only IPv4.
         let has_ipv6_twin = addresses.iter().any(|other| other.port == address.port && other.host.contains(':'));
         let pending = match address.is_unix() {
@@ -131,9 +131,9 @@ pub fn claim_all(
                 bind_tcp(address, reuse_port, !has_ipv6_twin).with_context(|| cannot_listen(address))?,
             ),
         };
-        Ok(Claim { address: address.clone(), pending, security })
+        Ok(BoundSocket { address: address.clone(), pending, security })
     };
-    wanted.into_iter().map(claim).collect()
+    wanted.into_iter().map(bind_one).collect()
 }
 
 fn cannot_listen(address: &Address) -> String {
@@ -141,13 +141,13 @@ fn cannot_listen(address: &Address) -> String {
 }
 
 /// Starts to listen on the claimed addresses. Connections then queue until they are accepted.
-pub fn listen_all(claims: Vec<Claim>) -> anyhow::Result<Vec<Listener>> {
-    claims.into_iter().map(Claim::listen).collect()
+pub fn listen_all(sockets: Vec<BoundSocket>) -> anyhow::Result<Vec<Listener>> {
+    sockets.into_iter().map(BoundSocket::listen).collect()
 }
 
-impl Claim {
+impl BoundSocket {
     /// Listens as a test, which fails if another socket listens on the address. The socket must be dropped afterwards.
-    pub fn try_out(&self) -> anyhow::Result<()> {
+    pub fn test_listen(&self) -> anyhow::Result<()> {
         let UnopenedSocket::Tcp(socket) = &self.pending else { return Ok(()) };
         SockRef::from(socket).listen(1).with_context(|| cannot_listen(&self.address))
     }
@@ -157,11 +157,11 @@ impl Claim {
         let listen = || {
             io::Result::Ok(match pending {
                 UnopenedSocket::Unix(path) => {
-                    (Bound::Unix(path.clone()), ListeningSocket::Unix(UnixSocketFile::bind(&path)?))
+                    (ListenAddr::Unix(path.clone()), ListeningSocket::Unix(UnixSocketFile::bind(&path)?))
                 }
                 UnopenedSocket::Tcp(socket) => {
                     let listener = socket.listen(LISTEN_BACKLOG)?;
-                    (Bound::Ip(listener.local_addr()?), ListeningSocket::Tcp(listener))
+                    (ListenAddr::Ip(listener.local_addr()?), ListeningSocket::Tcp(listener))
                 }
             })
         };
@@ -300,8 +300,8 @@ mod tests {
     #[tokio::test]
     async fn listeners_enable_tcp_keepalive() {
         let address = Address { scheme: "http".to_owned(), host: "127.0.0.1".to_owned(), port: 0 };
-        let claimed = claim_all(&[address], None, ReusePort::No).expect("a free port");
-        let Ok([Listener { address: Bound::Ip(bound), socket, .. }]) =
+        let claimed = bind_all(&[address], None, ReusePort::No).expect("a free port");
+        let Ok([Listener { address: ListenAddr::Ip(bound), socket, .. }]) =
             listen_all(claimed).map(<[_; 1]>::try_from).expect("free")
         else {
             panic!("one TCP socket")
@@ -318,7 +318,7 @@ mod tests {
         let other = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = other.local_addr().expect("an address").port();
         let address = Address { scheme: "http".to_owned(), host: "localhost".to_owned(), port };
-        let reason = claim_all(&[address], None, ReusePort::No).map(drop).expect_err("it is taken").to_string();
+        let reason = bind_all(&[address], None, ReusePort::No).map(drop).expect_err("it is taken").to_string();
         assert!(reason.starts_with("cannot listen on http://localhost:"), "{reason}");
     }
 

@@ -17,7 +17,7 @@ pub fn find(path: &str) -> Option<Method> {
 }
 
 /// Normalizes a request's path: decodes percent escapes, and replaces `/v3beta/` with `/v3/`.
-pub fn asked_path(path: &str) -> Cow<'_, str> {
+pub fn normalize_path(path: &str) -> Cow<'_, str> {
     let path = decoded(path);
     match path.strip_prefix(ROOT_BETA) {
         Some(rest) => Cow::Owned(format!("{ROOT}{rest}")),
@@ -32,7 +32,7 @@ fn decoded(path: &str) -> Cow<'_, str> {
 
 /// Returns whether a request for `path` may wait for another client, as a lock does.
 pub fn waits_for_others(path: &str) -> bool {
-    find(&asked_path(path)).is_some_and(|method| method.has(Property::Waits))
+    find(&normalize_path(path)).is_some_and(|method| method.has(Property::Waits))
 }
 
 #[cfg(test)]

@@ -22,13 +22,13 @@ pub enum Socket {
 
 /// The address of a connection's other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remote {
+pub enum RemoteAddr {
     Ip(SocketAddr),
     /// A local process. The client of a Unix socket has no address.
     Unix,
 }
 
-impl fmt::Display for Remote {
+impl fmt::Display for RemoteAddr {
     /// Formats the address as Go does.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -40,12 +40,12 @@ impl fmt::Display for Remote {
 
 /// Where a listener is bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Bound {
+pub enum ListenAddr {
     Ip(SocketAddr),
     Unix(PathBuf),
 }
 
-impl fmt::Display for Bound {
+impl fmt::Display for ListenAddr {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ip(address) => address.fmt(formatter),
@@ -88,17 +88,17 @@ impl Drop for UnixSocketFile {
 
 impl ListeningSocket {
     /// Waits for the next connection.
-    pub async fn accept(&self) -> io::Result<(Socket, Remote)> {
+    pub async fn accept(&self) -> io::Result<(Socket, RemoteAddr)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
                 // A socket for both families gives an IPv4 client an IPv6 address.
                 let plain = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                Ok((Socket::Tcp(stream), Remote::Ip(if plain.is_ipv4() { plain } else { remote })))
+                Ok((Socket::Tcp(stream), RemoteAddr::Ip(if plain.is_ipv4() { plain } else { remote })))
             }
             Self::Unix(file) => {
                 let (stream, _) = file.listener.accept().await?;
-                Ok((Socket::Unix(stream), Remote::Unix))
+                Ok((Socket::Unix(stream), RemoteAddr::Unix))
             }
         }
     }

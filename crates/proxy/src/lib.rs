@@ -9,7 +9,7 @@ mod tcp;
 use discover::discover;
 use quorate_daemon::ignore_signals;
 use quorate_dns::Srv;
-use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
+use quorate_go_compat::flags::{Flag, Kind, ParseError, Values};
 use quorate_go_compat::flags_help;
 use quorate_go_compat::urls::host_and_port;
 use quorate_telemetry::logging;
@@ -79,14 +79,18 @@ fn start_flags(
                  Use \"{called_as} {program} [command] --help\" for more information about a command.\n",
                 flags_help(&[], program)
             );
-            (format!("{program} related command"), usage, Values::read(&[], arguments).err().unwrap_or(Fault::Help))
+            (
+                format!("{program} related command"),
+                usage,
+                Values::read(&[], arguments).err().unwrap_or(ParseError::Help),
+            )
         }
     };
     match &fault {
-        Fault::Help => print!("{about}\n\n{usage}"),
-        Fault::Message(message) => eprint!("Error: {message}\n{usage}\n{message}\n"),
+        ParseError::Help => print!("{about}\n\n{usage}"),
+        ParseError::Message(message) => eprint!("Error: {message}\n{usage}\n{message}\n"),
     }
-    Err(i32::from(fault != Fault::Help))
+    Err(i32::from(fault != ParseError::Help))
 }
 
 /// Returns the index of the first word that is neither a flag nor possibly a flag's value. Only the command determines which

@@ -120,7 +120,7 @@ fn configured_members(config: &Config) -> Vec<Member> {
     let cluster = &config.cluster;
     let listed = cluster.initial_cluster.iter().chain(&cluster.initial_replicas);
     let mut members: Vec<Member> = listed.map(|(name, urls)| member(name, urls)).collect();
-    if !cluster.given_peer_urls.is_empty() {
+    if !cluster.explicit_peer_urls.is_empty() {
         members.retain(|listed| listed.name != cluster.name);
         members.push(member(&cluster.name, &cluster.initial_advertise_peer_urls));
     }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_datadir::switch;
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::Recovery;
+use quorate_member::peer::RecoveryService;
 use quorate_member::{CallError, Lag, MemberHandle};
 use quorate_net::thread::spawn_low_priority;
 use quorate_proto::etcdserverpb::Member;
@@ -97,12 +97,12 @@ impl RecoveryHandler {
                     "this member has no leader: start the other members. {ADVICE}. {DRILL_ADVICE}"
                 );
             }
-            quorate_net::beat::next(Duration::from_secs(1)).await;
+            quorate_net::ticker::tick(Duration::from_secs(1)).await;
         }
     }
 
     /// The peer port's service of a running member.
-    pub fn service(self: Arc<Self>, handle: MemberHandle, lag: Arc<Lag>) -> Recovery {
+    pub fn service(self: Arc<Self>, handle: MemberHandle, lag: Arc<Lag>) -> RecoveryService {
         Arc::new(move |request| {
             let (handler, handle, confirmed) = (self.clone(), handle.clone(), lag.confirmed());
             Box::pin(async move {

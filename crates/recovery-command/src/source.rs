@@ -114,7 +114,7 @@ fn own_samples(config: &Config, indexes: &[u64], applied_index: u64) -> Vec<Entr
 /// Returns whether a backup series belongs to the cluster of a configuration. The cluster id follows from the first members, which
 /// the configuration no longer names once others were added.
 fn is_own(config: &Config, manifest: &BackupManifest) -> bool {
-    manifest.cluster_id == config.cluster.first_members().1
+    manifest.cluster_id == config.cluster.initial_members().1
         || manifest.cluster_token_hash == Token::new(&config.cluster.initial_cluster_token).hash()
 }
 
@@ -261,7 +261,7 @@ fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewClus
     members.sort_by_key(|member| member.id);
     let cluster_id = match cluster_id {
         _ if plan.is_drill => rand::random::<u64>().max(1),
-        0 => config.cluster.first_members().1,
+        0 => config.cluster.initial_members().1,
         known => known,
     };
     NewCluster { members, member_id, cluster_id }
@@ -356,7 +356,7 @@ mod tests {
         let cluster_id = |is_drill, known| {
             new_cluster(&config, &RecoveryPlan { is_drill, ..RecoveryPlan::default() }, known).cluster_id
         };
-        assert_eq!([cluster_id(false, 7), cluster_id(false, 0)], [7, config.cluster.first_members().1]);
+        assert_eq!([cluster_id(false, 7), cluster_id(false, 0)], [7, config.cluster.initial_members().1]);
         assert_ne!(cluster_id(true, 7), 7);
     }
 

@@ -1,7 +1,7 @@
 //! The flags of the audit log.
 
 use super::flag_values::FlagValues;
-use quorate_go_compat::{io_text, saved, word};
+use quorate_go_compat::{io_text, user_file, word};
 use quorate_telemetry::audit::{AuditSettings, Rules};
 use quorate_telemetry::logging::LogRotation;
 
@@ -15,7 +15,7 @@ pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Option<AuditSettings>, S
         return if is_expected { Err(text.to_owned()) } else { Ok(None) };
     }
 
-    let read = || saved::read(word::os_string(rules_path)).map_err(|error| io_text::reason(&error));
+    let read = || user_file::read(word::os_string(rules_path)).map_err(|error| io_text::reason(&error));
     let rules = if rules_path.is_empty() { Ok(Rules::default()) } else { read().and_then(|text| Rules::parse(&text)) };
     let rules = rules.map_err(|reason| format!("--quorate-audit-rules={rules_path}: {reason}"))?;
 

@@ -31,7 +31,7 @@ impl BackupSettings {
     /// Reads the key, if there is one.
     pub fn key(&self) -> Result<Option<Key>, KeyFileError> {
         let Some(path) = &self.key_file else { return Ok(None) };
-        let contents = quorate_go_compat::saved::read_bytes(path)
+        let contents = quorate_go_compat::user_file::read_bytes(path)
             .map_err(|error| KeyFileError::Unreadable { path: path.clone(), error })?;
         let key = Key::of(&contents).map_err(|error| KeyFileError::Invalid { path: path.clone(), error })?;
         Ok(Some(key))

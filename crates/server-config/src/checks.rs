@@ -8,7 +8,7 @@ use super::discovery;
 use super::dns::DnsSettings;
 use super::flag_values::{FlagValues, Note, Values};
 use super::integrity::{self, IntegritySettings};
-use super::operability::{self, Operability};
+use super::operations::{self, OperationsSettings};
 use super::sections::{
     ClientSettings, ConsensusSettings, LimitSettings, LogSettings, PeerSettings, connection_settings, http_settings,
 };
@@ -52,7 +52,7 @@ pub struct Config {
     /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
     /// Compaction, metrics, log rotation and tracing.
-    pub operability: Operability,
+    pub operations: OperationsSettings,
     /// The messages about these settings, which are logged once the log is open.
     pub notes: Vec<Note>,
 }
@@ -68,7 +68,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     let listen_client_urls = flags.listen_addresses("listen-client-urls")?;
     let listen_client_http_urls = flags.listen_addresses("listen-client-http-urls")?;
     if let Some(url) =
-        listen_client_http_urls.iter().find(|url| listen_client_urls.iter().any(|it| it.is_same_place(url)))
+        listen_client_http_urls.iter().find(|url| listen_client_urls.iter().any(|it| it.is_same_socket(url)))
     {
         return Err(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
@@ -95,10 +95,10 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     }
     flags.check_positive_duration("compact-hash-check-time")?;
 
-    let operability = operability::resolve(&flags, &mut notes)?;
+    let operations = operations::resolve(&flags, &mut notes)?;
     let for_clients: Vec<Address> = listen_client_urls.iter().chain(&listen_client_http_urls).cloned().collect();
     let listening =
-        ListenAddresses { client: &for_clients, peer: &listen_peer_urls, metrics: &operability.listen_metrics_urls };
+        ListenAddresses { client: &for_clients, peer: &listen_peer_urls, metrics: &operations.listen_metrics_urls };
     let (client_tls, peer_tls) = security::resolve(&flags, &data_dir, &listening, &mut notes)?;
 
     let directories = DataDirectories { data: data_dir, wal: flags.optional("wal-dir") };
@@ -117,7 +117,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     Ok(Config {
         cluster: ClusterSettings {
             name,
-            given_peer_urls: if flags.is_set("initial-advertise-peer-urls") {
+            explicit_peer_urls: if flags.is_set("initial-advertise-peer-urls") {
                 initial_advertise_peer_urls.clone()
             } else {
                 Vec::new()
@@ -128,7 +128,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
                 "" => BTreeMap::new(),
                 text => parse_cluster(text)?,
             },
-            finding: discovery::finding(&flags)?,
+            discovery: discovery::resolve(&flags)?,
             initial_cluster_state: match flags.text("initial-cluster-state") {
                 "existing" => InitialClusterState::Existing,
                 "auto" => InitialClusterState::Auto,
@@ -155,7 +155,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             threads: usize::try_from(flags.unsigned("quorate-client-threads")).unwrap_or(usize::MAX),
         },
         peers: PeerSettings { listen_urls: listen_peer_urls, tls: peer_tls },
-        integrity: integrity::resolve(&flags, &operability.features),
+        integrity: integrity::resolve(&flags, &operations.features),
         dns: dns::resolve(&flags)?,
         audit: audit::resolve(&flags)?,
         backup: BackupSettings {
@@ -167,7 +167,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         tokens,
         bcrypt_cost: flags.unsigned("bcrypt-cost"),
         unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
-        operability,
+        operations,
         log: LogSettings::resolve(&flags)?,
         notes,
     })

@@ -1,6 +1,6 @@
 //! The settings with which a member bootstraps or joins its cluster, and the rules that they must meet.
 
-use super::discovery::Finding;
+use super::discovery::DiscoveryMethod;
 use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
@@ -15,14 +15,14 @@ pub struct ClusterSettings {
     pub initial_advertise_peer_urls: Vec<String>,
     /// The same URLs if the operator set the flag, and otherwise none. They are right at every start, while the member table
     /// may still have the address from which the member was moved.
-    pub given_peer_urls: Vec<String>,
+    pub explicit_peer_urls: Vec<String>,
     /// The names and sorted peer URLs of the initial members.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     /// `--quorate-initial-replicas`: the names and peer URLs of the replicas, which may have data when no initial member has
     /// any.
     pub initial_replicas: BTreeMap<String, Vec<String>>,
     /// How a member without data finds the initial members.
-    pub finding: Finding,
+    pub discovery: DiscoveryMethod,
     /// Whether the cluster is new.
     pub initial_cluster_state: InitialClusterState,
     /// `--initial-cluster-token`.
@@ -50,7 +50,7 @@ pub enum InitialClusterState {
 
 impl ClusterSettings {
     /// Returns the members that the settings name, and the id of their cluster.
-    pub fn first_members(&self) -> (Vec<Member>, u64) {
+    pub fn initial_members(&self) -> (Vec<Member>, u64) {
         let member = |(name, urls): (&String, &Vec<String>)| Member {
             id: member_id(urls, &self.initial_cluster_token),
             name: name.clone(),
@@ -99,17 +99,17 @@ impl ClusterSettings {
     /// Checks the settings of a replica without data. It can only join, so it must know of another member.
     pub fn verify_replica(&self) -> Result<(), &'static str> {
         let has_no_peers = self.initial_cluster.keys().all(|name| *name == self.name);
-        match self.finding {
+        match self.discovery {
             _ if self.initial_cluster_state != InitialClusterState::Auto => {
                 Err("--quorate-replica needs --initial-cluster-state=auto")
             }
-            Finding::Service(_) | Finding::Registry(_) => Err(
+            DiscoveryMethod::Service(_) | DiscoveryMethod::Registry(_) => Err(
                 "--quorate-replica needs --initial-cluster or --discovery-srv: a discovery service would count it as a voter",
             ),
-            Finding::Listed if has_no_peers => {
+            DiscoveryMethod::Static if has_no_peers => {
                 Err("--quorate-replica needs the voters of a cluster in --initial-cluster")
             }
-            Finding::Listed | Finding::Dns { .. } => Ok(()),
+            DiscoveryMethod::Static | DiscoveryMethod::Dns { .. } => Ok(()),
         }
     }
 

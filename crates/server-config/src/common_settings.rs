@@ -4,7 +4,7 @@
 
 use super::auth_token::TokenOptions;
 use super::checks::Config;
-use super::operability::AutoCompaction;
+use super::operations::AutoCompaction;
 use quorate_go_compat::duration_text;
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ impl Config {
     /// Members of different releases compare these texts, so the text for a value must not change.
     pub fn common_settings(&self, backup_key_id: Option<u64>) -> BTreeMap<&'static str, String> {
         let none = || "none".to_owned();
-        let compaction = self.operability.auto_compaction.map_or_else(none, |kept| match kept {
+        let compaction = self.operations.auto_compaction.map_or_else(none, |kept| match kept {
             AutoCompaction::Periodic(age) => duration_text(age),
             AutoCompaction::Revision(count) => format!("{count} revisions"),
         });

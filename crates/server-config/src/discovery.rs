@@ -8,9 +8,9 @@ use std::time::Duration;
 
 /// How a member without data finds the initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum DiscoveryMethod {
     /// `--initial-cluster` lists the members.
-    Listed,
+    Static,
     /// `--discovery`: the members register at this URL of a v2 store.
     Service(String),
     /// `--discovery-token` and `--discovery-endpoints`: the members register in a v3 store.
@@ -56,7 +56,7 @@ impl fmt::Debug for Password {
 }
 
 /// Returns the discovery method. Fails if the flags select more than one.
-pub(super) fn finding(flags: &FlagValues<'_>) -> Result<Finding, String> {
+pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<DiscoveryMethod, String> {
     let (service, domain) = (flags.text("discovery"), flags.text("discovery-srv"));
     let (token, endpoints) = (flags.text("discovery-token"), flags.text("discovery-endpoints"));
     let methods = [flags.is_set("initial-cluster"), !service.is_empty(), !domain.is_empty(), !endpoints.is_empty()];
@@ -71,12 +71,13 @@ pub(super) fn finding(flags: &FlagValues<'_>) -> Result<Finding, String> {
         return Err("both --discovery-token and --discovery-endpoints must be set".to_owned());
     }
     Ok(match (service, domain, endpoints) {
-        ("", "", "") => Finding::Listed,
-        ("", "", endpoints) => Finding::Registry(Box::new(registry(flags, token, endpoints)?)),
-        ("", domain, _) => {
-            Finding::Dns { domain: domain.to_owned(), service_name: flags.text("discovery-srv-name").to_owned() }
-        }
-        (service, ..) => Finding::Service(service.to_owned()),
+        ("", "", "") => DiscoveryMethod::Static,
+        ("", "", endpoints) => DiscoveryMethod::Registry(Box::new(registry(flags, token, endpoints)?)),
+        ("", domain, _) => DiscoveryMethod::Dns {
+            domain: domain.to_owned(),
+            service_name: flags.text("discovery-srv-name").to_owned(),
+        },
+        (service, ..) => DiscoveryMethod::Service(service.to_owned()),
     })
 }
 
@@ -85,7 +86,7 @@ fn registry(flags: &FlagValues<'_>, token: &str, endpoints: &str) -> Result<Regi
         cert_file: flags.optional("discovery-cert"),
         key_file: flags.optional("discovery-key"),
         trusted_ca_file: flags.optional("discovery-cacert"),
-        trusts_everybody: flags.boolean("discovery-insecure-skip-tls-verify"),
+        insecure_skip_verify: flags.boolean("discovery-insecure-skip-tls-verify"),
         server_name: flags.optional("discovery-server-name"),
         ..TlsSettings::default()
     };
@@ -142,10 +143,10 @@ mod tests {
     use super::*;
     use crate::{ConfigError, Parsed, parse};
 
-    fn read(arguments: &[&str]) -> Result<Finding, String> {
+    fn read(arguments: &[&str]) -> Result<DiscoveryMethod, String> {
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
         match parse(&arguments, &[]) {
-            Ok(Parsed::Run(config)) => Ok(config.cluster.finding),
+            Ok(Parsed::Run(config)) => Ok(config.cluster.discovery),
             Err(ConfigError::Settings(reason)) => Err(reason),
             other => panic!("{other:?}"),
         }
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn a_registry_is_described_as_to_etcds_clients() {
         let flags = ["--discovery-token=t", "--discovery-endpoints=a:1,http://b:2,a:1"];
-        let Ok(Finding::Registry(plain)) = read(&flags) else { panic!("good settings") };
+        let Ok(DiscoveryMethod::Registry(plain)) = read(&flags) else { panic!("good settings") };
         let urls = |registry: &RegistrySettings| -> Vec<String> {
             registry.endpoints.iter().map(Address::to_string).collect()
         };
@@ -164,11 +165,13 @@ mod tests {
         for flag in
             ["--discovery-insecure-skip-tls-verify", "--discovery-cacert=x", "--discovery-insecure-transport=false"]
         {
-            let Ok(Finding::Registry(encrypted)) = read(&[&flags[..], &[flag]].concat()) else { panic!("{flag}") };
+            let Ok(DiscoveryMethod::Registry(encrypted)) = read(&[&flags[..], &[flag]].concat()) else {
+                panic!("{flag}")
+            };
             assert_eq!(urls(&encrypted), ["https://a:1", "http://b:2"], "{flag}");
         }
         let user = |extra: &[&str]| match read(&[&flags[..], extra].concat()) {
-            Ok(Finding::Registry(registry)) => Ok(registry.user.map(|(name, password)| (name, password.0))),
+            Ok(DiscoveryMethod::Registry(registry)) => Ok(registry.user.map(|(name, password)| (name, password.0))),
             other => Err(other),
         };
         let expected = Some(("u".to_owned(), "p:q".to_owned()));

@@ -7,7 +7,7 @@ use super::flag_values::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use super::value::{check, quoted};
 use quorate_go_compat::go_flags::{Reader, brief};
-use quorate_go_compat::{io_text, parse_bool, parse_uint, saved, urls};
+use quorate_go_compat::{io_text, parse_bool, parse_uint, urls, user_file};
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ fn configure(
 }
 
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
-    let bytes = saved::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+    let bytes = user_file::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
     let mut values = Values::new();
     for (flag, text) in file::read(&bytes, notes).map_err(|reason| format!("{path}: {reason}"))? {
         values.insert(flag.name, normalize(flag, text));

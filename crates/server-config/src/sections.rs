@@ -1,7 +1,7 @@
 //! The small sections of [`super::Config`], with the defaults and rules that concern only one section.
 
 use super::flag_values::{FlagValues, Note};
-use super::operability;
+use super::operations;
 use quorate_go_compat::urls::Address;
 use quorate_net::access::{Allowed, HttpSettings};
 use quorate_net::connection::ConnectionSettings;
@@ -120,7 +120,7 @@ impl LogSettings {
             level: flags.text("log-level").to_owned(),
             format: if flags.text("log-format") == "console" { LogFormat::Console } else { LogFormat::Json },
             is_default: !["log-level", "log-format", "log-outputs"].iter().any(|name| flags.is_set(name)),
-            outputs: operability::log_outputs(flags.text("log-outputs"))?,
+            outputs: operations::log_outputs(flags.text("log-outputs"))?,
         })
     }
 }

@@ -5,7 +5,8 @@ use super::flag_values::Values;
 use super::parse::Parsed;
 use super::value::check;
 use super::{
-    Config, ConfigError, FLAGS, Finding, InitialClusterState, Kind, Support, expectation_text, flags_text, parse,
+    Config, ConfigError, DiscoveryMethod, FLAGS, InitialClusterState, Kind, Support, expectation_text, flags_text,
+    parse,
 };
 use quorate_net::tls::TlsVersion;
 use quorate_telemetry::logging::LogFormat;
@@ -433,12 +434,14 @@ fn a_file_names_the_discovery_service_as_etcds_does() {
          secure: {cacert: c}\n    auth: {username: u, password: p}\n",
     );
     let config = config(&["--config-file", file.path()], &[]);
-    let Finding::Registry(registry) = config.cluster.finding else { panic!("{:?}", config.cluster.finding) };
+    let DiscoveryMethod::Registry(registry) = config.cluster.discovery else {
+        panic!("{:?}", config.cluster.discovery)
+    };
     let endpoints: Vec<String> = registry.endpoints.iter().map(ToString::to_string).collect();
     assert_eq!((registry.token.as_str(), endpoints), ("t", vec!["https://a:1".to_owned(), "https://b:2".to_owned()]));
     assert_eq!(registry.dial_timeout, Duration::from_secs(1));
     assert_eq!(registry.user.map(|(name, _)| name).as_deref(), Some("u"));
-    assert!(config.operability.socket_reuse_port);
+    assert!(config.operations.socket_reuse_port);
 }
 
 /// Each as etcd 3.7's `securityConfig`, `ConfigSpec` and `SocketOpts` call it.
@@ -468,7 +471,7 @@ fn every_nested_key_of_etcds_file_is_read() {
         assert_eq!(tls.allowed_common_names, ["a b", "c"]);
         assert!(tls.client_cert_auth && tls.skip_client_san_verification);
     }
-    let Finding::Registry(registry) = given.cluster.finding else { panic!("{:?}", given.cluster.finding) };
+    let DiscoveryMethod::Registry(registry) = given.cluster.discovery else { panic!("{:?}", given.cluster.discovery) };
     assert_eq!(registry.tls.server_name.as_deref(), Some("n"));
     assert_eq!(registry.auth_token.map(|token| token.0).as_deref(), Some("t"));
     let file = File::new(

@@ -3,7 +3,7 @@
 //! The parser descends from libyaml, as etcd's does, so both accept and refuse the same syntax. Unlike the YAML
 //! specification, etcd takes the last value of a repeated key, and lets a merge key override the keys above it.
 
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, Visitor};
 use serde_yaml_ng::Number;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -71,7 +71,7 @@ struct Key<'a>(&'a str);
 
 /// Reads the first document of a file.
 pub(super) fn read(bytes: &[u8]) -> Result<Document, FileError> {
-    let text = saved::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
+    let text = user_file::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
     let mut reader = Reader::new(&text);
     reader.check_size()?;
     reader.check_properties()?;
@@ -130,7 +130,11 @@ impl<'a> Reader<'a> {
     fn check_size(&self) -> Result<(), FileError> {
         for (marks, most, name) in [
             (&['[', '{'][..], BRACKETS_MAX, "opening brackets and braces"),
-            (&[',', ':', '-', '?'][..], saved::BYTES_MAX / VALUE_BYTES, "commas, colons, dashes and question marks"),
+            (
+                &[',', ':', '-', '?'][..],
+                user_file::BYTES_MAX / VALUE_BYTES,
+                "commas, colons, dashes and question marks",
+            ),
         ] {
             if let Some((offset, _)) = self.text.match_indices(marks).nth(most) {
                 return Err(FileError::new(self.line_at(offset), format!("the file has more than {most} {name}")));
@@ -193,8 +197,10 @@ impl<'a> Reader<'a> {
     /// Counts the memory of a key or value, which aliases can multiply.
     fn count<E: Error>(&mut self, bytes: usize) -> Result<(), E> {
         self.bytes += bytes;
-        if self.bytes > saved::BYTES_MAX {
-            return Err(self.refuse(self.line, &format!("its values take more than {} MiB", saved::BYTES_MAX >> 20)));
+        if self.bytes > user_file::BYTES_MAX {
+            return Err(
+                self.refuse(self.line, &format!("its values take more than {} MiB", user_file::BYTES_MAX >> 20))
+            );
         }
         Ok(())
     }

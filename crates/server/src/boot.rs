@@ -25,7 +25,7 @@ use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_dire
 use ports::{Claims, Clients, Tls};
 use quorate_api_core::activity::Activity;
 use quorate_api_core::auth::Authenticator;
-use quorate_api_core::{Gate, Observers};
+use quorate_api_core::{ApiState, Observers};
 use quorate_backup::key::Key;
 use quorate_backup::upload;
 use quorate_backup_uploader::BackupService;
@@ -37,7 +37,7 @@ use quorate_member::peer::Token;
 use quorate_member::shutdown::die;
 use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use quorate_net::thread;
 use quorate_recovery_command::RecoveryHandler;
 use quorate_recovery_rules::fencing::FencingDecision;
@@ -107,11 +107,11 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
 }
 
 fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
-    if config.operability.reports_next_release {
+    if config.operations.reports_next_release {
         quorate_net::version::report_next();
     }
     settings::log(&config);
-    if config.operability.debug_pages.profiling {
+    if config.operations.debug_pages.profiling {
         quorate_telemetry::profiles::enable();
     }
 
@@ -156,7 +156,7 @@ impl Prepared {
         ensure_can_begin(config)?;
 
         let tls = Tls::load(config)?;
-        let metrics = Arc::new(Metrics::with_detail(config.operability.metrics));
+        let metrics = Arc::new(Metrics::with_detail(config.operations.metrics));
         Ok(Self {
             authenticator: Authenticator::start(&config.tokens, config.bcrypt_cost)?,
             backup_key: config.backup.key()?,
@@ -205,22 +205,22 @@ impl Server {
         tokio::spawn(recovery_handler.clone().monitor_leader(handle.clone()));
         tokio::spawn(notices::watch_open_files());
         tokio::spawn(disk_reserve::keep_reserve(config.directories.clone(), held.clone()));
-        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.directories.data.clone()));
+        tokio::spawn(history::run_sampler(metrics.clone(), handle.reader().clone(), config.directories.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
-        let tracing = config.operability.tracing.clone().map(|wanted| {
+        let tracing = config.operations.tracing.clone().map(|wanted| {
             let (tracer, spans) = Tracer::new(&wanted, metrics.clone());
             (Arc::new(tracer), tokio::spawn(spans::run(wanted, spans, metrics.clone(), stopped.clone())))
         });
         let (tracer, exporting) = tracing.unzip();
 
-        let loads = Loads::within(settings::memory_budget(&config));
-        let activity = Arc::new(Activity::new(handle.clone(), loads.clone(), threads.count()));
+        let memory_pool = MemoryPool::from_budget(settings::memory_budget(&config));
+        let activity = Arc::new(Activity::new(handle.clone(), memory_pool.clone(), threads.count()));
         tokio::spawn(activity.clone().run(peers.clone()));
 
         let settings = settings::of_requests(&config, threads.count(), stopped.clone());
         let observers = Observers { metrics: metrics.clone(), tracer, activity, audit: audit.clone() };
-        let gate = Arc::new(Gate::new(
+        let api = Arc::new(ApiState::new(
             handle.clone(),
             peers.clone(),
             Box::new(UploaderControl(backup.clone())),
@@ -228,19 +228,19 @@ impl Server {
             observers,
             settings,
         ));
-        tokio::spawn(gate.clone().keep_limits());
+        tokio::spawn(api.clone().run_limit_maintenance());
         let server = Arc::new(ServerState {
-            gate,
+            api,
             handle: handle.clone(),
             lag: member.lag().clone(),
             leader_priority: config.consensus.leader_priority,
             common_settings,
             metrics,
-            features: config.operability.features,
-            debug_pages: config.operability.debug_pages,
+            features: config.operations.features,
+            debug_pages: config.operations.debug_pages,
             http: config.clients.http.clone(),
             connection: config.clients.connection,
-            loads,
+            memory_pool,
             threads,
             certificates: tls.certificates(),
             trust: tls.trust.clone(),
@@ -311,7 +311,7 @@ impl Server {
     async fn withdraw_if_displaced(&self) {
         displacement::noticed(&self.held).await;
         self.backup.abandon();
-        self.member.hand_over().await;
+        self.member.transfer_leadership().await;
         std::future::pending().await
     }
 
@@ -325,7 +325,7 @@ impl Server {
         self.publishing.abort();
         self.member.begin_stop().await;
         let _ = timeout(LAST_CONFIRMATION_TIMEOUT, self.backup.confirm_up_to_date()).await;
-        self.member.hand_over().await;
+        self.member.transfer_leadership().await;
         self.disconnect_clients().await;
 
         // The last upload has a timeout of its own, so its time does not count.

@@ -71,7 +71,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         "warn".clone_into(&mut config.log.level);
     }
 
-    let rotation = config.operability.log_rotation;
+    let rotation = config.operations.log_rotation;
     if let Err(message) = logging::start(&config.log.level, config.log.format, &config.log.outputs, rotation) {
         // The configured log cannot be opened, so the error goes to the default output.
         return report_invalid(&message);
@@ -110,7 +110,7 @@ fn report_invalid(reason: &str) -> i32 {
 }
 
 /// Returns the shell completions for `quorate server` with their explanations, and whether file names are also valid.
-pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, bool) {
+pub fn completions(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, bool) {
     // This flag is not in the table, because the file cannot set it.
     const CONFIG_FILE: &str = "--config-file";
     if typed.split_once('=').map(|(flag, _)| flag).or(before.last().map(String::as_str)) == Some(CONFIG_FILE) {

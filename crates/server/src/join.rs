@@ -6,7 +6,7 @@
 use anyhow::{anyhow, bail, ensure};
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
-    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, HEARD_HEADER, VERSION_HEADER,
+    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, VERSION_HEADER,
 };
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
@@ -237,7 +237,7 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let id = u64::from_str_radix(header(ETCD_CLUSTER_HEADER)?, 16).ok()?;
     let list: serde_json::Value = serde_json::from_slice(&fetched.body).ok()?;
     let members = list.as_array()?.iter().map(parse_member).collect::<Option<Vec<Member>>>()?;
-    let contacted = header(HEARD_HEADER).unwrap_or_default().split(',');
+    let contacted = header(SEEN_MEMBERS_HEADER).unwrap_or_default().split(',');
     let contacted = contacted.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
     let has_initial_data = header(FINGERPRINT_HEADER)

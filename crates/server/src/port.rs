@@ -8,9 +8,9 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_api_core::activity::Client;
 use quorate_api_core::{ClientProtocol, Origin};
-use quorate_api_v3::{Opened, UnaryCall, open};
-use quorate_net::connection::{self, ConnectionInfo, Sent, Traffic};
-use quorate_net::grpc::body::{Answering, ReplyBody, refused};
+use quorate_api_v3::{CallStart, UnaryCall, open};
+use quorate_net::connection::{self, ConnectionInfo, DrainingBody, Traffic};
+use quorate_net::grpc::body::{ReplyBody, ResponseFuture, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
 use quorate_net::grpc::reply::{response, split_path, unknown};
 use quorate_net::grpc::status::{Code, Status};
@@ -37,8 +37,8 @@ pub(crate) async fn accept_clients(
 
 /// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
 async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerState>, shutdown: watch::Receiver<bool>) {
-    let (info, load) = ConnectionInfo::open(&accepted, traffic, &shared.loads);
-    let activity = shared.gate.activity.clone();
+    let (info, registration) = ConnectionInfo::open(&accepted, traffic, &shared.memory_pool);
+    let activity = shared.api.activity.clone();
     activity.open(&info.connection);
     shared.metrics.counts.client_connections.add(1);
     let metrics = shared.metrics.clone();
@@ -48,7 +48,7 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
     let client = info.clone();
     let respond = move |request| respond(&shared, &client, request);
 
-    match connection::serve_client(settings, load, &info, accepted.stream, respond, shutdown).await {
+    match connection::serve_client(settings, registration, &info, accepted.stream, respond, shutdown).await {
         Ok(()) => activity.close(&info.connection, "the client closed it"),
         Err(error) => {
             tracing::debug!(error = %error, "client connection ended");
@@ -65,7 +65,7 @@ enum Routed {
     /// A gRPC call with a single request message. Its reply may be a stream.
     Call(UnaryCall<Incoming>),
     /// A plain HTTP request.
-    Plain(Answering),
+    Plain(ResponseFuture),
 }
 
 /// Answers a gRPC call or an HTTP request. The steps that do not wait run before the future is created. This keeps the
@@ -92,7 +92,7 @@ fn respond(
 fn route(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>) -> Routed {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
-        return Routed::Plain(respond_plain(server, info, Sent::arriving(request)));
+        return Routed::Plain(respond_plain(server, info, DrainingBody::wrap(request)));
     }
 
     note_library(info, &request);
@@ -100,9 +100,9 @@ fn route(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
     match Method::find(path) {
         Some(method) => {
             let (parts, body) = request.into_parts();
-            match open(&server.gate, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body) {
-                Opened::Done(outcome) => Routed::Done(response(outcome)),
-                Opened::Call(call) => Routed::Call(call),
+            match open(&server.api, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body) {
+                CallStart::Done(outcome) => Routed::Done(response(outcome)),
+                CallStart::Call(call) => Routed::Call(call),
             }
         }
         None => Routed::Done(refused(&unknown(path))),
@@ -116,7 +116,7 @@ fn note_library<B>(info: &ConnectionInfo, request: &Request<B>) {
 }
 
 /// Answers a request that is not a gRPC call.
-fn respond_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
+fn respond_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<DrainingBody>) -> ResponseFuture {
     note_library(info, &request);
     match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
@@ -126,7 +126,7 @@ fn respond_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Requ
 
 /// Returns the error response for a request that is meant for gRPC but is not a valid call: it names a gRPC service, or
 /// arrives on a gRPC-only listener. Returns `None` for other requests, and on an HTTP-only listener.
-fn refuse_invalid_call(info: &ConnectionInfo, request: &Request<Sent>) -> Option<Response<ReplyBody>> {
+fn refuse_invalid_call(info: &ConnectionInfo, request: &Request<DrainingBody>) -> Option<Response<ReplyBody>> {
     if info.traffic == Traffic::Http {
         return None;
     }

@@ -1,15 +1,15 @@
 //! The state that the client port and its HTTP pages share.
 //!
 //! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
-//! only the [`Gate`].
+//! only the [`ApiState`].
 
-use quorate_api_core::Gate;
+use quorate_api_core::ApiState;
 use quorate_member::peer::Trust;
 use quorate_member::{Lag, MemberHandle};
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use quorate_net::tls::TlsAcceptor;
 use quorate_server_config::Features;
 use quorate_telemetry::metrics::Metrics;
@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 /// The state that all client connections share.
 pub(crate) struct ServerState {
-    /// The gate through which every request reaches the member.
-    pub(crate) gate: Arc<Gate>,
+    /// The request layer, through which every request reaches the member.
+    pub(crate) api: Arc<ApiState>,
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) handle: MemberHandle,
     /// How far this member is behind, if it is a replica.
@@ -38,7 +38,7 @@ pub(crate) struct ServerState {
     /// Settings of client connections.
     pub(crate) connection: ConnectionSettings,
     /// Accounts for the memory that each connection holds.
-    pub(crate) loads: Arc<Loads>,
+    pub(crate) memory_pool: Arc<MemoryPool>,
     /// The threads that serve connections.
     pub(crate) threads: ClientThreads,
     /// The member's TLS acceptors, each labelled with the side that sees its certificate: `client` or `peer`.

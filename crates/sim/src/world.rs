@@ -38,7 +38,7 @@ use crate::scenario::{FAULTS, Fault, Scenario};
 use crate::trace::Trace;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::Member;
-use quorate_store::kv::lock_queue::Place;
+use quorate_store::kv::lock_queue::QueueEntry;
 use quorate_store::meta::quota::Quota;
 use quorate_testing::MemoryDisk;
 use std::cmp::Reverse;
@@ -290,7 +290,7 @@ enum Event {
     SnapshotSent { member: usize, generation: u64, to: u64, delivered: bool },
     ClientTurn { client: usize },
     LockTurn { client: usize },
-    LockCleanUp { member: usize, place: Place },
+    LockCleanUp { member: usize, place: QueueEntry },
     RequestArrives { call: usize, member: usize },
     Admitted { member: usize, generation: u64, call: usize },
     ReplyArrives { call: usize, outcome: Outcome },

@@ -8,7 +8,7 @@ use quorate_proto::quoratepb::SegmentRef;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::key_index::{KeyIndex, Spent, Version};
+use quorate_store::storage::key_index::{Garbage, KeyIndex, Version};
 use quorate_store::storage::revlog::{LoadedEntry, Location, RevLog, RevLogConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::hint::black_box;
@@ -79,7 +79,8 @@ fn measure_index(label: &str, keys: &[Vec<u8>]) -> KeyIndex {
         }
     });
     println!("  count of a range: {:.0} ns", elapsed / ranges.len() as f64);
-    let (elapsed, last) = timed(|| index.prune(None, usize::MAX, KEYS as i64 + 2, &mut |_| {}, &mut Spent::default()));
+    let (elapsed, last) =
+        timed(|| index.prune(None, usize::MAX, KEYS as i64 + 2, &mut |_| {}, &mut Garbage::default()));
     assert_eq!(last, None);
     println!("  prune of all keys with nothing to drop: {:.0} ms", elapsed / 1e6);
     index

@@ -11,25 +11,25 @@ mod health;
 mod history;
 mod leases;
 mod needed_values;
+pub mod space;
 mod times;
 mod txns;
-pub mod upkeep;
 mod usage;
 mod v2;
 
-pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
+pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, RangeStart};
 pub use access::AccessReader;
 pub use cluster::ClusterReader;
 pub use health::HealthReader;
 pub use leases::LeaseReader;
 pub use needed_values::NeededValues;
+pub use space::SpaceReader;
 pub use times::TimeReader;
-pub use txns::{Turn, TxnReading};
-pub use upkeep::SpaceReader;
+pub use txns::{ReadOnlyTxn, TxnProgress};
 pub use v2::V2Reader;
 
 use crate::apply::cost::{self, Cost};
-use crate::auth::{Act, AuthError};
+use crate::auth::{AuthAction, AuthError};
 use crate::error::Error;
 use crate::kv::range::KeyRange;
 use crate::meta::backup::{BackupView, Boundary};
@@ -201,14 +201,14 @@ impl StoreReader {
     /// Runs a validated range request.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Error> {
         match self.begin_range(request)? {
-            Ranged::Done(reply) => Ok(reply),
-            Ranged::Long(long) => long.run()?.ok_or(Error::Compacted),
+            RangeStart::Done(reply) => Ok(reply),
+            RangeStart::Long(long) => long.run()?.ok_or(Error::Compacted),
         }
     }
 
-    /// Runs a validated range request on this thread if it needs little CPU time. Otherwise returns [`Ranged::Long`],
+    /// Runs a validated range request on this thread if it needs little CPU time. Otherwise returns [`RangeStart::Long`],
     /// which the caller can run on another thread.
-    pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
+    pub fn begin_range(&self, request: &RangeRequest) -> Result<RangeStart, Error> {
         scan::begin(&self.core, request, None)
     }
 
@@ -265,14 +265,14 @@ impl StoreReader {
     pub fn read_as<T>(
         &self,
         caller: Option<&Caller>,
-        act: Act<'_>,
+        action: AuthAction<'_>,
         read: impl FnOnce(&Self) -> T,
     ) -> Result<T, AuthError> {
-        let mark = self.core.auth_mark.load(Acquire);
-        self.access().authorize(caller, act)?;
+        let mark = self.core.auth_generation.load(Acquire);
+        self.access().authorize(caller, action)?;
         let result = read(self);
-        if self.core.auth_mark.load(Acquire) != mark {
-            self.access().authorize(caller, act)?;
+        if self.core.auth_generation.load(Acquire) != mark {
+            self.access().authorize(caller, action)?;
         }
         Ok(result)
     }

@@ -24,7 +24,7 @@ use quorate_proto::quoratepb::{
     Command, CommandBatch, ConfState, FeatureLevelSet, LeaseExpire, LeaseRenew, MemberChange,
 };
 use quorate_store::error::{DiskError, Error};
-use quorate_store::storage::persist::{Known, offer};
+use quorate_store::storage::persist::{ReceiverInventory, offer};
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Position, Store, StoreConfig};
 use quorate_testing::{HostileContents, MemoryDisk};
@@ -511,7 +511,7 @@ fn forge_stream(mutator: &mut Mutator, stream: &[u8]) -> Vec<u8> {
 /// What a store would tell a sender that it has.
 fn list_of(store: &Store, sender: &Store) -> Vec<u8> {
     let mut list = Vec::new();
-    store.receive().unwrap().list_own(&offer(&sender.snapshot().checkpoint), &mut |piece| {
+    store.receive().unwrap().send_inventory(&offer(&sender.snapshot().checkpoint), &mut |piece| {
         list.extend_from_slice(&piece);
         true
     });
@@ -520,15 +520,15 @@ fn list_of(store: &Store, sender: &Store) -> Vec<u8> {
 
 /// Receives a snapshot into the store of a disk from a sender that was given this list; `None`: it refused the list.
 fn receive_difference(sender: &Store, disk: &MemoryDisk, list: &[u8]) -> Option<Result<(Store, u64), DiskError>> {
-    let mut known = Known::default();
-    let (taken, largest) = measured(|| known.take(list));
+    let mut known = ReceiverInventory::default();
+    let (taken, largest) = measured(|| known.add_chunk(list));
     assert_modest(largest, "a list");
     taken.ok()?;
     let receive = || {
         let mut store = open(disk)?;
         let mut sink = store.receive()?;
         let snapshot = sender.snapshot();
-        sink.list_own(&offer(&snapshot.checkpoint), &mut |_| true);
+        sink.send_inventory(&offer(&snapshot.checkpoint), &mut |_| true);
         let mut source = snapshot.source()?.without(known.finish());
         while let Some(piece) = source.next()? {
             sink.write(&piece)?;

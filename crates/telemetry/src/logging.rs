@@ -77,7 +77,7 @@ pub fn line_counts() -> impl Iterator<Item = (&'static str, u64)> {
 }
 
 /// Formats the timestamp of a log line.
-pub fn moment_text(time: SystemTime) -> String {
+pub fn timestamp_text(time: SystemTime) -> String {
     Timestamp::of(time).for_line()
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 /// Statistics of the process. A value that the system does not report is zero.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Figures {
+pub struct ProcessStats {
     /// User and system time.
     pub cpu_seconds: f64,
     /// Since 1970.
@@ -25,25 +25,25 @@ pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const PAGE_BYTES: u64 = 4096;
 
 /// Reads the statistics from `/proc`.
-pub fn figures() -> Figures {
-    let mut figures = Figures::default();
+pub fn stats() -> ProcessStats {
+    let mut stats = ProcessStats::default();
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
-        read_stat(&stat, &mut figures);
+        read_stat(&stat, &mut stats);
     }
     if let Some(boot) = fs::read_to_string("/proc/stat").ok().and_then(|text| field(&text, "btime ")) {
-        figures.start_time_seconds += boot as f64;
+        stats.start_time_seconds += boot as f64;
     }
-    figures.open_files = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
+    stats.open_files = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
     if let Ok(limits) = fs::read_to_string("/proc/self/limits") {
-        figures.open_files_max = field(&limits, "Max open files").unwrap_or(0);
+        stats.open_files_max = field(&limits, "Max open files").unwrap_or(0);
         // "unlimited" is no number.
-        figures.virtual_bytes_max = field(&limits, "Max address space").unwrap_or(u64::MAX);
+        stats.virtual_bytes_max = field(&limits, "Max address space").unwrap_or(u64::MAX);
     }
     if let Ok(text) = fs::read_to_string("/proc/self/net/netstat") {
-        figures.network_received_bytes = column(&text, "IpExt:", "InOctets").unwrap_or(0);
-        figures.network_sent_bytes = column(&text, "IpExt:", "OutOctets").unwrap_or(0);
+        stats.network_received_bytes = column(&text, "IpExt:", "InOctets").unwrap_or(0);
+        stats.network_sent_bytes = column(&text, "IpExt:", "OutOctets").unwrap_or(0);
     }
-    figures
+    stats
 }
 
 /// The first number behind `name` at the beginning of a line.
@@ -61,17 +61,17 @@ fn column(text: &str, table: &str, column: &str) -> Option<u64> {
 }
 
 /// Parses `/proc/self/stat`. Fields are counted from the end of the program's name, which may contain any character.
-fn read_stat(stat: &str, figures: &mut Figures) {
+fn read_stat(stat: &str, stats: &mut ProcessStats) {
     let Some((_, rest)) = stat.rsplit_once(')') else {
         return;
     };
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let number = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    figures.cpu_seconds = (number(11) + number(12)) as f64 / TICKS_PER_SECOND;
-    figures.threads = number(17);
-    figures.start_time_seconds = number(19) as f64 / TICKS_PER_SECOND;
-    figures.virtual_bytes = number(20);
-    figures.resident_bytes = number(21) * PAGE_BYTES;
+    stats.cpu_seconds = (number(11) + number(12)) as f64 / TICKS_PER_SECOND;
+    stats.threads = number(17);
+    stats.start_time_seconds = number(19) as f64 / TICKS_PER_SECOND;
+    stats.virtual_bytes = number(20);
+    stats.resident_bytes = number(21) * PAGE_BYTES;
 }
 
 #[cfg(test)]
@@ -80,14 +80,14 @@ mod tests {
 
     #[test]
     fn stat_is_counted_behind_the_name() {
-        let mut figures = Figures::default();
+        let mut stats = ProcessStats::default();
         let stat = "7 (a) b) S 1 1 1 0 -1 4194560 1 0 0 0 250 50 0 0 20 0 5 0 1000 8192 3 18446744073709551615";
-        read_stat(stat, &mut figures);
-        assert_eq!(figures.cpu_seconds, 3.0);
-        assert_eq!(figures.start_time_seconds, 10.0);
-        assert_eq!(figures.virtual_bytes, 8192);
-        assert_eq!(figures.threads, 5);
-        assert_eq!(figures.resident_bytes, 3 * PAGE_BYTES);
+        read_stat(stat, &mut stats);
+        assert_eq!(stats.cpu_seconds, 3.0);
+        assert_eq!(stats.start_time_seconds, 10.0);
+        assert_eq!(stats.virtual_bytes, 8192);
+        assert_eq!(stats.threads, 5);
+        assert_eq!(stats.resident_bytes, 3 * PAGE_BYTES);
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn this_process_has_figures() {
-        let figures = figures();
-        assert!(figures.resident_bytes > 0 && figures.open_files > 0 && figures.start_time_seconds > 1e9);
+        let stats = stats();
+        assert!(stats.resident_bytes > 0 && stats.open_files > 0 && stats.start_time_seconds > 1e9);
     }
 }

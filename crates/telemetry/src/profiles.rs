@@ -40,7 +40,7 @@ pub fn enable() {
 }
 
 /// Answers a path that begins with [`ROOT`].
-pub async fn answer(path: &str, query: &str) -> Response<ReplyBody> {
+pub async fn serve(path: &str, query: &str) -> Response<ReplyBody> {
     let page = match path.strip_prefix(ROOT).unwrap_or(path) {
         "" => Ok(content(HTML, index())),
         "profile" => profile_response(cpu_profile(query), false).await,
@@ -158,9 +158,9 @@ mod tests {
 
     #[tokio::test]
     async fn profiles_are_bounded_in_kind_length_and_number() {
-        assert_eq!(answer("/debug/pprof/trace", "").await.status(), StatusCode::NOT_IMPLEMENTED);
-        assert_eq!(answer("/debug/pprof/profile", "seconds=3601").await.status(), StatusCode::BAD_REQUEST);
+        assert_eq!(serve("/debug/pprof/trace", "").await.status(), StatusCode::NOT_IMPLEMENTED);
+        assert_eq!(serve("/debug/pprof/profile", "seconds=3601").await.status(), StatusCode::BAD_REQUEST);
         let _all = PROFILE_SLOTS.try_acquire_many(4).expect("no other test takes a profile");
-        assert_eq!(answer("/debug/pprof/heap", "").await.status(), StatusCode::TOO_MANY_REQUESTS);
+        assert_eq!(serve("/debug/pprof/heap", "").await.status(), StatusCode::TOO_MANY_REQUESTS);
     }
 }

@@ -335,11 +335,11 @@ impl MemoryDisk {
     /// become stale, and faults are forgotten.
     pub fn crash(&self, seed: u64) {
         self.state.lock().random = SeededRandom::new(seed);
-        self.end_life(Loss::Unsynced);
+        self.end_process(Loss::Unsynced);
     }
 
     /// Ends the process: invalidates its handles, cancels planned failures, and discards the data that `loss` names.
-    pub fn end_life(&self, loss: Loss) {
+    pub fn end_process(&self, loss: Loss) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         state.incarnation += 1;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use parking_lot::Mutex;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::activity_request::By;
 use quorate_proto::quoratepb::{Author, Connection, Counts};
@@ -51,7 +51,7 @@ struct LastAuthor {
     encoded: Bytes,
 }
 
-/// The statistics of a connection. They are attached to the connection's [`Opened`].
+/// The statistics of a connection. They are attached to the connection's [`ConnectionHandle`].
 pub struct Client {
     /// Unique in the cluster, with a very high probability.
     pub id: u64,
@@ -88,7 +88,7 @@ struct State {
 }
 
 impl Client {
-    pub(super) fn new(id: u64, connection: &Opened, opened_unix_s: i64, tables: Arc<Mutex<Tables>>) -> Self {
+    pub(super) fn new(id: u64, connection: &ConnectionHandle, opened_unix_s: i64, tables: Arc<Mutex<Tables>>) -> Self {
         // An IPv4 client of an IPv6 listener has a mapped address, which no operator would type.
         let socket = connection.address().and_then(|address| address.parse::<SocketAddr>().ok());
         let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
@@ -112,7 +112,7 @@ impl Client {
         }
     }
 
-    pub fn of(connection: &Opened) -> Option<&Self> {
+    pub fn of(connection: &ConnectionHandle) -> Option<&Self> {
         connection.attached()
     }
 

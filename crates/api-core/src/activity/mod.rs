@@ -14,9 +14,9 @@ pub(crate) use client::{encode_author, short_name};
 use parking_lot::Mutex;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
-use quorate_net::beat;
 use quorate_net::client_threads::PerThread;
-use quorate_net::load::{Loads, Opened, Resource};
+use quorate_net::memory::{ConnectionHandle, MemoryPool, Resource};
+use quorate_net::ticker;
 use quorate_proto::quoratepb::activity_request::{By, Window};
 use quorate_proto::quoratepb::notable_call::Kind;
 use quorate_proto::quoratepb::{ClusterEvent, Connection, Counts, NotableCall, Ranking};
@@ -51,7 +51,7 @@ const ID_BITS: u32 = 48;
 /// The activity of this member's clients.
 pub struct Activity {
     handle: MemberHandle,
-    loads: Arc<Loads>,
+    memory_pool: Arc<MemoryPool>,
     next_id: AtomicU64,
     /// The counts since the last tick.
     shards: PerThread<Arc<Mutex<Tables>>>,
@@ -65,10 +65,10 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub fn new(handle: MemberHandle, loads: Arc<Loads>, client_threads: usize) -> Self {
+    pub fn new(handle: MemberHandle, memory_pool: Arc<MemoryPool>, client_threads: usize) -> Self {
         Self {
             handle,
-            loads,
+            memory_pool,
             next_id: AtomicU64::new(rand::random()),
             shards: PerThread::new(client_threads),
             windows: Mutex::new(Windows::new(Instant::now())),
@@ -84,7 +84,7 @@ impl Activity {
         self.note_event(format!("Member {} started.", self.handle.identity().name));
         let mut known = events::facts(&self.handle, &peers);
         for second in 1_u64.. {
-            beat::next(Duration::from_secs(1)).await;
+            ticker::tick(Duration::from_secs(1)).await;
             let facts = events::facts(&self.handle, &peers);
             events::changes(&known, &facts).into_iter().for_each(|text| self.note_event(text));
             known = facts;
@@ -104,7 +104,7 @@ impl Activity {
     }
 
     /// Starts the statistics of a connection.
-    pub fn open(&self, connection: &Opened) {
+    pub fn open(&self, connection: &ConnectionHandle) {
         // The highest bit gives every id the same number of digits.
         let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
         connection.attach(Client::new(id, connection, self.unix_s(), self.shards.own().clone()));
@@ -112,7 +112,7 @@ impl Activity {
 
     /// Ends the statistics of a connection. A short-lived connection that used no data is not listed, so that probes and tools do
     /// not push real clients out of the list.
-    pub fn close(&self, connection: &Opened, reason: &str) {
+    pub fn close(&self, connection: &ConnectionHandle, reason: &str) {
         let Some(client) = Client::of(connection) else { return };
         client.close();
 
@@ -135,7 +135,7 @@ impl Activity {
     }
 
     /// Records that a connection has granted or renewed a lease.
-    pub fn note_lease(&self, connection: &Opened, lease: i64) {
+    pub fn note_lease(&self, connection: &ConnectionHandle, lease: i64) {
         let mut leases = self.leases.lock();
         if let Some(client) =
             Client::of(connection).filter(|_| leases.len() < LEASES_MAX || leases.contains_key(&lease))
@@ -176,8 +176,8 @@ impl Activity {
     }
 
     /// Returns the open connections.
-    pub fn connections(&self) -> Vec<Opened> {
-        self.loads.connections()
+    pub fn connections(&self) -> Vec<ConnectionHandle> {
+        self.memory_pool.connections()
     }
 
     /// Returns the busiest open connections and the newest closed ones, at most `count` of each.
@@ -188,7 +188,7 @@ impl Activity {
         self.leases.lock().values().for_each(|id| *leases.entry(*id).or_default() += 1);
 
         // Memory counts too, so that an idle connection that holds much memory appears in a short list.
-        let weight = |connection: &Opened, client: &Client| {
+        let weight = |connection: &ConnectionHandle, client: &Client| {
             client.rate(now) + (connection.unread() + connection.held(Resource::Watchers)) as f64 / 65_536.0
         };
         let open = connections.iter().filter_map(|connection| Some((connection, Client::of(connection)?)));

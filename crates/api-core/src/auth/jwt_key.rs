@@ -5,7 +5,7 @@
 
 use crate::auth::ecdsa::{EcSigner, EcVerifier};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_server_config::auth_token::{Hash, JwtOptions, SignMethod};
 use quorate_store::auth::AuthError;
@@ -75,7 +75,7 @@ impl JwtKey {
     pub(crate) fn load(options: &JwtOptions) -> anyhow::Result<Self> {
         let read = |path: Option<&Path>| match path {
             None => Ok(Vec::new()),
-            Some(path) => saved::read_bytes(path).with_context(|| format!("auth: cannot read {}", path.display())),
+            Some(path) => user_file::read_bytes(path).with_context(|| format!("auth: cannot read {}", path.display())),
         };
         let public = read(options.public_key.as_deref())?;
         let private = read(options.private_key.as_deref())?;

@@ -10,7 +10,7 @@ use crate::auth::single_flight::{InFlightChecks, JoinResult};
 use parking_lot::{Condvar, Mutex};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::NO_CONNECTION;
+use quorate_net::memory::NO_CONNECTION;
 use std::fmt;
 use std::io;
 use std::sync::Arc;

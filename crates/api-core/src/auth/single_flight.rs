@@ -4,7 +4,7 @@
 //! gets the outcome of a check of the same password against the same hash.
 
 use parking_lot::Mutex;
-use quorate_net::load::{Priority, may_hold};
+use quorate_net::memory::{Priority, may_hold};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;

@@ -9,7 +9,7 @@ use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENT
 use http::{Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::Full;
-use quorate_api_core::{Gate, Origin, Reply};
+use quorate_api_core::{ApiState, Origin, Reply};
 use quorate_go_compat::json::Escapes;
 use quorate_net::grpc::body::{ChunkStream, ReplyBody};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
@@ -19,7 +19,7 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_net::json::{Malformed, Printer, print, status_text};
 use quorate_net::reply::{self, JSON};
 use quorate_net::routes;
-use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_proto::method::{Kind, Method};
 use std::pin::Pin;
@@ -42,7 +42,7 @@ const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata
 const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Answers a request whose path, as decoded, lies under [`routes::ROOT`].
-pub async fn answer<B>(gate: &Arc<Gate>, origin: Origin, path: &str, request: Request<B>) -> Response<ReplyBody>
+pub async fn handle<B>(api: &Arc<ApiState>, origin: Origin, path: &str, request: Request<B>) -> Response<ReplyBody>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
@@ -56,8 +56,8 @@ where
         let metadata = metadata::of_headers(&parts.headers)?;
         let (input, output) = descriptor::method(method.path()).expect("every route's method has its messages");
         let timeout = CallHead::read(&metadata)?.timeout;
-        let values = JsonValues::new(body, JSON_FACTOR * gate.message_bytes_max(), origin.connection.clone());
-        let gateway_call = GatewayCall { gate, origin, method, metadata, output, started, timeout };
+        let values = JsonValues::new(body, JSON_FACTOR * api.message_bytes_max(), origin.connection.clone());
+        let gateway_call = GatewayCall { api, origin, method, metadata, output, started, timeout };
         match method.kind() {
             Kind::Unary => {
                 let message = gateway_call.read(values, input).await?;
@@ -84,7 +84,7 @@ fn is_post(parts: &http::request::Parts) -> bool {
 
 /// The state of one call through the gateway.
 struct GatewayCall<'a> {
-    gate: &'a Arc<Gate>,
+    api: &'a Arc<ApiState>,
     origin: Origin,
     method: Method,
     metadata: HeaderMap,
@@ -104,8 +104,8 @@ impl GatewayCall<'_> {
             NextValue::Value(json) => {
                 let work = (PARSE_WORK_PER_BYTE * json.len()) as u64;
                 if work >= LARGE_BYTES {
-                    turns::next(&self.origin.connection).await;
-                    turns::made(work);
+                    scheduler::acquire_slot(&self.origin.connection).await;
+                    scheduler::record_work(work);
                 }
                 decode::decode(&json, input).map_err(invalid)?
             }
@@ -113,7 +113,7 @@ impl GatewayCall<'_> {
             NextValue::InvalidJson(reason) => return Err(invalid(reason)),
             NextValue::Refused(status) => return Err(status),
             NextValue::TooLong(length) => {
-                let bytes_max = self.gate.message_bytes_max();
+                let bytes_max = self.api.message_bytes_max();
                 let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
@@ -129,7 +129,7 @@ impl GatewayCall<'_> {
 
     async fn unary(self, body: Full<Bytes>) -> Result<Response<ReplyBody>, Status> {
         self.check_deadline()?;
-        let outcome = call(self.gate, self.origin, self.method, &self.metadata, body).await;
+        let outcome = call(self.api, self.origin, self.method, &self.metadata, body).await;
         let reply_body = match outcome? {
             Reply::Message(framed) => {
                 let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
@@ -152,7 +152,7 @@ impl GatewayCall<'_> {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
         self.check_deadline()?;
-        let chunks = match call(self.gate, self.origin, self.method, &self.metadata, body).await {
+        let chunks = match call(self.api, self.origin, self.method, &self.metadata, body).await {
             Ok(Reply::Stream(chunks)) => chunks,
             Ok(Reply::Message(_)) => unreachable!("methods that stream answer with streams"),
             Err(status) => return Ok(stream_error_response(&status)),

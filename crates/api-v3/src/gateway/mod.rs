@@ -15,4 +15,4 @@ mod requests;
 pub mod scan;
 pub mod socket;
 
-pub use handler::answer;
+pub use handler::handle;

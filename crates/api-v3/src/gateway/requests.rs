@@ -6,10 +6,10 @@ use super::decode;
 use super::scan::{Scanner, Step};
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body, Frame};
+use quorate_net::grpc::partial_request::{ARRIVAL_TIMEOUT, MEMORY_EXHAUSTED, PartialRequest, TOO_SLOW};
 use quorate_net::grpc::request::{framed_bytes, put_frame_head};
-use quorate_net::grpc::room::{ARRIVAL_TIMEOUT, Arriving, NO_ROOM, TOO_SLOW};
 use quorate_net::grpc::status::Status;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_proto::descriptor::MessageDescriptor;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -43,15 +43,15 @@ pub(super) struct JsonValues<B> {
     scanned: usize,
     scanner: Scanner,
     /// The connection that is charged for the buffered bytes.
-    connection: Opened,
-    arriving: Option<Arriving>,
+    connection: ConnectionHandle,
+    arriving: Option<PartialRequest>,
     ended: bool,
     /// Whether the body was cut off. A truncated body must not count as an empty request.
     disconnected: bool,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
-    pub(super) fn new(body: B, value_bytes_max: usize, connection: Opened) -> Self {
+    pub(super) fn new(body: B, value_bytes_max: usize, connection: ConnectionHandle) -> Self {
         let scanner = Scanner::default();
         Self {
             body,
@@ -98,11 +98,11 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
             }
             // Charge for the whole buffer, and for the scanner's stack, which has one byte for each nesting level.
             let bytes = self.buffer.capacity() + self.buffer.len().min(SCANNER_BYTES_MAX);
-            if !Arriving::hold_text(&mut self.arriving, &self.connection, bytes) {
-                return Poll::Ready(self.refuse(NO_ROOM));
+            if !PartialRequest::reserve_text(&mut self.arriving, &self.connection, bytes) {
+                return Poll::Ready(self.refuse(MEMORY_EXHAUSTED));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                let late = self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx));
+                let late = self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_deadline(cx));
                 return late.map(|()| self.refuse(TOO_SLOW));
             };
             match frame {
@@ -138,7 +138,7 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
             self.buffer.clear();
             return NextValue::TooLong(value.len());
         }
-        self.connection.keep_request(value).map_or_else(|| self.refuse(NO_ROOM), NextValue::Value)
+        self.connection.track_request(value).map_or_else(|| self.refuse(MEMORY_EXHAUSTED), NextValue::Value)
     }
 
     fn at_end(&mut self) -> NextValue {
@@ -240,7 +240,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for FramedMessages<B> {
 mod tests {
     use super::*;
     use http_body_util::{BodyExt, Full, StreamBody};
-    use quorate_net::load::Loads;
+    use quorate_net::memory::MemoryPool;
     use quorate_proto::descriptor;
     use std::convert::Infallible;
 
@@ -259,8 +259,8 @@ mod tests {
         }
     }
 
-    fn connection() -> Opened {
-        Loads::new().unattributed()
+    fn connection() -> ConnectionHandle {
+        MemoryPool::new().unattributed()
     }
 
     fn value(text: &'static str) -> NextValue {

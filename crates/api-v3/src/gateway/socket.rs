@@ -8,7 +8,7 @@
 #[cfg(test)]
 mod fuzz;
 
-use super::answer;
+use super::handle;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -21,9 +21,9 @@ use http::header::{
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt, StreamBody};
-use quorate_api_core::{Gate, Origin};
+use quorate_api_core::{ApiState, Origin};
 use quorate_net::grpc::body::{Duplex, ReplyBody};
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use quorate_net::reply::refusal;
 use quorate_net::routes;
 use quorate_proto::method::Kind;
@@ -57,7 +57,7 @@ const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 type Socket = WebSocketStream<Box<dyn Duplex>>;
 
 /// Returns whether the request is an upgrade to WebSocket.
-pub fn is_asked_for(headers: &HeaderMap) -> bool {
+pub fn is_upgrade_request(headers: &HeaderMap) -> bool {
     header_contains(headers, CONNECTION, "upgrade") && header_contains(headers, UPGRADE, "websocket")
 }
 
@@ -67,7 +67,7 @@ fn header_contains(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 }
 
 /// Answers the WebSocket handshake for a path of the gateway. The call starts once the connection is upgraded.
-pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Request<B>) -> Response<ReplyBody> {
+pub fn open<B: Body>(api: &Arc<ApiState>, origin: Origin, path: &str, request: &Request<B>) -> Response<ReplyBody> {
     let accept = match accept_key(request) {
         Ok(accept) => accept,
         Err(status) => {
@@ -81,9 +81,9 @@ pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Req
     let mut call_request = Request::new(());
     *call_request.method_mut() = Method::POST;
     *call_request.headers_mut() = call_headers(request.headers());
-    let (gate, path) = (gate.clone(), path.to_owned());
-    let mut response = Response::new(ReplyBody::Switched(Box::new(move |connection| {
-        Box::pin(serve_socket(gate, origin, path, call_request, connection))
+    let (api, path) = (api.clone(), path.to_owned());
+    let mut response = Response::new(ReplyBody::Upgraded(Box::new(move |connection| {
+        Box::pin(serve_socket(api, origin, path, call_request, connection))
     })));
 
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -152,7 +152,7 @@ fn settings() -> WebSocketConfig {
 
 /// Runs the call until its response is complete or the client disconnects.
 async fn serve_socket(
-    gate: Arc<Gate>,
+    api: Arc<ApiState>,
     origin: Origin,
     path: String,
     call_request: Request<()>,
@@ -170,7 +170,7 @@ async fn serve_socket(
     let is_too_long = tokio::select! {
         is_too_long = forward_requests(&mut messages, body_sender, is_single_request) => is_too_long,
         () = async {
-            let response = answer(&gate, origin.clone(), &path, call_request.map(|()| body)).await;
+            let response = handle(&api, origin.clone(), &path, call_request.map(|()| body)).await;
             // Sending fails only if the client has disconnected.
             let _ = send_response(&mut outgoing, response.into_body(), &origin.connection).await;
         } => false,
@@ -221,14 +221,14 @@ async fn forward_requests(
 async fn send_response(
     outgoing: &mut SplitSink<Socket, Message>,
     mut body: ReplyBody,
-    connection: &Opened,
+    connection: &ConnectionHandle,
 ) -> Result<(), Error> {
     // The last chunk of an unfinished line. It is held back until it is known whether its frame is the final one.
     let mut held: Option<Bytes> = None;
     let mut kind = Data::Text;
     while let Some(Ok(frame)) = body.frame().await {
         let mut bytes = frame.into_data().unwrap_or_default();
-        let _held = connection.waits(bytes.len());
+        let _held = connection.charge_response(bytes.len());
         while !bytes.is_empty() {
             let most = bytes.len().min(FRAME_BYTES_MAX);
             let end = bytes[..most].iter().position(|byte| *byte == b'\n');
@@ -263,7 +263,7 @@ fn fragment(bytes: Bytes, kind: Data, is_last: bool) -> Message {
 mod tests {
     use super::*;
     use http_body_util::Empty;
-    use quorate_net::load::Loads;
+    use quorate_net::memory::MemoryPool;
 
     fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value))).collect()
@@ -277,13 +277,13 @@ mod tests {
             (UPGRADE, "WebSocket"),
             (SEC_WEBSOCKET_KEY, "dGhlIHNhbXBsZSBub25jZQ=="),
         ]);
-        assert!(is_asked_for(request.headers()));
+        assert!(is_upgrade_request(request.headers()));
         assert_eq!(accept_key(&request), Err(StatusCode::BAD_REQUEST), "without a version");
         request.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         assert_eq!(accept_key(&request).expect("a key"), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         *request.method_mut() = Method::POST;
         assert_eq!(accept_key(&request), Err(StatusCode::METHOD_NOT_ALLOWED));
-        assert!(!is_asked_for(&headers(&[(CONNECTION, "Upgrade, HTTP2-Settings"), (UPGRADE, "h2c")])));
+        assert!(!is_upgrade_request(&headers(&[(CONNECTION, "Upgrade, HTTP2-Settings"), (UPGRADE, "h2c")])));
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
         let (mut outgoing, _) = Socket::from_raw_socket(ours, Role::Server, Some(settings())).await.split();
         let line = "x".repeat(20 * FRAME_BYTES_MAX);
         let body = ReplyBody::Content(format!("{line}\n").into());
-        send_response(&mut outgoing, body, &Loads::new().unattributed()).await.expect("somebody listens");
+        send_response(&mut outgoing, body, &MemoryPool::new().unattributed()).await.expect("somebody listens");
 
         let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
         assert_eq!(client.next().await.expect("a message").expect("a whole one").into_data(), line);
@@ -322,7 +322,7 @@ mod tests {
             let pieces: Vec<Bytes> = text.chunks(size).map(Bytes::copy_from_slice).collect();
             let sending = async {
                 let body = ReplyBody::Text(Box::pin(futures::stream::iter(pieces)));
-                send_response(&mut outgoing, body, &Loads::new().unattributed()).await.expect("somebody listens");
+                send_response(&mut outgoing, body, &MemoryPool::new().unattributed()).await.expect("somebody listens");
             };
             let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
             let receiving = async {

@@ -4,7 +4,7 @@
 use super::*;
 use prost::Message;
 use quorate_net::grpc::request::framed;
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use quorate_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use quorate_proto::mvccpb::KeyValue;
 
@@ -72,8 +72,8 @@ fn response(records: Vec<KeyValue>, tail: Tail) -> RangeResponse {
     RangeResponse { header: Some(header()), kvs: records, more: tail.more, count: tail.count }
 }
 
-fn connection() -> Opened {
-    Loads::new().unattributed()
+fn connection() -> ConnectionHandle {
+    MemoryPool::new().unattributed()
 }
 
 async fn collect(stream: ChunkStream) -> Result<Vec<Chunk>, Status> {
@@ -111,9 +111,9 @@ async fn a_list_of_small_values_is_charged_for_its_reads() {
     };
 
     (0..1_000).for_each(|_| drop(list(1)));
-    assert!(!turns::are_taken(), "a single read belongs to the cost of its call");
+    assert!(!scheduler::is_saturated(), "a single read belongs to the cost of its call");
     assert!(matches!(list(300), Reply::Message(bytes) if (bytes.len() as u64) < LARGE_BYTES));
-    assert!(turns::are_taken(), "300 reads use up a round");
+    assert!(scheduler::is_saturated(), "300 reads use up a round");
 
     let Reply::Stream(stream) = list(5_000) else { panic!("5,000 reads take several turns") };
     assert!((19..=22).contains(&collect(stream).await.unwrap().len()));

@@ -28,7 +28,7 @@ use quorate_go_compat::{duration_text, io_text};
 
 /// How a child ended without success.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ChildFault {
+pub struct ChildError {
     /// The exit code for this process.
     pub code: i32,
     /// The error, worded as Go's `os/exec` words it.
@@ -44,7 +44,7 @@ pub enum Stop {
     /// SIGQUIT is passed on, since programs take it for a graceful end or for a request to print their threads.
     Quit,
     /// A signal that only the command knows the meaning of, such as SIGUSR1 to reopen its log.
-    Foreign(Signal),
+    Forward(Signal),
 }
 
 /// The children that run now. Any other child of this process is an orphan that it has adopted.
@@ -97,7 +97,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// It could not be started, or ended without success.
-pub async fn run(words: &[String], variables: &[(&str, String)]) -> Result<(), ChildFault> {
+pub async fn run(words: &[String], variables: &[(&str, String)]) -> Result<(), ChildError> {
     run_until(words, variables, std::future::pending()).await.map(drop)
 }
 
@@ -110,7 +110,7 @@ pub async fn run_until(
     words: &[String],
     variables: &[(&str, String)],
     cancel: impl Future<Output = ()>,
-) -> Result<bool, ChildFault> {
+) -> Result<bool, ChildError> {
     run_child(words, variables, None, Orphans::Left, async || std::future::pending().await, cancel).await
 }
 
@@ -125,7 +125,7 @@ pub async fn supervise(
     variables: &[(&str, String)],
     stops: impl AsyncFnMut() -> Stop,
     cancel: impl Future<Output = ()>,
-) -> Result<bool, ChildFault> {
+) -> Result<bool, ChildError> {
     // This makes the process the parent of every descendant whose own parent ends.
     let _ = set_child_subreaper(Some(getpid()));
     run_child(words, variables, None, Orphans::Adopted, stops, cancel).await
@@ -145,7 +145,7 @@ async fn run_child(
     orphans: Orphans,
     mut stops: impl AsyncFnMut() -> Stop,
     cancel: impl Future<Output = ()>,
-) -> Result<bool, ChildFault> {
+) -> Result<bool, ChildError> {
     let [program, ..] = words else { return Ok(true) };
     let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
     let mark = guard.as_ref().and_then(|(guard, _)| guard.mark());
@@ -161,11 +161,11 @@ async fn run_child(
             tokio::select! {
                 biased;
                 stop = stops() => {
-                    is_stop_requested |= !matches!(stop, Stop::Foreign(_));
+                    is_stop_requested |= !matches!(stop, Stop::Forward(_));
                     match stop {
                         Stop::Interrupt => {}
                         Stop::Quit => send(&child, Signal::QUIT),
-                        Stop::Foreign(signal) => send(&child, signal),
+                        Stop::Forward(signal) => send(&child, signal),
                         Stop::Terminate => {
                             terminate(&child);
                             break child.wait().await;
@@ -197,7 +197,7 @@ async fn run_child(
 ///
 /// # Errors
 /// The reason why it did not succeed, for the user.
-pub async fn run_line(
+pub async fn run_shell_command(
     line: &str,
     variables: &[(&str, String)],
     last_line: Option<&LastLine>,
@@ -218,7 +218,7 @@ pub async fn run_line(
 
 /// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
 /// failure.
-pub fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
+pub fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildError {
     spawn_error(&words[0], &command_of(words, variables).as_std_mut().exec())
 }
 
@@ -234,7 +234,7 @@ fn start(
     words: &[String],
     variables: &[(&str, String)],
     last_line: Option<&LastLine>,
-) -> Result<(Child, Option<Started>), ChildFault> {
+) -> Result<(Child, Option<Started>), ChildError> {
     let output = || if last_line.is_some() { Stdio::piped() } else { Stdio::inherit() };
     let mut command = command_of(words, variables);
     command.stdin(Stdio::null()).stdout(output()).stderr(output());
@@ -259,16 +259,16 @@ fn start_guard() -> Option<(Guard, Started)> {
     Some((guard, entry))
 }
 
-fn spawn_error(program: &str, error: &io::Error) -> ChildFault {
-    ChildFault { code: 1, message: start_error(program, error) }
+fn spawn_error(program: &str, error: &io::Error) -> ChildError {
+    ChildError { code: 1, message: start_error(program, error) }
 }
 
-fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), ChildFault> {
+fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), ChildError> {
     let status = status.map_err(|error| spawn_error(program, &error))?;
     if status.success() {
         return Ok(());
     }
-    Err(ChildFault { code: status.code().unwrap_or(SIGNALED), message: status_text(status) })
+    Err(ChildError { code: status.code().unwrap_or(SIGNALED), message: status_text(status) })
 }
 
 /// Sends SIGTERM to a child.

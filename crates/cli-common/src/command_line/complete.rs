@@ -23,7 +23,7 @@ pub struct Completions {
 
 /// A word that only the cluster can complete.
 #[derive(Debug)]
-pub struct Inquiry<'a> {
+pub struct LookupRequest<'a> {
     pub lookup: Lookup,
     /// The flags and words before the cursor.
     pub values: Values,
@@ -81,15 +81,15 @@ impl Completions {
 }
 
 /// Returns the completions if `arguments` are a completion request for the tool whose tree starts at `root`.
-pub fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
-    answer_with(root, arguments, |_| Vec::new())
+pub fn respond<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
+    respond_with(root, arguments, |_| Vec::new())
 }
 
-/// Works like [`answer`], and gets keys and members from `look_up`.
-pub fn answer_with<Action>(
+/// Works like [`respond`], and gets keys and members from `look_up`.
+pub fn respond_with<Action>(
     root: &'static Command<Action>,
     arguments: &[String],
-    look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
+    look_up: impl FnOnce(LookupRequest<'_>) -> Vec<String>,
 ) -> Option<String> {
     let (request, words) = arguments.split_first()?;
     if request != COMPLETE_COMMAND && request != COMPLETE_NO_DESCRIPTIONS_COMMAND {
@@ -105,7 +105,7 @@ fn completions_for<Action>(
     root: &'static Command<Action>,
     before: &[String],
     typed: &str,
-    look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
+    look_up: impl FnOnce(LookupRequest<'_>) -> Vec<String>,
 ) -> Completions {
     let Ok((path, rest)) = find(root, "", before) else { return Completions::default() };
     let command = *path.last().expect("the path starts with the root");
@@ -135,7 +135,7 @@ fn completions_for<Action>(
         values.inherited = inherited(&path).collect();
         return match (lookup, values.words.len()) {
             (Lookup::MemberNames, _) | (_, 0) => {
-                Completions::from_untrusted(look_up(Inquiry { lookup, values, typed }))
+                Completions::from_untrusted(look_up(LookupRequest { lookup, values, typed }))
             }
             (_, 1) => Completions::of(command.words),
             _ => Completions::default(),
@@ -166,8 +166,8 @@ mod tests {
 
     static ROOT: Command<()> = Command {
         inherited: &[
-            Flag::new("write-out", Kind::Text, "").short('w').offering(Hint::OneOf(&["json", "simple"])),
-            Flag::new("cacert", Kind::Text, "the server's authority").offering(Hint::File),
+            Flag::new("write-out", Kind::Text, "").short('w').with_hint(Hint::OneOf(&["json", "simple"])),
+            Flag::new("cacert", Kind::Text, "the server's authority").with_hint(Hint::File),
         ],
         ..Command::parent(
             "tool",
@@ -193,7 +193,7 @@ mod tests {
         let check = |line: &str, expected: &str| {
             let words: Vec<String> =
                 std::iter::once(COMPLETE_NO_DESCRIPTIONS_COMMAND).chain(line.split(' ')).map(str::to_owned).collect();
-            assert_eq!(answer(&ROOT, &words).expect("a question").replace('\n', " ").trim_end(), expected, "{line}");
+            assert_eq!(respond(&ROOT, &words).expect("a question").replace('\n', " ").trim_end(), expected, "{line}");
         };
         check("", "get endpoint save completion help :4");
         check("\"\"", "get endpoint save completion help :4");
@@ -226,13 +226,13 @@ mod tests {
             ["app/", "größe", "a:b=c", "", "--prefix", "$(x)", "`x`", "a b", "a\nb", "a\tb", "*", "~", "\x1b[2J"];
         let words = [COMPLETE_COMMAND, "get", ""].map(str::to_owned);
 
-        let answer = answer_with(&TOOL, &words, |_| keys.map(str::to_owned).into());
+        let answer = respond_with(&TOOL, &words, |_| keys.map(str::to_owned).into());
         assert_eq!(answer.as_deref(), Some("app/\ngröße\na:b=c\n:6\n"));
     }
 
     #[test]
     fn explanations_follow_a_tabulator() {
-        let answer = |words: &[&str]| answer(&ROOT, &words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
+        let answer = |words: &[&str]| respond(&ROOT, &words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
         assert_eq!(answer(&[COMPLETE_COMMAND, "g"]), Some("get\tGets a key\n:4\n".to_owned()));
         assert_eq!(answer(&["get", "g"]), None);
         assert_eq!(answer(&[]), None);

@@ -30,7 +30,7 @@ pub const fn run(run: fn(&Values) -> Result<(), Failure>) -> Action {
 
 /// Parses the words after the name `program`, runs the command that they select, and returns the exit code.
 pub fn execute(root: &'static Command<Action>, program: &'static str, arguments: &[String]) -> i32 {
-    if let Some(answer) = complete::answer(root, arguments) {
+    if let Some(answer) = complete::respond(root, arguments) {
         print!("{answer}");
         return 0;
     }

@@ -103,9 +103,9 @@ fn page<Action>(path: &[&'static Command<Action>], program: &str) -> Page {
         text.push_str(".SH OPTIONS\n");
         flags.iter().for_each(|flag| text.push_str(&option(flag)));
     }
-    let lesson = [command.lesson, command.examples].into_iter().find(|text| !text.is_empty());
-    if let Some(lesson) = lesson {
-        text.push_str(&format!(".SH EXAMPLE\n{}", verbatim(&lesson.replace("PROGRAM", program))));
+    let example = [command.example, command.usage_examples].into_iter().find(|text| !text.is_empty());
+    if let Some(example) = example {
+        text.push_str(&format!(".SH EXAMPLE\n{}", verbatim(&example.replace("PROGRAM", program))));
     }
     if path.len() > 1 {
         let parent = words(&path[..path.len() - 1], program).replace(' ', "-");
@@ -153,7 +153,7 @@ mod tests {
             "",
             &[Command {
                 flags: &[Flag::new("limit", Kind::Int, ".at most").short('l').or("5")],
-                lesson: "PROGRAM get a\\b",
+                example: "PROGRAM get a\\b",
                 ..Command::leaf("get KEY", "Gets a key", ())
             }],
         )

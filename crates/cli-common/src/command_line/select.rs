@@ -6,7 +6,7 @@
 use super::recovery_guide::{self, GUIDE};
 use super::tree::Command;
 use super::usage;
-use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
+use quorate_go_compat::flags::{Flag, Kind, ParseError, Values};
 use quorate_go_compat::word;
 use quorate_go_compat::{backquote, quote};
 use strsim::levenshtein;
@@ -61,8 +61,8 @@ pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: 
     let flags = flags_of(&path);
     let mut values = match Values::read(&flags, &arguments) {
         Ok(values) => values,
-        Err(Fault::Help) => return Selection::Help(usage::help(&path, program)),
-        Err(Fault::Message(message)) => {
+        Err(ParseError::Help) => return Selection::Help(usage::help(&path, program)),
+        Err(ParseError::Message(message)) => {
             return Selection::Refuse(Refusal { message, advice: usage::usage(&path, program) });
         }
     };
@@ -101,7 +101,7 @@ pub fn usage_for<Action>(root: &'static Command<Action>, program: &str, argument
 }
 
 /// The names of the commands below the root that the words lead to; none if they name no command.
-pub fn names_for<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> Vec<&'static str> {
+pub fn command_names<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> Vec<&'static str> {
     let path = find(root, program, arguments).map(|(path, _)| path).unwrap_or_default();
     path.iter().skip(1).map(|command| command.name()).collect()
 }
@@ -189,7 +189,7 @@ fn suggestions<Action>(parent: &Command<Action>, is_called_as_etcd: bool, word: 
         return did_you_mean(&[elsewhere]);
     }
 
-    let shown = parent.children.iter().filter(|child| !child.is_own || !is_called_as_etcd);
+    let shown = parent.children.iter().filter(|child| !child.is_quorate_only || !is_called_as_etcd);
     did_you_mean(&shown.map(Command::name).filter(|name| is_close(&word, name)).collect::<Vec<_>>())
 }
 

@@ -19,7 +19,7 @@ pub const fn completion<Action: Copy>(action: Action) -> Command<Action> {
     command.long = EXPLANATION;
     command.words = Hint::OneOf(&["bash", "zsh", "fish", "powershell"]);
     command.usage_names_all = true;
-    command.lesson = "source <(PROGRAM completion bash)";
+    command.example = "source <(PROGRAM completion bash)";
     command
 }
 

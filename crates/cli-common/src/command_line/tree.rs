@@ -30,9 +30,9 @@ pub struct Command<Action: 'static> {
     pub short: &'static str,
     /// The opening text of the help, if `short` is not enough.
     pub long: &'static str,
-    pub examples: &'static str,
+    pub usage_examples: &'static str,
     /// Example lines for the help under Quorate's own name. `PROGRAM` stands for the command path.
-    pub lesson: &'static str,
+    pub example: &'static str,
     /// Whether the usage line is complete without a mention of flags.
     pub usage_names_all: bool,
     /// The heading in the parent's list of commands; empty where the parent has one list only.
@@ -49,11 +49,11 @@ pub struct Command<Action: 'static> {
     pub shows_inherited: bool,
     pub children: &'static [Self],
     /// Whether etcd's tool lacks this command. It is then hidden when the program runs under etcd's name.
-    pub is_own: bool,
+    pub is_quorate_only: bool,
     /// Whether an abbreviation that also fits an older sibling means that sibling.
     pub is_newer: bool,
     /// For the root command: whether etcd's tool answers `--help` with the usage alone.
-    pub helps_briefly: bool,
+    pub help_is_usage_only: bool,
     /// None for a command that only groups others.
     pub action: Option<Action>,
 }
@@ -66,8 +66,8 @@ impl<Action> Command<Action> {
             aliases: &[],
             short,
             long: "",
-            examples: "",
-            lesson: "",
+            usage_examples: "",
+            example: "",
             usage_names_all: false,
             group: "",
             flags: &[],
@@ -77,9 +77,9 @@ impl<Action> Command<Action> {
             inherited: &[],
             shows_inherited: true,
             children,
-            is_own: false,
+            is_quorate_only: false,
             is_newer: false,
-            helps_briefly: false,
+            help_is_usage_only: false,
             action: None,
         }
     }
@@ -113,8 +113,8 @@ impl<Action> Command<Action> {
     }
 
     /// The same command with an example for help.
-    pub const fn lesson(mut self, lesson: &'static str) -> Self {
-        self.lesson = lesson;
+    pub const fn example(mut self, example: &'static str) -> Self {
+        self.example = example;
         self
     }
 
@@ -137,8 +137,8 @@ impl<Action> Command<Action> {
     }
 
     /// The same command, hidden where the tool is called by etcd's name.
-    pub const fn own(mut self) -> Self {
-        self.is_own = true;
+    pub const fn quorate_only(mut self) -> Self {
+        self.is_quorate_only = true;
         self
     }
 

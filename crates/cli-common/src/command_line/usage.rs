@@ -11,7 +11,7 @@ use quorate_go_compat::flags_help;
 pub fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
     let description = match command.long {
-        _ if path[0].helps_briefly && is_called_as_etcd(path, program) => "",
+        _ if path[0].help_is_usage_only && is_called_as_etcd(path, program) => "",
         "" => command.short,
         long => long,
     };
@@ -36,10 +36,10 @@ fn is_called_as_etcd<Action>(path: &[&'static Command<Action>], program: &str) -
 /// An example of the command. A tool that is called by etcd's name says no more than etcd's tool does.
 fn example_section<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
-    if command.lesson.is_empty() || is_called_as_etcd(path, program) {
+    if command.example.is_empty() || is_called_as_etcd(path, program) {
         return String::new();
     }
-    let lines = command.lesson.lines().map(|line| format!("  {}\n", line.replace("PROGRAM", program)));
+    let lines = command.example.lines().map(|line| format!("  {}\n", line.replace("PROGRAM", program)));
     format!("\nExample:\n{}\n", lines.collect::<String>())
 }
 
@@ -55,10 +55,10 @@ pub fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String
     } else {
         text.push_str(&format!("  {full_name} [command]\n"));
     }
-    if !command.examples.is_empty() {
-        text.push_str(&format!("\nExamples:\n{}\n", command.examples.replace("PROGRAM", program)));
+    if !command.usage_examples.is_empty() {
+        text.push_str(&format!("\nExamples:\n{}\n", command.usage_examples.replace("PROGRAM", program)));
     }
-    let shown = command.children.iter().filter(|child| !(child.is_own && is_called_as_etcd(path, program)));
+    let shown = command.children.iter().filter(|child| !(child.is_quorate_only && is_called_as_etcd(path, program)));
     text.push_str(&children(&shown.collect::<Vec<_>>()));
     let own: Vec<&Flag> =
         command.flags.iter().chain(if command.shows_inherited { command.inherited } else { &[] }).collect();

@@ -124,7 +124,7 @@ impl Printer {
     }
 
     /// [`Printer::print`] for a reply whose simple form is `text`.
-    pub fn tell<M: Described>(&self, reply: &M, text: &str) -> Result<(), Failure> {
+    pub fn print_with_text<M: Described>(&self, reply: &M, text: &str) -> Result<(), Failure> {
         self.print(Printable::WithText(M::DESCRIPTOR, &reply.encode_to_vec(), text))
     }
 
@@ -153,7 +153,7 @@ impl Printer {
 pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     output::write(bytes).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::new(output::READER_GONE, ""),
-        _ => Failure::failed(output::fault(&error)),
+        _ => Failure::failed(output::write_error_text(&error)),
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! None of them needs a server.
 
-use crate::invocation::{Invocation, OWN_PROGRAM};
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use crate::settings;
 use quorate_cli_common::API_VERSION;
 use quorate_cli_common::command_line::select::{UnknownTopic, help_topic};
@@ -13,7 +13,7 @@ use quorate_net::version::ETCD;
 
 /// `version`
 pub(crate) async fn version(invocation: Invocation) -> Result<(), Failure> {
-    if invocation.program == OWN_PROGRAM {
+    if invocation.program == QUORATE_PROGRAM {
         write_out(format!("quorate version: {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     }
     write_out(format!("etcdctl version: {ETCD}\nAPI version: {API_VERSION}\n").as_bytes())

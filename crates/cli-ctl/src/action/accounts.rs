@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_go_compat::{io_text, saved, word};
+use quorate_go_compat::{io_text, user_file, word};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use quorate_store::kv::range::prefix_end;
@@ -151,7 +151,7 @@ fn password_path(users: &str, file: &str) -> String {
 }
 
 fn read_text(path: &str) -> Result<String, String> {
-    saved::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
+    user_file::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
 }
 
 /// Parses the accounts of a file. Root comes last, since changing its password revokes this client's own token.

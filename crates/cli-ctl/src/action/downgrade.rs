@@ -39,5 +39,5 @@ async fn send(mut invocation: Invocation, action: DowngradeAction, name: &str, v
     let (mut client, printer) = invocation.client().await?;
     check_names(&[&version])?;
     let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
-    printer.tell(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))
+    printer.print_with_text(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))
 }

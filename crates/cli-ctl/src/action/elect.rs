@@ -9,7 +9,7 @@ use quorate_store::kv::lock_queue::{Observer, Queue};
 use super::lock::{SESSION_TTL_SECONDS, canceled, hold, run_command};
 use super::queue::acquire;
 use crate::client::{Client, Session};
-use crate::invocation::{Invocation, OWN_PROGRAM};
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::print::{Printable, Printer};
@@ -20,7 +20,7 @@ const COMMAND_TTL_SECONDS: i64 = 10;
 /// `elect`
 pub(crate) async fn elect(mut invocation: Invocation) -> Result<(), Failure> {
     let listen = invocation.values.is_set("listen");
-    let is_quorate_ctl = invocation.program == OWN_PROGRAM;
+    let is_quorate_ctl = invocation.program == QUORATE_PROGRAM;
     let (name, proposal, command) = match invocation.words() {
         // The dashes keep the first word of a command from being taken for a proposal. A proposal that looks like a flag needs them, too.
         [_, first, rest @ ..]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::member::MemberArgument;
 use super::{alarm, server_error, warnings};
 use crate::client::{Call, Client};
-use crate::invocation::OWN_PROGRAM;
+use crate::invocation::QUORATE_PROGRAM;
 use crate::invocation::{Invocation, printer};
 use crate::settings::Settings;
 use quorate_cli_common::failure::{self, Failure};
@@ -263,7 +263,7 @@ pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     for endpoint in endpoints(&invocation, &settings).await? {
         match call_endpoint(&settings, &endpoint, pb::StatusRequest {}).await {
             Ok(mut reply) => {
-                if invocation.program == OWN_PROGRAM && settings.format == Format::Table {
+                if invocation.program == QUORATE_PROGRAM && settings.format == Format::Table {
                     reply.version.push_str(&release(&settings, &endpoint).await);
                 }
                 replies.push((endpoint, reply));
@@ -346,7 +346,8 @@ pub(crate) async fn move_leader(mut invocation: Invocation) -> Result<(), Failur
         }
         let target = target.id(&mut client).await?;
         let reply = client.call(pb::MoveLeaderRequest { target_id: target }, deadline).await?;
-        return printer(&settings).tell(&reply, &format!("Leadership transferred from {leader:x} to {target:x}"));
+        return printer(&settings)
+            .print_with_text(&reply, &format!("Leadership transferred from {leader:x} to {target:x}"));
     }
     let message = format!("{NO_LEADER_ENDPOINT} at [{}]", settings.endpoints.join(" "));
     Err(Failure::arguments(message))

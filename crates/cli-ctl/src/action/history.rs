@@ -45,7 +45,12 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failure> {
-    let at = invocation.values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
+    let at = invocation
+        .values
+        .given("at")
+        .map(Point::read)
+        .transpose()
+        .map_err(|error| Failure::arguments(error.to_string()))?;
     let printer = printer(&*invocation.settings()?);
     let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &invocation.values).await?;
     quorate_cli_common::restored::print_notes(&outcome);

@@ -64,7 +64,7 @@ pub(crate) async fn import(mut invocation: Invocation) -> Result<(), Failure> {
 
     // The first connection is not retried forever, because the address or a certificate may be wrong.
     let settings =
-        Arc::new(Settings { is_quiet: true, speaks_plainly: true, ..Settings::clone(&*invocation.settings()?) });
+        Arc::new(Settings { is_quiet: true, is_quorate_ctl: true, ..Settings::clone(&*invocation.settings()?) });
     let mut client = Client::new(&settings).await?;
     client.connection(client.command_deadline()).await?;
     let mut source = Source::new(client);

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::{Client, KeepAlive, NO_LEASE};
-use crate::invocation::{Invocation, OWN_PROGRAM};
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::{Format, Printable, write_out};
 use quorate_go_compat::{lease_text, parse_int};
@@ -74,7 +74,7 @@ pub(crate) async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure
     let (renewed, mut replies) = mpsc::channel(REPLIES_MAX);
     // Renewals run in their own task. Otherwise a stalled reader of the output would block them, and the lease would
     // expire.
-    let renewing = tokio::spawn(renew(client, lease, renewed, invocation.program != OWN_PROGRAM));
+    let renewing = tokio::spawn(renew(client, lease, renewed, invocation.program != QUORATE_PROGRAM));
     while let Some(reply) = replies.recv().await {
         printer.print(Printable::LeaseKeepAlive(&reply))?;
     }

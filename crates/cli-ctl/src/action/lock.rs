@@ -10,13 +10,13 @@
 use super::queue::{acquire, await_deletion, leave};
 use crate::client::{Session, before};
 use crate::invocation::Invocation;
-use crate::invocation::OWN_PROGRAM;
+use crate::invocation::QUORATE_PROGRAM;
 use quorate_cli_common::child;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::print::Printable;
 use quorate_go_compat::word;
-use quorate_store::kv::lock_queue::Place;
+use quorate_store::kv::lock_queue::QueueEntry;
 use tokio::time::Instant;
 
 /// The TTL of a session if the flag gives no usable one, in seconds.
@@ -29,7 +29,7 @@ pub(crate) async fn lock(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments(message));
     };
     let (name, command) = (name.clone(), command.to_vec());
-    let stops_command = invocation.program == OWN_PROGRAM;
+    let stops_command = invocation.program == QUORATE_PROGRAM;
     let ttl_seconds = Some(invocation.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
     let wait = invocation.values.is_given("wait").then(|| invocation.values.duration("wait"));
 
@@ -66,7 +66,7 @@ pub(crate) fn canceled() -> Failure {
 }
 
 /// Waits until the lock is lost, and returns why. `expired` is the failure for the end of the session.
-async fn wait_for_loss(session: &mut Session, place: &Place, watches_key: bool, expired: Failure) -> Failure {
+async fn wait_for_loss(session: &mut Session, place: &QueueEntry, watches_key: bool, expired: Failure) -> Failure {
     let deletion = await_deletion(session, place.clone());
     tokio::select! {
         () = session.lost() => expired,
@@ -82,7 +82,7 @@ async fn wait_for_loss(session: &mut Session, place: &Place, watches_key: bool, 
 pub(super) async fn hold(
     session: &mut Session,
     interrupt: &mut Interrupt,
-    place: &Place,
+    place: &QueueEntry,
     watches_key: bool,
     expired: Failure,
 ) -> Result<(), Failure> {
@@ -96,7 +96,7 @@ pub(super) async fn hold(
 /// session or the key. Without it the command runs on, as under etcdctl.
 pub(super) async fn run_command(
     session: &mut Session,
-    place: &Place,
+    place: &QueueEntry,
     command: &[String],
     stops: Option<(&mut Interrupt, Failure)>,
 ) -> Result<(), Failure> {

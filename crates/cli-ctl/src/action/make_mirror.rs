@@ -34,7 +34,7 @@ const PROBE_KEY: &[u8] = b"foo";
 pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failure> {
     let [destination] = invocation.exact_arguments("make-mirror takes one destination argument")?;
     let values = &invocation.values;
-    let prompt = || password::ask("Destination Password: ");
+    let prompt = || password::prompt("Destination Password: ");
     let identity = identity(values.text("dest-user"), values.text("dest-password"), prompt)?;
     let tls = tls(&destination_files(values), values.is_set("dest-insecure-transport"))?;
     let mut mapping = PrefixMapping {

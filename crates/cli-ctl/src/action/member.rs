@@ -6,7 +6,7 @@ use quorate_go_compat::urls::parse;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::client::{Client, check_names};
-use crate::invocation::{Invocation, OWN_PROGRAM};
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::member_name::{self, NameError};
 use quorate_cli_common::print::Printable;
@@ -85,7 +85,7 @@ fn member_argument(invocation: &Invocation) -> Result<MemberArgument, Failure> {
     match invocation.words() {
         [word] => MemberArgument::read(invocation, word)
             .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex"))),
-        _ if invocation.program == OWN_PROGRAM => Err(Failure::arguments("the name or ID of one member is needed")),
+        _ if invocation.program == QUORATE_PROGRAM => Err(Failure::arguments("the name or ID of one member is needed")),
         _ => Err(Failure::arguments("member ID is not provided")),
     }
 }
@@ -100,10 +100,10 @@ pub(super) enum MemberArgument {
 impl MemberArgument {
     /// Reads a word. Under the name etcdctl it must be a hexadecimal ID, and the error is that of Go's parser.
     pub(super) fn read(invocation: &Invocation, word: &str) -> Result<Self, String> {
-        if invocation.program != OWN_PROGRAM {
+        if invocation.program != QUORATE_PROGRAM {
             return parse_uint(word, 16).map(Self::Id);
         }
-        Ok(member_name::evident_id(word).map_or_else(|| Self::NameOrId(word.to_owned()), Self::Id))
+        Ok(member_name::unambiguous_id(word).map_or_else(|| Self::NameOrId(word.to_owned()), Self::Id))
     }
 
     /// Returns the member's ID, and asks the cluster for it if necessary.

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
 };
 use quorate_proto::mvccpb::Event;
-use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
+use quorate_store::kv::lock_queue::{EventStream, Queue, QueueEntry, StoreAccess};
 
 use crate::client::{Client, Deadline, Session, Watch};
 use quorate_cli_common::failure::{self, CallError, Failure};
@@ -22,20 +22,20 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout of the lease lookup that finds out why a holder's key is gone.
 const REASON_TIMEOUT: Duration = Duration::from_millis(100);
 
-impl Access for Client {
+impl StoreAccess for Client {
     type Error = Failure;
-    type Changes = Watch;
+    type EventStream = Watch;
 
     async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
         Ok(self.call(request, None).await?)
     }
 
-    fn follow(&mut self, request: WatchCreateRequest) -> Watch {
+    fn watch_keys(&mut self, request: WatchCreateRequest) -> Watch {
         Watch::new(self.clone(), request)
     }
 }
 
-impl Changes for Watch {
+impl EventStream for Watch {
     type Error = Failure;
 
     async fn next(&mut self) -> Result<Option<(ResponseHeader, Vec<Event>)>, Failure> {
@@ -59,7 +59,7 @@ pub(crate) async fn acquire(
     session: &mut Session,
     value: &str,
     deadline: Deadline,
-) -> Result<Option<(Place, RangeResponse)>, Failure> {
+) -> Result<Option<(QueueEntry, RangeResponse)>, Failure> {
     let (queue, lease) = (Queue::new(&word::bytes(name)), session.lease);
     let wait_at = async |mut client: Client| {
         let place = take(&mut client, queue.key(lease), value, lease).await?;
@@ -89,7 +89,10 @@ pub(crate) async fn acquire(
 ///
 /// # Errors
 /// The cluster has refused to show the key for a whole TTL, so it may be gone unnoticed.
-pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Output = Result<bool, Failure>> + use<> {
+pub(crate) fn await_deletion(
+    session: &Session,
+    place: QueueEntry,
+) -> impl Future<Output = Result<bool, Failure>> + use<> {
     let (id, ttl) = (session.lease, session.ttl);
     session.following(move |mut client| {
         let place = place.clone();
@@ -98,7 +101,7 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
             let mut refused_since = None;
             loop {
                 let started = Instant::now();
-                let Err(failure) = place.await_end(&mut client).await else { break };
+                let Err(failure) = place.await_deletion(&mut client).await else { break };
                 let message = format!("cannot watch {}: {}", word::from_bytes(&place.key), failure.message);
                 match refused_since.filter(|_| started.elapsed() < ttl) {
                     Some(since) if started >= since + ttl => return Err(Failure::failed(message)),
@@ -122,15 +125,15 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
 ///
 /// # Errors
 /// The server refuses the request, or does not answer.
-pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i64) -> Result<Place, CallError> {
-    let reply = client.insist(Place::take(&key, word::bytes(value).into(), lease), None).await?;
-    Ok(Place::taken(key, &reply).0)
+pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i64) -> Result<QueueEntry, CallError> {
+    let reply = client.insist(QueueEntry::create(&key, word::bytes(value).into(), lease), None).await?;
+    Ok(QueueEntry::from_response(key, &reply).0)
 }
 
 /// Leaves the queue.
 ///
 /// # Errors
 /// The server refuses the request, or does not answer.
-pub(crate) async fn leave(client: &mut Client, place: &Place) -> Result<(), CallError> {
+pub(crate) async fn leave(client: &mut Client, place: &QueueEntry) -> Result<(), CallError> {
     client.insist(place.leave(), client.command_deadline()).await.map(drop)
 }

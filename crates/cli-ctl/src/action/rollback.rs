@@ -145,7 +145,7 @@ impl EarlierKeys {
             Self::Cluster(pages) => next_key(pages, client).await,
             Self::Backup(pages, restored) => pages.next_with(async |range| range_from_backup(restored, &range)).await,
         };
-        next.map_err(|error| match error.is_of_compaction() {
+        next.map_err(|error| match error.is_compacted() {
             true => {
                 let message = format!("{error}: only a backup still has these keys (--backup=URL)");
                 Failure::failed(message)

@@ -12,7 +12,7 @@ use quorate_proto::method::Method;
 
 use crate::client::{Client, Deadline, before};
 use crate::invocation::Invocation;
-use crate::invocation::OWN_PROGRAM;
+use crate::invocation::QUORATE_PROGRAM;
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::progress::Progress;
@@ -77,7 +77,7 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let version = saved?;
     write_out(&word::bytes(&format!("Snapshot saved at {path}\n")))?;
-    if invocation.program == OWN_PROGRAM {
+    if invocation.program == QUORATE_PROGRAM {
         let bytes = file.metadata().map_or(0, |file| file.len());
         let replaced = if is_replaced { ", in place of an older file" } else { "" };
         write_out(format!("Size {}{replaced}\n", size_text(bytes)).as_bytes())?;
@@ -139,7 +139,7 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
             version = part.version;
         }
         length += part.blob.len() as u64;
-        progress.report_of(length, length + part.remaining_bytes);
+        progress.update_with_total(length, length + part.remaining_bytes);
         file.write_all(&part.blob).map_err(ReceiveError::Write)?;
     }
     if length % PAGE_BYTES != HASH_BYTES {

@@ -28,7 +28,7 @@ pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     // The new user's password comes before that of the user who adds it.
     let password = match password {
         Some(password) => password,
-        None if invocation.values.is_set("interactive") => password::ask_new(&user)?,
+        None if invocation.values.is_set("interactive") => password::prompt_new(&user)?,
         None => password::read()?,
     };
     let options = Some(UserAddOptions { no_password });
@@ -55,7 +55,7 @@ pub(crate) async fn get(mut invocation: Invocation) -> Result<(), Failure> {
     let reply = client.call_without_deadline(pb::AuthUserGetRequest { name: user.clone() }).await?;
     if !with_detail {
         let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
-        return printer.tell(&reply, &format!("User: {user}\nRoles:{roles}"));
+        return printer.print_with_text(&reply, &format!("User: {user}\nRoles:{roles}"));
     }
     write_out(format!("User: {user}\n").as_bytes())?;
     for role in &reply.roles {
@@ -76,7 +76,8 @@ pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 /// `user passwd`
 pub(crate) async fn change_password(mut invocation: Invocation) -> Result<(), Failure> {
     let [user] = invocation.exact_arguments("user passwd command requires user name as its argument")?;
-    let password = if invocation.values.is_set("interactive") { password::ask_new(&user)? } else { password::read()? };
+    let password =
+        if invocation.values.is_set("interactive") { password::prompt_new(&user)? } else { password::read()? };
     let request =
         pb::AuthUserChangePasswordRequest { name: user.clone(), password: password.clone(), ..Default::default() };
     let (reply, printer) = invocation.send_auth_request(&[&user, &password], request).await?;

@@ -16,7 +16,7 @@ use quorate_cli_common::child;
 use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::print::{Printable, Printer, write_out};
 use quorate_cli_common::watch_reply::WatchReply;
-use quorate_go_compat::flags::{Fault, Flag, Values};
+use quorate_go_compat::flags::{Flag, ParseError, Values};
 use quorate_go_compat::quote;
 use quorate_go_compat::word;
 
@@ -227,8 +227,8 @@ impl InteractiveCommand {
             Some("watch") => {
                 let flags: Vec<&'static Flag> = flags.iter().collect();
                 let values = Values::read(&flags, &words[1..]).map_err(|error| match error {
-                    Fault::Help => Failure::arguments("help requested"),
-                    Fault::Message(message) => Failure::arguments(message),
+                    ParseError::Help => Failure::arguments("help requested"),
+                    ParseError::Message(message) => Failure::arguments(message),
                 })?;
                 if values.words_before_dashes == Some(0) && variable(KEY_VARIABLE).is_none() {
                     return Ok(Self::Invalid(format!("Invalid command {line} (bad number of arguments)")));

@@ -308,19 +308,19 @@ impl Client {
         }
         let (route, settings, asked) = (&self.route, &self.settings, Instant::now());
         let unreachable = &mut self.unreachable;
-        let gives_up_early = settings.gives_up_early && deadline.is_some() && !self.was_connected;
+        let fails_fast = settings.fails_fast && deadline.is_some() && !self.was_connected;
         let mut is_told = self.settings.is_quiet;
         // Who waits without end is told why, too.
         let fail = |error: DialError| {
             if deadline.is_none() && !is_told && asked.elapsed() >= self.settings.command_timeout {
-                match settings.speaks_plainly {
+                match settings.is_quorate_ctl {
                     true => notice::warn(format!("{}; waiting", no_answer(route, &error))),
                     false => log_unreachable(route, &error),
                 }
                 is_told = true;
             }
             // Somebody looks at a command that says nothing.
-            let is_over = gives_up_early && error.is_connection_refused() && asked.elapsed() >= REFUSED_TIMEOUT;
+            let is_over = fails_fast && error.is_connection_refused() && asked.elapsed() >= REFUSED_TIMEOUT;
             *unreachable = Some(error);
             !is_over
         };
@@ -328,7 +328,7 @@ impl Client {
         let connected = before(deadline, connecting).await;
         let (endpoint, channel) = match (connected, &self.unreachable) {
             (Ok(Some(connected)), _) => connected,
-            (_, Some(error)) if self.settings.speaks_plainly => return Err(no_answer(&self.route, error)),
+            (_, Some(error)) if self.settings.is_quorate_ctl => return Err(no_answer(&self.route, error)),
             (_, error) => {
                 if let (Some(error), false) = (error, self.settings.is_quiet) {
                     log_unreachable(&self.route, error);
@@ -393,7 +393,7 @@ impl Client {
     /// TLS.
     pub(crate) fn would_expose_login(&self, endpoints: &[String]) -> bool {
         let is_plain = Endpoints::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
-        is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
+        is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Anonymous
     }
 
     /// Adds fallback endpoints, which use the same TLS settings as the others.

@@ -126,7 +126,7 @@ impl Client {
     /// Says once why work without a deadline takes longer than a command may.
     fn tell_of_wait(&self, error: &CallError, setbacks: &mut Setbacks, deadline: Deadline) {
         let is_long = setbacks.since.get_or_insert_with(Instant::now).elapsed() >= self.settings.command_timeout;
-        let may_tell = deadline.is_none() && self.settings.speaks_plainly && !self.settings.is_quiet;
+        let may_tell = deadline.is_none() && self.settings.is_quorate_ctl && !self.settings.is_quiet;
         if is_long && may_tell && !std::mem::replace(&mut setbacks.is_told, true) {
             notice::warn(format!("the cluster does not serve ({}); waiting", error.message));
         }

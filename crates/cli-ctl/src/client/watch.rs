@@ -82,7 +82,7 @@ impl Watch {
     /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at
     /// its last event, which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
     pub(crate) fn keeping_up(self) -> Self {
-        Self { keeps_up: self.client.settings().speaks_plainly, ..self }
+        Self { keeps_up: self.client.settings().is_quorate_ctl, ..self }
     }
 
     /// The same watch, which delivers its last revision again after each broken connection, so that its reader can
@@ -146,7 +146,7 @@ impl Watch {
 
         let ended = || CallError { code: Code::Unavailable, message: "the stream of events ended".to_owned() };
         let reply = reply.map_err(|fault| self.client.classify(fault, None))?.ok_or_else(ended)?;
-        match reply.canceled.then(|| CallError::of_reason(&reply.cancel_reason)) {
+        match reply.canceled.then(|| CallError::from_cancel_reason(&reply.cancel_reason)) {
             Some(error) if self.client.remedy(&error, None).is_some() => Err(error),
             _ => Ok(reply),
         }

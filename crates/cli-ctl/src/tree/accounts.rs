@@ -6,20 +6,20 @@ use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Kind};
 
 const AUTH_DISABLE: Command<Action> =
-    leaf("disable", "Disables authentication", &auth::disable).lesson("PROGRAM --user=root:secret auth disable");
+    leaf("disable", "Disables authentication", &auth::disable).example("PROGRAM --user=root:secret auth disable");
 
-const AUTH_ENABLE: Command<Action> =
-    leaf("enable", "Enables authentication", &auth::enable).lesson("PROGRAM user add root:secret\nPROGRAM auth enable");
+const AUTH_ENABLE: Command<Action> = leaf("enable", "Enables authentication", &auth::enable)
+    .example("PROGRAM user add root:secret\nPROGRAM auth enable");
 
 const AUTH_STATUS: Command<Action> =
-    leaf("status", "Returns authentication status", &auth::status).lesson("PROGRAM auth status");
+    leaf("status", "Returns authentication status", &auth::status).example("PROGRAM auth status");
 
 pub(super) const AUTH: Command<Action> = topic!("auth", "Enable or disable authentication")
     .group(AUTHENTICATION)
     .children(&[AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS]);
 
 /// `auth` with the additional subcommands of `quorate ctl`.
-pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
+pub(super) const QUORATE_AUTH: Command<Action> = AUTH.children(&[
     leaf(
         "apply <file>",
         "Sets up users and permissions (RBAC) from a file, and enables authentication",
@@ -37,16 +37,16 @@ pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
         Kind::Bool,
         "do nothing if authentication is already enabled; this needs no --user",
     )])
-    .lesson("PROGRAM --user=root auth apply users.json"),
+    .example("PROGRAM --user=root auth apply users.json"),
     AUTH_DISABLE,
     AUTH_ENABLE,
     AUTH_STATUS,
 ]);
 
 pub(super) const ROLE: Command<Action> = topic!("role", "Role related commands").group(AUTHENTICATION).children(&[
-    leaf("add <role name>", "Adds a new role", &role::add).lesson("PROGRAM role add reader"),
-    leaf("delete <role name>", "Deletes a role", &role::delete).lesson("PROGRAM role delete reader"),
-    leaf("get <role name>", "Gets detailed information of a role", &role::get).lesson("PROGRAM role get reader"),
+    leaf("add <role name>", "Adds a new role", &role::add).example("PROGRAM role add reader"),
+    leaf("delete <role name>", "Deletes a role", &role::delete).example("PROGRAM role delete reader"),
+    leaf("get <role name>", "Gets detailed information of a role", &role::get).example("PROGRAM role get reader"),
     leaf(
         "grant-permission [options] <role name> <permission type> <key> [endkey]",
         "Grants a key to a role",
@@ -60,8 +60,8 @@ pub(super) const ROLE: Command<Action> = topic!("role", "Role related commands")
             "grant a permission of keys that are greater than or equal to the given key using byte compare",
         ),
     ])
-    .lesson("PROGRAM role grant-permission reader read config/ --prefix"),
-    leaf("list", "Lists all roles", &role::list).lesson("PROGRAM role list"),
+    .example("PROGRAM role grant-permission reader read config/ --prefix"),
+    leaf("list", "Lists all roles", &role::list).example("PROGRAM role list"),
     leaf("revoke-permission <role name> <key> [endkey]", "Revokes a key from a role", &role::revoke)
         .flags(&[
             Flag::new("prefix", Kind::Bool, "revoke a prefix permission"),
@@ -71,7 +71,7 @@ pub(super) const ROLE: Command<Action> = topic!("role", "Role related commands")
                 "revoke a permission of keys that are greater than or equal to the given key using byte compare",
             ),
         ])
-        .lesson("PROGRAM role revoke-permission reader config/ --prefix"),
+        .example("PROGRAM role revoke-permission reader config/ --prefix"),
 ]);
 
 const INTERACTIVE: Flag =
@@ -84,14 +84,14 @@ pub(super) const USER: Command<Action> = topic!("user", "User related commands")
             Flag::new("new-user-password", Kind::Text, "Supply password from the command line flag"),
             Flag::new("no-password", Kind::Bool, "Create a user without password (CN based auth only)"),
         ])
-        .lesson("PROGRAM user add alice\nPROGRAM user add alice:secret"),
-    leaf("delete <user name>", "Deletes a user", &user::delete).lesson("PROGRAM user delete alice"),
+        .example("PROGRAM user add alice\nPROGRAM user add alice:secret"),
+    leaf("delete <user name>", "Deletes a user", &user::delete).example("PROGRAM user delete alice"),
     leaf("get <user name> [options]", "Gets detailed information of a user", &user::get)
         .flags(&[Flag::new("detail", Kind::Bool, "Show permissions of roles granted to the user")])
-        .lesson("PROGRAM user get alice --detail"),
+        .example("PROGRAM user get alice --detail"),
     leaf("grant-role <user name> <role name>", "Grants a role to a user", &user::grant_role)
-        .lesson("PROGRAM user grant-role alice reader"),
-    leaf("list", "Lists all users", &user::list).lesson("PROGRAM user list"),
+        .example("PROGRAM user grant-role alice reader"),
+    leaf("list", "Lists all users", &user::list).example("PROGRAM user list"),
     leaf("passwd <user name> [options]", "Changes password of user", &user::change_password)
         .flags(&[Flag::new(
             "interactive",
@@ -99,7 +99,7 @@ pub(super) const USER: Command<Action> = topic!("user", "User related commands")
             "If true, read password from stdin instead of interactive terminal",
         )
         .or("true")])
-        .lesson("PROGRAM user passwd alice"),
+        .example("PROGRAM user passwd alice"),
     leaf("revoke-role <user name> <role name>", "Revokes a role from a user", &user::revoke_role)
-        .lesson("PROGRAM user revoke-role alice reader"),
+        .example("PROGRAM user revoke-role alice reader"),
 ]);

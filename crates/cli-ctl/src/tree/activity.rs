@@ -16,7 +16,7 @@ pub(super) const CLIENTS: Command<Action> = Command {
     )
     .group(CLUSTER)
     .flags(&[ROWS, Flag::new("for", Kind::Duration, "With kill: also block that user or address for this time")])
-    .lesson("PROGRAM clients\nPROGRAM clients kill address:10.0.0.7 --for=10m")
+    .example("PROGRAM clients\nPROGRAM clients kill address:10.0.0.7 --for=10m")
 };
 
 pub(super) const DU: Command<Action> =
@@ -24,14 +24,14 @@ pub(super) const DU: Command<Action> =
         .completing(Lookup::Key)
         .group(CLUSTER)
         .flags(&[ROWS])
-        .lesson("PROGRAM du\nPROGRAM du /registry/");
+        .example("PROGRAM du\nPROGRAM du /registry/");
 
 pub(super) const LIMIT: Command<Action> = Command::parent("limit", "Manages rate limits for clients and storage quotas for prefixes", &[])
     .group(CLUSTER)
     .children(&[
-        leaf("list", "Lists the rate limits, quotas and blocks, and how often each was hit", &limit::list).lesson("PROGRAM limit list"),
+        leaf("list", "Lists the rate limits, quotas and blocks, and how often each was hit", &limit::list).example("PROGRAM limit list"),
         leaf("remove <user:NAME|address:IP|prefix:PREFIX>", "Removes all rate limits, quotas and blocks of a target", &limit::remove)
-            .lesson("PROGRAM limit remove user:batch"),
+            .example("PROGRAM limit remove user:batch"),
         leaf("set <user:NAME|address:IP|prefix:PREFIX> [options]", "Sets a rate limit or a quota, and keeps the target's other limits", &limit::set)
             .flags(&[
                 Flag::new("requests", Kind::Uint, "Rate limit in requests per second at each member; further requests wait (backpressure)"),
@@ -40,7 +40,7 @@ pub(super) const LIMIT: Command<Action> = Command::parent("limit", "Manages rate
                 Flag::new("for", Kind::Duration, "Time after which these limits expire"),
                 Flag::new("dry-run", Kind::Bool, "Only count the requests that these limits would delay or refuse"),
             ])
-            .lesson("PROGRAM limit set user:batch --requests=100 --for=1h\nPROGRAM limit set prefix:jobs/ --keys=100000 --bytes=1GB"),
+            .example("PROGRAM limit set user:batch --requests=100 --for=1h\nPROGRAM limit set prefix:jobs/ --keys=100000 --bytes=1GB"),
     ]);
 
 pub(super) const SLOW: Command<Action> =
@@ -48,4 +48,4 @@ pub(super) const SLOW: Command<Action> =
         .group(CLUSTER)
         .flags(&[Flag::new("rows", Kind::Uint, "Maximum number of rows of each kind; 0 for all").or("10")])
         .newer()
-        .lesson("PROGRAM slow\nPROGRAM slow -w json");
+        .example("PROGRAM slow\nPROGRAM slow -w json");

@@ -8,8 +8,8 @@ use quorate_cli_common::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related commands").group(CLUSTER).children(&[
-    leaf("disarm", "Disarms all alarms", &alarm::disarm).lesson("PROGRAM alarm disarm"),
-    leaf("list", "Lists all alarms", &alarm::list).lesson("PROGRAM alarm list"),
+    leaf("disarm", "Disarms all alarms", &alarm::disarm).example("PROGRAM alarm disarm"),
+    leaf("list", "Lists all alarms", &alarm::list).example("PROGRAM alarm list"),
 ]);
 
 const BACKUP_START_FLAGS: [Flag; 4] = [
@@ -31,13 +31,13 @@ pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Manages th
         )
         .flags(&BACKUP_START_FLAGS)
         .with_recovery_guide()
-        .lesson("PROGRAM backup start s3://backups/prod\nPROGRAM backup start /mnt/backup --keep=24h"),
+        .example("PROGRAM backup start s3://backups/prod\nPROGRAM backup start /mnt/backup --keep=24h"),
         leaf("status", "Shows the restore points, and fails if the newest changes cannot be restored", &backup::status)
             .with_recovery_guide()
-            .lesson("PROGRAM backup status"),
+            .example("PROGRAM backup status"),
         leaf("stop", "Uploads the last changes and stops the backup; the uploaded data is kept", &backup::stop)
             .with_recovery_guide()
-            .lesson("PROGRAM backup stop"),
+            .example("PROGRAM backup stop"),
     ]);
 
 pub(super) const IMPORT: Command<Action> =
@@ -61,7 +61,7 @@ pub(super) const IMPORT: Command<Action> =
                 "Cut over as soon as the copy has caught up, without waiting for a confirmation",
             ),
         ])
-        .lesson("PROGRAM --endpoints=10.0.0.1:2379 import --data-dir=new");
+        .example("PROGRAM --endpoints=10.0.0.1:2379 import --data-dir=new");
 
 const CLUSTER_FLAG: Flag = Flag::new("cluster", Kind::Bool, "use all endpoints from the cluster member list");
 
@@ -69,20 +69,20 @@ pub(super) const DEFRAG: Command<Action> =
     leaf("defrag", "Defragments the storage of the etcd members with given endpoints", &endpoint::defragment)
         .group(CLUSTER)
         .flags(&[CLUSTER_FLAG])
-        .lesson("PROGRAM defrag --cluster");
+        .example("PROGRAM defrag --cluster");
 
 pub(super) const DOWNGRADE: Command<Action> =
     topic!("downgrade", "Downgrade related commands").group(CLUSTER).children(&[
         leaf("cancel", "Cancel the ongoing downgrade action to cluster", &downgrade::cancel)
-            .lesson("PROGRAM downgrade cancel"),
+            .example("PROGRAM downgrade cancel"),
         leaf("enable <TARGET_VERSION>", "Start a downgrade action to cluster", &downgrade::enable)
-            .lesson("PROGRAM downgrade enable 3.6"),
+            .example("PROGRAM downgrade enable 3.6"),
         leaf(
             "validate <TARGET_VERSION>",
             "Validate downgrade capability before starting downgrade",
             &downgrade::validate,
         )
-        .lesson("PROGRAM downgrade validate 3.6"),
+        .example("PROGRAM downgrade validate 3.6"),
     ]);
 
 pub(super) const ENDPOINT: Command<Action> = Command {
@@ -90,16 +90,16 @@ pub(super) const ENDPOINT: Command<Action> = Command {
     ..topic!("endpoint", "Endpoint related commands").group(CLUSTER).children(&[
         leaf("hashkv", "Prints the KV history hash for each endpoint in --endpoints", &endpoint::hash_kv)
             .flags(&[Flag::new("rev", Kind::Int, "maximum revision to hash (default: latest revision)")])
-            .lesson("PROGRAM endpoint hashkv --cluster --rev=1234"),
+            .example("PROGRAM endpoint hashkv --cluster --rev=1234"),
         leaf("health", "Checks the healthiness of endpoints specified in `--endpoints` flag", &endpoint::health)
-            .lesson("PROGRAM endpoint health --cluster"),
+            .example("PROGRAM endpoint health --cluster"),
         leaf("status", "Prints out the status of endpoints specified in `--endpoints` flag", &endpoint::status)
             .long(
                 "When --write-out is set to simple, this command prints out comma-separated status lists for each \
                  endpoint.\nThe items in the lists are endpoint, ID, version, db size, is leader, is learner, raft \
                  term, raft index, raft applied index, errors.",
             )
-            .lesson("PROGRAM endpoint status --cluster -w table"),
+            .example("PROGRAM endpoint status --cluster -w table"),
     ])
 };
 
@@ -109,9 +109,9 @@ pub(super) const MOVE_LEADER: Command<Action> = leaf(
     &endpoint::move_leader,
 )
 .group(CLUSTER)
-.lesson("PROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 move-leader node2");
+.example("PROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 move-leader node2");
 
-pub(super) const OWN_MOVE_LEADER: Command<Action> =
+pub(super) const QUORATE_MOVE_LEADER: Command<Action> =
     Command { usage: "move-leader <member name or ID>", ..MOVE_LEADER.completing(Lookup::Voter) };
 
 const SNAPSHOT_EXAMPLES: &str = "  # Save snapshot to a given file
@@ -135,12 +135,12 @@ const SNAPSHOT_EXAMPLES: &str = "  # Save snapshot to a given file
 pub(super) const SNAPSHOT: Command<Action> = Command {
     group: CLUSTER,
     shows_recovery_guide: true,
-    examples: SNAPSHOT_EXAMPLES,
+    usage_examples: SNAPSHOT_EXAMPLES,
     ..Command::parent(
         "snapshot",
         "Manages etcd node snapshots",
         &[Command {
-            examples: SNAPSHOT_EXAMPLES,
+            usage_examples: SNAPSHOT_EXAMPLES,
             words: Hint::File,
             ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
                 .with_recovery_guide()
@@ -156,7 +156,7 @@ pub(super) const HEALTH: Command<Action> =
             Flag::new("interval", Kind::Duration, "time between two checks").or("10s"),
             Flag::new("watch", Kind::Bool, "keep checking, and show each change"),
         ])
-        .lesson("PROGRAM health --cluster\nPROGRAM health --watch --interval=5s");
+        .example("PROGRAM health --cluster\nPROGRAM health --watch --interval=5s");
 
 pub(super) const TOP: Command<Action> =
     leaf("top [options]", "Shows a live view of members, request rates, latencies and alarms", &top::top)
@@ -169,13 +169,13 @@ pub(super) const TOP: Command<Action> =
                 Kind::Text,
                 "Show the busiest keys, prefixes, users, addresses or clients instead of the members",
             )
-            .offering(Hint::OneOf(&["keys", "prefixes", "users", "addresses", "clients"])),
+            .with_hint(Hint::OneOf(&["keys", "prefixes", "users", "addresses", "clients"])),
             Flag::new("last", Kind::Text, "With --by: the last minute, hour or day")
                 .or("minute")
-                .offering(Hint::OneOf(&["minute", "hour", "day"])),
+                .with_hint(Hint::OneOf(&["minute", "hour", "day"])),
             Flag::new("sort", Kind::Text, "With --by: sort by calls, bytes or work")
                 .or("calls")
-                .offering(Hint::OneOf(&["calls", "bytes", "work"])),
+                .with_hint(Hint::OneOf(&["calls", "bytes", "work"])),
             Flag::new("rows", Kind::Uint, "With --by: maximum number of rows; 0 for all").or("20"),
         ])
-        .lesson("PROGRAM top\nPROGRAM top --by=clients\nPROGRAM top --by=prefixes --last=hour --sort=bytes --once");
+        .example("PROGRAM top\nPROGRAM top --by=clients\nPROGRAM top --by=prefixes --last=hour --sort=bytes --once");

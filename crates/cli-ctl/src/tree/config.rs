@@ -37,7 +37,7 @@ The source is a directory, a YAML or JSON file, the output of `consul kv export`
         STRIP,
         TRIM,
     ])
-    .lesson("PROGRAM config apply config/app app.yaml --prune\nconsul kv export app/ | PROGRAM config apply app -")
+    .example("PROGRAM config apply config/app app.yaml --prune\nconsul kv export app/ | PROGRAM config apply app -")
 };
 
 const DIFF: Command<Action> = Command {
@@ -49,7 +49,7 @@ const DIFF: Command<Action> = Command {
     )
     .completing(Lookup::Key)
     .flags(&[Flag::new("prune", Kind::Bool, "also show the keys that are not in the source").or("true"), STRIP, TRIM])
-    .lesson("PROGRAM config diff config/app app.yaml")
+    .example("PROGRAM config diff config/app app.yaml")
 };
 
 const EXPORT: Command<Action> =
@@ -57,8 +57,8 @@ const EXPORT: Command<Action> =
         .completing(Lookup::Key)
         .flags(&[Flag::new("format", Kind::Text, "yaml, json, or consul for `consul kv import`")
             .or("yaml")
-            .offering(Hint::OneOf(&["yaml", "json", "consul"]))])
-        .lesson("PROGRAM config export config/app > app.yaml");
+            .with_hint(Hint::OneOf(&["yaml", "json", "consul"]))])
+        .example("PROGRAM config export config/app > app.yaml");
 
 const RUN: Command<Action> = leaf(
     "run <prefix> [options] -- <command> [arg1 arg2 ...]",
@@ -74,4 +74,4 @@ const RUN: Command<Action> = leaf(
     Flag::new("override", Kind::Bool, "let keys replace variables that are already set"),
     Flag::new("allow", Kind::Texts, "protected variables that keys may set, such as LD_LIBRARY_PATH"),
 ])
-.lesson("PROGRAM config run config/app -- env\nPROGRAM config run config/app --restart -- ./server");
+.example("PROGRAM config run config/app -- env\nPROGRAM config run config/app --restart -- ./server");

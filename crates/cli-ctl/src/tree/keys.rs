@@ -7,16 +7,16 @@ use quorate_cli_common::restored::{BACKUP, BACKUP_SERIES, KEY_FILE};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 /// The flags of `get`. etcdctl has all of them except the first four.
-const OWN_GET_FLAGS: &[Flag] = &[
+const QUORATE_GET_FLAGS: &[Flag] = &[
     Flag::new("at", Kind::Text, "Read the keys as of a point in time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
     BACKUP,
     KEY_FILE,
     BACKUP_SERIES,
     CONSISTENCY,
     Flag::new("order", Kind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)")
-        .offering(Hint::OneOf(&["ASCEND", "DESCEND"])),
+        .with_hint(Hint::OneOf(&["ASCEND", "DESCEND"])),
     Flag::new("sort-by", Kind::Text, "Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION")
-        .offering(Hint::OneOf(&["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"])),
+        .with_hint(Hint::OneOf(&["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"])),
     Flag::new("limit", Kind::Int, "Maximum number of results"),
     Flag::new("prefix", Kind::Bool, "Get keys with matching prefix"),
     Flag::new("from-key", Kind::Bool, "Get keys that are greater than or equal to the given key using byte compare"),
@@ -32,16 +32,16 @@ const OWN_GET_FLAGS: &[Flag] = &[
 ];
 
 /// `get`; also an operation of a transaction.
-const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(4).1;
+const GET_FLAGS: &[Flag] = QUORATE_GET_FLAGS.split_at(4).1;
 
-pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(OWN_GET_FLAGS) };
+pub(super) const QUORATE_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(QUORATE_GET_FLAGS) };
 
 pub(super) const GET: Command<Action> =
     leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", &kv::get)
         .completing(Lookup::Key)
         .group(KEY_VALUE)
         .flags(GET_FLAGS)
-        .lesson(
+        .example(
             "PROGRAM get greeting\nPROGRAM get config/ --prefix --keys-only\n\
              PROGRAM get a z --limit=10 --sort-by=MODIFY --order=DESCEND -w json",
         );
@@ -73,7 +73,7 @@ Without a <value>, and without --ignore-value, the value is read from standard i
     Flag::new("ignore-value", Kind::Bool, "updates the key using its current value"),
     Flag::new("ignore-lease", Kind::Bool, "updates the key using its current lease"),
 ])
-.lesson("PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json");
+.example("PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json");
 
 /// `del`; also an operation of a transaction.
 pub(super) const DEL: Command<Action> =
@@ -90,7 +90,7 @@ pub(super) const DEL: Command<Action> =
             ),
             Flag::new("range", Kind::Bool, "delete range of keys"),
         ])
-        .lesson("PROGRAM del greeting\nPROGRAM del config/ --prefix --prev-kv");
+        .example("PROGRAM del greeting\nPROGRAM del config/ --prefix --prev-kv");
 
 pub(super) const TXN: Command<Action> =
     leaf("txn [options]", "Txn processes all the requests in one transaction", &txn::txn)
@@ -122,7 +122,7 @@ pub(super) const COMPACTION: Command<Action> = Command {
             Kind::Bool,
             "'true' to wait for compaction to physically remove all old revisions",
         )])
-        .lesson("PROGRAM compaction 1234")
+        .example("PROGRAM compaction 1234")
 };
 
 pub(super) const HISTORY: Command<Action> =
@@ -136,14 +136,14 @@ pub(super) const HISTORY: Command<Action> =
             BACKUP_SERIES,
             Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
         ])
-        .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
+        .example("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
 
 pub(super) const REVISION: Command<Action> =
     leaf("revision [options]", "Shows the current revision, or the revision at a point in time", &revision::revision)
         .group(KEY_VALUE)
         .long("Shows the current revision, or the revision at an earlier time. That revision contains no later write.")
         .flags(&[Flag::new("at", Kind::Text, "time, such as \"10m ago\" or \"2026-12-24T10:15:00Z\"")])
-        .lesson("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
+        .example("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
 pub(super) const ROLLBACK: Command<Action> = leaf(
     "rollback <prefix> --to=<revision or time>",
@@ -167,7 +167,7 @@ client changes at the same time. `history` shows the revisions of a key. For com
     KEY_FILE,
     BACKUP_SERIES,
 ])
-.lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
+.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
 
 /// `watch`; also a line of its own interactive form.
 pub(super) const WATCH: Command<Action> = leaf(
@@ -184,4 +184,4 @@ pub(super) const WATCH: Command<Action> = leaf(
     Flag::new("prev-kv", Kind::Bool, "get the previous key-value pair before the event happens"),
     Flag::new("progress-notify", Kind::Bool, "get periodic watch progress notification from server"),
 ])
-.lesson("PROGRAM watch config/ --prefix --rev=1\nPROGRAM watch greeting -- sh -c \"echo $ETCD_WATCH_VALUE\"");
+.example("PROGRAM watch config/ --prefix --rev=1\nPROGRAM watch greeting -- sh -c \"echo $ETCD_WATCH_VALUE\"");

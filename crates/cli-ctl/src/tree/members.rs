@@ -11,7 +11,7 @@ const LEARNER: Flag = Flag::new("learner", Kind::Bool, "indicates if the new mem
 
 const MEMBER_ADD: Command<Action> = leaf("add <memberName> [options]", "Adds a member into the cluster", &member::add)
     .flags(&[PEER_URLS, LEARNER])
-    .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --learner");
+    .example("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --learner");
 
 const MEMBER_LIST: Command<Action> = leaf("list", "Lists all members in the cluster", &member::list)
     .long(
@@ -19,20 +19,20 @@ const MEMBER_LIST: Command<Action> = leaf("list", "Lists all members in the clus
          endpoint.\nThe items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.",
     )
     .flags(&[CONSISTENCY])
-    .lesson("PROGRAM member list -w table");
+    .example("PROGRAM member list -w table");
 
 const MEMBER_PROMOTE: Command<Action> =
     leaf("promote <memberID>", "Promotes a non-voting member in the cluster", &member::promote)
         .long("Promotes a non-voting learner member to a voting one in the cluster.")
-        .lesson("PROGRAM member promote node4");
+        .example("PROGRAM member promote node4");
 
 const MEMBER_REMOVE: Command<Action> = leaf("remove <memberID>", "Removes a member from the cluster", &member::remove)
-    .lesson("PROGRAM member remove node2\nPROGRAM member remove 8e9e05c52164694d");
+    .example("PROGRAM member remove node2\nPROGRAM member remove 8e9e05c52164694d");
 
 const MEMBER_UPDATE: Command<Action> =
     leaf("update <memberID> [options]", "Updates a member in the cluster", &member::update)
         .flags(&[Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the updated member.")])
-        .lesson("PROGRAM member update node4 --peer-urls=http://10.0.0.4:2380");
+        .example("PROGRAM member update node4 --peer-urls=http://10.0.0.4:2380");
 
 pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related commands").group(CLUSTER).children(&[
     MEMBER_ADD,
@@ -43,7 +43,7 @@ pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related 
 ]);
 
 /// `member` with the additional subcommands of `quorate ctl`.
-pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
+pub(super) const QUORATE_MEMBER: Command<Action> = MEMBER.children(&[
     MEMBER_ADD
         .flags(&[
             PEER_URLS,
@@ -54,12 +54,12 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
                 "add the member as a learner; the leader promotes it as soon as it has caught up",
             ),
         ])
-        .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
+        .example("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
     leaf("keep <memberName>...", "Removes all members except the named ones", &member_keep::keep)
         .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
         .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
         .completing(Lookup::MemberNames)
-        .lesson("PROGRAM member keep node1 node2 node3"),
+        .example("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
     Command { usage: "promote <member name or ID>", ..MEMBER_PROMOTE.completing(Lookup::Learner) },
     Command { usage: "remove <member name or ID>", ..MEMBER_REMOVE.completing(Lookup::Member) },
@@ -75,6 +75,6 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
             Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up").or("10m"),
         ])
         .completing(Lookup::Member)
-        .lesson("PROGRAM member replace node2 node4 --peer-urls=http://10.0.0.4:2380"),
+        .example("PROGRAM member replace node2 node4 --peer-urls=http://10.0.0.4:2380"),
     Command { usage: "update <member name or ID> [options]", ..MEMBER_UPDATE.completing(Lookup::Member) },
 ]);

@@ -16,14 +16,14 @@ pub(super) const DISCOVER: Command<Action> =
         .flags(&[Flag::new("watch", Kind::Bool, "show each change, until interrupted"),
 Flag::new("tag", Kind::Text, "show only instances with this tag; if repeated, with all of them"),
 Flag::new("failing", Kind::Bool, "show the instances that fail their checks instead, and why"),])
-        .lesson("PROGRAM discover services/web\nPROGRAM discover services/web --tag=canary --watch\nPROGRAM discover services --failing");
+        .example("PROGRAM discover services/web\nPROGRAM discover services/web --tag=canary --watch\nPROGRAM discover services --failing");
 
 pub(super) const MEMBERS: Command<Action> =
     leaf("members <group> [options]", "Shows the members of an application's group", &service::members)
         .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[Flag::new("watch", Kind::Bool, "show members as they join and leave, until interrupted")])
-        .lesson("PROGRAM members workers\nPROGRAM members workers --watch");
+        .example("PROGRAM members workers\nPROGRAM members workers --watch");
 
 pub(super) const OBSERVE: Command<Action> = leaf(
     "observe <prefix> [options] [-- exec-command arg1 arg2 ...]",
@@ -33,7 +33,7 @@ pub(super) const OBSERVE: Command<Action> = leaf(
 .completing(Lookup::Key)
 .group(CONCURRENCY)
 .flags(&[Flag::new("changes-only", Kind::Bool, "do not show the current keys first")])
-.lesson("PROGRAM observe config/\nPROGRAM observe config/ --changes-only -- systemctl reload app");
+.example("PROGRAM observe config/\nPROGRAM observe config/ --changes-only -- systemctl reload app");
 
 pub(super) const REGISTER: Command<Action> = leaf(
     "register <service> <instance> <address> [exec-command arg1 arg2 ...]",
@@ -66,7 +66,7 @@ pub(super) const REGISTER: Command<Action> = leaf(
     Flag::new("check-timeout", Kind::Duration, "time after which a check has failed").or("2s"),
     Flag::new("check-failures", Kind::Uint, "number of consecutive failed checks that deregister the instance").or("1"),
 ])
-.lesson(
+.example(
     "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp --tag=canary --meta=zone=b\n\
      PROGRAM register services/web host-7 10.0.0.7:80 --check-http=http://10.0.0.7/health --drain=10s -- ./web-server",
 );
@@ -77,10 +77,10 @@ pub(super) const RENDER: Command<Action> =
         .long("Keeps files up to date with the keys below a prefix. SIGHUP triggers an update immediately.")
         .group(CONCURRENCY)
         .flags(&[
-            Flag::new("to-folder", Kind::Text, "write each key as a file below this directory").offering(Hint::File),
-            Flag::new("template", Kind::Text, "render this Jinja template with the keys").offering(Hint::File),
+            Flag::new("to-folder", Kind::Text, "write each key as a file below this directory").with_hint(Hint::File),
+            Flag::new("template", Kind::Text, "render this Jinja template with the keys").with_hint(Hint::File),
             Flag::new("to", Kind::Text, "output file of the template; with --once, the default is standard output")
-                .offering(Hint::File),
+                .with_hint(Hint::File),
             Flag::new(
                 "check",
                 Kind::Text,
@@ -93,7 +93,7 @@ pub(super) const RENDER: Command<Action> =
             Flag::new("prune", Kind::Bool, "with --to-folder: also replace and remove files that other programs wrote"),
             Flag::new("once", Kind::Bool, "render once and exit"),
         ])
-        .lesson(
+        .example(
             "PROGRAM render config/app --to-folder=/etc/app --once\n\
              PROGRAM render services --template=haproxy.j2 --to=haproxy.cfg --check='haproxy -c -f \"$RENDERED\"'",
         );
@@ -103,22 +103,22 @@ pub(super) const ELECT: Command<Action> =
         .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[LISTEN])
-        .lesson("PROGRAM elect leader node1\nPROGRAM elect leader --listen");
+        .example("PROGRAM elect leader node1\nPROGRAM elect leader --listen");
 
 pub(super) const LOCK: Command<Action> =
     leaf("lock <lockname> [exec-command arg1 arg2 ...]", "Acquires a named lock", &lock::lock)
         .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[TTL])
-        .lesson("PROGRAM lock backup\nPROGRAM lock backup -- tar -czf /backup/data.tgz /data");
+        .example("PROGRAM lock backup\nPROGRAM lock backup -- tar -czf /backup/data.tgz /data");
 
-pub(super) const OWN_ELECT: Command<Action> = Command {
+pub(super) const QUORATE_ELECT: Command<Action> = Command {
     usage: "elect <election-name> [proposal] [-- exec-command arg1 arg2 ...]",
     ..ELECT
         .flags(&[LISTEN, Flag::new("ttl", Kind::Int, "timeout for session, in seconds: 60, or 10 with a command")])
-        .lesson("PROGRAM elect leader node1\nPROGRAM elect leader node1 -- ./scheduler\nPROGRAM elect leader --listen")
+        .example("PROGRAM elect leader node1\nPROGRAM elect leader node1 -- ./scheduler\nPROGRAM elect leader --listen")
 };
 
-pub(super) const OWN_LOCK: Command<Action> = LOCK
+pub(super) const QUORATE_LOCK: Command<Action> = LOCK
     .flags(&[TTL, Flag::new("wait", Kind::Duration, "give up after this time, with exit code 75; 0 tries once")])
-    .lesson("PROGRAM lock backup\nPROGRAM lock backup --wait=0 -- tar -czf /backup/data.tgz /data");
+    .example("PROGRAM lock backup\nPROGRAM lock backup --wait=0 -- tar -czf /backup/data.tgz /data");

@@ -7,7 +7,7 @@ use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(super) const HELP: Command<Action> =
-    leaf("help [command]", "Help about any command", &about::help).group(UTILITY).lesson("PROGRAM help lease grant");
+    leaf("help [command]", "Help about any command", &about::help).group(UTILITY).example("PROGRAM help lease grant");
 
 const LOADS: Hint = Hint::OneOf(&["small", "medium", "large", "xLarge"]);
 
@@ -34,13 +34,13 @@ pub(super) const CHECK: Command<Action> =
                 "The datascale check's workload model. Accepted workloads: s(small), m(medium), l(large), xl(xLarge)",
             )
             .or("s")
-            .offering(LOADS),
+            .with_hint(LOADS),
             Flag::new("prefix", Kind::Text, "The prefix for writing the datascale check's keys.")
                 .or("/etcdctl-check-datascale/"),
             AUTO_COMPACT,
             AUTO_DEFRAGMENT,
         ])
-        .lesson("PROGRAM --endpoints=10.0.0.1:2379 check datascale --load=m --auto-compact"),
+        .example("PROGRAM --endpoints=10.0.0.1:2379 check datascale --load=m --auto-compact"),
         leaf("perf [options]", "Check the performance of the etcd cluster", &check::perf)
             .flags(&[
                 Flag::new(
@@ -51,13 +51,13 @@ pub(super) const CHECK: Command<Action> =
                      and expected throughput.",
                 )
                 .or("s")
-                .offering(LOADS),
+                .with_hint(LOADS),
                 Flag::new("prefix", Kind::Text, "The prefix for writing the performance check's keys.")
                     .or("/etcdctl-check-perf/"),
                 AUTO_COMPACT,
                 AUTO_DEFRAGMENT,
             ])
-            .lesson("PROGRAM check perf --load=m"),
+            .example("PROGRAM check perf --load=m"),
     ]);
 
 pub(super) const COMPLETION: Command<Action> = script::completion::<Action>(&shell::completion).group(UTILITY);
@@ -88,10 +88,10 @@ pub(super) const MAKE_MIRROR: Command<Action> = leaf(
         Kind::Text,
         "Identify secure client using this TLS certificate file for the destination cluster",
     )
-    .offering(Hint::File),
-    Flag::new("dest-key", Kind::Text, "Identify secure client using this TLS key file").offering(Hint::File),
+    .with_hint(Hint::File),
+    Flag::new("dest-key", Kind::Text, "Identify secure client using this TLS key file").with_hint(Hint::File),
     Flag::new("dest-cacert", Kind::Text, "Verify certificates of TLS enabled secure servers using this CA bundle")
-        .offering(Hint::File),
+        .with_hint(Hint::File),
     Flag::new("dest-insecure-transport", Kind::Bool, "Disable transport security for client connections").or("true"),
     Flag::new(
         "dest-user",
@@ -104,15 +104,15 @@ pub(super) const MAKE_MIRROR: Command<Action> = leaf(
         "Destination password for authentication (if this option is used, --user option shouldn't include password)",
     ),
 ])
-.lesson("PROGRAM --endpoints=10.0.0.1:2379 make-mirror --prefix=config/ --dest-prefix=copy/ 10.0.1.1:2379");
+.example("PROGRAM --endpoints=10.0.0.1:2379 make-mirror --prefix=config/ --dest-prefix=copy/ 10.0.1.1:2379");
 
 pub(super) const MAN: Command<Action> = leaf("man [options]", "Writes manual pages, one for each command", &shell::man)
     .group(UTILITY)
-    .flags(&[Flag::new("dir", Kind::Text, "Directory to write the manual pages to").or("man").offering(Hint::File)])
-    .lesson("PROGRAM man --dir=/usr/local/share/man/man1");
+    .flags(&[Flag::new("dir", Kind::Text, "Directory to write the manual pages to").or("man").with_hint(Hint::File)])
+    .example("PROGRAM man --dir=/usr/local/share/man/man1");
 
 pub(super) const OPTIONS: Command<Action> =
-    leaf("options", "Show the global command-line flags", &about::options).group(UTILITY).lesson("PROGRAM options");
+    leaf("options", "Show the global command-line flags", &about::options).group(UTILITY).example("PROGRAM options");
 
 pub(super) const VERSION: Command<Action> =
-    leaf("version", "Prints the version of etcdctl", &about::version).group(UTILITY).lesson("PROGRAM version");
+    leaf("version", "Prints the version of etcdctl", &about::version).group(UTILITY).example("PROGRAM version");

@@ -98,8 +98,8 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     let (timeline_start, mut progress) =
         (TimelineStart { revision_bump, ..TimelineStart::default() }, Progress::of_bytes());
     let mut report = |bytes, total: Option<u64>| match total {
-        Some(total) => progress.report_of(bytes, total),
-        None => progress.tell(bytes),
+        Some(total) => progress.update_with_total(bytes, total),
+        None => progress.update(bytes),
     };
     let (built, outcome) =
         found.build(&directories, &cluster, timeline_start, &mut |note| eprintln!("{note}"), &mut report)?;

@@ -57,11 +57,11 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         )
         .flags(&[TO, SERIES, KEY_FILE, ACCEPT_DIFFERENCES])
         .with_recovery_guide()
-        .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
+        .example("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
         Command::leaf("list <url>", "Lists the backup series, and the periods for which point-in-time recovery is possible", run(list))
             .with_recovery_guide()
-            .lesson("PROGRAM list s3://backups/prod"),
+            .example("PROGRAM list s3://backups/prod"),
         Command::leaf("prune <url>", "Removes the objects that are past their retention", run(prune))
             .with_recovery_guide()
             .flags(&[
@@ -74,7 +74,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             ])
             .long("The members prune the backup automatically, with the retention that was given to `quorate ctl backup start`.\n\
                    That retention also applies here, except for the periods that you set with flags.")
-            .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
+            .example("PROGRAM prune /backup --keep=24h --dry-run"),
         Command::leaf(
             "restore <url> --data-dir {output dir} [options]",
             "Creates a data directory from a restore point, like `etcdutl snapshot restore`; prefer `quorate recover`",
@@ -82,7 +82,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         )
         .with_recovery_guide()
         .flags(&RESTORE_FLAGS)
-        .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
+        .example("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
         Command::leaf(
             "verify <url>",
             "Restores into a temporary directory, compares the result with the members' data, and reads all other objects",
@@ -90,7 +90,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         )
         .flags(&[TO, SERIES, KEY_FILE])
         .with_recovery_guide()
-        .lesson("PROGRAM verify s3://backups/prod"),
+        .example("PROGRAM verify s3://backups/prod"),
     ],
 )
 .with_recovery_guide();

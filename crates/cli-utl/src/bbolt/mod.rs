@@ -23,7 +23,7 @@ use std::os::unix::fs::OpenOptionsExt;
 const fn format_flag(name: &'static str) -> Flag {
     Flag::new(name, Kind::Text, "How bytes are printed: auto, ascii-encoded, hex, bytes or redacted")
         .or("auto")
-        .offering(Hint::OneOf(&["auto", "ascii-encoded", "hex", "bytes", "redacted"]))
+        .with_hint(Hint::OneOf(&["auto", "ascii-encoded", "hex", "bytes", "redacted"]))
 }
 
 const fn command(
@@ -35,7 +35,7 @@ const fn command(
     Command { flags, words: Hint::File, ..Command::leaf(usage, short, run(action)) }
 }
 
-const OUTPUT: Flag = Flag::new("output", Kind::Text, "The new file").short('o').offering(Hint::File);
+const OUTPUT: Flag = Flag::new("output", Kind::Text, "The new file").short('o').with_hint(Hint::File);
 
 pub(super) static COMMANDS: [Command<Action>; 13] = [
     command("buckets <file>", "Lists the buckets", &[], buckets::list),

@@ -36,12 +36,12 @@ fn apply_all(apply_loop: &mut ApplyLoop<&'static str>) -> Option<u64> {
         let outcome = apply_loop.apply(entry, &|_| true).expect("a sound disk").expect("nothing is wrong");
         assert_eq!(outcome.replies.len(), 1);
     }
-    apply_loop.conclude();
-    apply_loop.take_reached()
+    apply_loop.handle_problem();
+    apply_loop.take_applied_index()
 }
 
 fn reported(apply_loop: &mut ApplyLoop<&'static str>) -> Vec<String> {
-    apply_loop.take_news().iter().map(|event| format!("{event:?}")).collect()
+    apply_loop.take_events().iter().map(|event| format!("{event:?}")).collect()
 }
 
 fn keys(apply_loop: &ApplyLoop<&'static str>) -> i64 {
@@ -55,12 +55,12 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
     assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
     assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
 
-    assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
-    assert!(apply_loop.is_quarantined() && !apply_loop.is_at_rest());
-    assert_eq!(reported(&mut apply_loop), ["Quarantined(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert!(apply_loop.admit(Task::FoundCorruption("a bit turned over".to_owned())).is_none());
+    assert!(apply_loop.is_quarantined() && !apply_loop.can_modify_store());
+    assert_eq!(reported(&mut apply_loop), ["Quarantined(\"a bit turned over\")", "Node(StoreQuarantined)"]);
     assert!(apply_loop.admit(Task::Entries(vec![put(3), put(4)])).is_none(), "it waits for the other store");
-    assert!(apply_loop.admit(Task::InTurn("a backup")).is_none());
-    assert!(matches!(apply_loop.admit(Task::AtOnce("a snapshot")), Some(Step::Own("a snapshot"))));
+    assert!(apply_loop.admit(Task::Ordered("a backup")).is_none());
+    assert!(matches!(apply_loop.admit(Task::Immediate("a snapshot")), Some(Step::Custom("a snapshot"))));
     assert!(apply_loop.admit(Task::BuildSnapshot).is_none());
     assert_eq!(reported(&mut apply_loop), ["Node(SnapshotBuilt(None))"]);
     assert!(apply_loop.admit(Task::GiveUpRepair).is_none());
@@ -74,14 +74,14 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
     apply_loop.store = other.store;
     apply_loop.installed(SnapshotPoint { index: 3, term: 1, conf_state: ConfState::default() });
     assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(4), 4));
-    assert!(apply_loop.is_at_rest());
-    assert_eq!(reported(&mut apply_loop)[1..], ["Replaced(3)", "Node(OwnAlarm { stands: false })"]);
+    assert!(apply_loop.can_modify_store());
+    assert_eq!(reported(&mut apply_loop)[1..], ["Replaced(3)", "Node(OwnAlarm { is_active: false })"]);
 }
 
 #[test]
 fn a_single_node_keeps_serving_a_damaged_store() {
     let mut apply_loop = apply_loop(1);
-    assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
+    assert!(apply_loop.admit(Task::FoundCorruption("a bit turned over".to_owned())).is_none());
     assert_eq!(reported(&mut apply_loop), ["Unrepaired(\"a bit turned over\")", "Node(StoreDamaged)"]);
     assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
     assert_eq!(apply_all(&mut apply_loop), Some(1));
@@ -101,14 +101,14 @@ fn tasks_wait_behind_an_entry_that_waits_for_a_record() {
     let mut apply_loop = apply_loop(3);
     apply_loop.is_stalled = true;
     apply_loop.entries.push_back(put(1));
-    assert!(apply_loop.admit(Task::InTurn("a checkpoint")).is_none());
+    assert!(apply_loop.admit(Task::Ordered("a checkpoint")).is_none());
     assert!(apply_loop.admit(Task::Entries(vec![put(2)])).is_none());
     assert!(apply_loop.next_postponed().is_none() && apply_loop.next_entry().is_none());
-    assert!(matches!(apply_loop.admit(Task::AtOnce("a stop")), Some(Step::Own("a stop"))));
+    assert!(matches!(apply_loop.admit(Task::Immediate("a stop")), Some(Step::Custom("a stop"))));
     assert!(matches!(apply_loop.admit(Task::RecordsRepaired), Some(Step::Apply)));
     assert_eq!(apply_all(&mut apply_loop), Some(1));
     let next = apply_loop.next_postponed().expect("a checkpoint");
-    assert!(matches!(apply_loop.admit(next), Some(Step::Own("a checkpoint"))));
+    assert!(matches!(apply_loop.admit(next), Some(Step::Custom("a checkpoint"))));
     let next = apply_loop.next_postponed().expect("entries");
     assert!(matches!(apply_loop.admit(next), Some(Step::Apply)));
     assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
@@ -135,7 +135,7 @@ fn a_sound_store_that_holds_its_members_alarm_is_trusted_at_a_start() {
 
     let mut restarted = ApplyLoop::new(before.store, 1);
     restarted.begin();
-    assert_eq!(reported(&mut restarted), ["Node(OwnAlarm { stands: true })"]);
+    assert_eq!(reported(&mut restarted), ["Node(OwnAlarm { is_active: true })"]);
 }
 
 /// Such an alarm was on its way when its member was removed, and nobody would take it back.

@@ -99,8 +99,8 @@ impl Integrity {
     }
 
     /// Records whether the store's list of active alarms has a CORRUPT alarm for this member.
-    pub(super) fn own_alarm(&mut self, core: &NodeCore, stands: bool) {
-        if std::mem::replace(&mut self.is_alarmed, stands) != stands {
+    pub(super) fn own_alarm(&mut self, core: &NodeCore, is_active: bool) {
+        if std::mem::replace(&mut self.is_alarmed, is_active) != is_active {
             self.alarm_tick = core.ticks;
         }
     }

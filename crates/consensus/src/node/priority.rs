@@ -95,7 +95,7 @@ impl Priority {
                 *transfers = Transfers { count: transfers.count + 1, last_round: round };
                 self.streaks.remove(&to);
                 leader_transfer.transfer_leader(core, to);
-                core.effects.push(Effect::Yielding { to });
+                core.effects.push(Effect::TransferringLeadership { to });
             }
             Some(_) => {}
         }

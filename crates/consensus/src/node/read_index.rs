@@ -144,7 +144,7 @@ impl ReadIndex {
     }
 
     /// Returns whether this member can serve linearizable reads without a read-index round.
-    pub(super) fn is_newest(&self, core: &NodeCore) -> bool {
+    pub(super) fn is_up_to_date(&self, core: &NodeCore) -> bool {
         self.alone_since.is_some_and(|index| core.applied >= index) && core.raft.applied_in_term()
     }
 }

@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::builder::StoreBuilder;
-use quorate_store::store::record_repair::Examined;
+use quorate_store::store::record_repair::DamageReport;
 use quorate_store::store::salvage::Salvage;
 use quorate_store::store::{Bootstrap, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
@@ -374,7 +374,7 @@ fn a_start_takes_the_value_for_a_comparison_from_the_log() {
     let disk = lone.disk.fork();
     let (mut store, (_, mut log)) = (open(&disk), Wal::read(&disk, "wal").unwrap().unwrap());
     assert_eq!(store.reader().repair().repair_from_log(&log.batches()), 1);
-    assert_eq!(store.reader().repair().examine(), Examined::Whole);
+    assert_eq!(store.reader().repair().examine(), DamageReport::Intact);
     crate::replay::apply(&mut store, log.entries.pop().unwrap()).unwrap();
     assert_eq!(keys_at(&store, 0), existing(lone.model()));
 }

@@ -420,7 +420,7 @@ impl Cluster {
                 }
                 Effect::NoRepairSource
                 | Effect::Status(_)
-                | Effect::Yielding { .. }
+                | Effect::TransferringLeadership { .. }
                 | Effect::SendRecords { .. }
                 | Effect::RepairRecords { .. }
                 | Effect::LogTooShort { .. }

@@ -62,7 +62,7 @@ fn a_broken_member_gives_up_when_its_log_has_removed_all_others() {
     // The checkpoint with which it starts still has both members.
     cluster.crash(1);
     cluster.start(1);
-    cluster.input(1, Input::StoreBroken);
+    cluster.input(1, Input::StoreQuarantined);
     pass(&mut cluster, 30);
     assert_eq!(count(&cluster, "1: nobody to repair it"), 1);
 }
@@ -73,7 +73,7 @@ fn a_broken_member_gives_up_when_its_only_companion_turns_out_to_have_no_data() 
     cluster.crash(2);
     cluster.elect(1);
     write(&mut cluster, 1..20);
-    cluster.input(1, Input::StoreBroken);
+    cluster.input(1, Input::StoreQuarantined);
     pass(&mut cluster, 30);
     assert_eq!(count(&cluster, "1: nobody to repair it"), 0, "a member that is away may have the data");
 
@@ -89,7 +89,7 @@ fn the_only_voter_with_the_newest_entries_campaigns_although_its_store_applies_n
     cluster.elect(1);
     pass(&mut cluster, 1);
     cluster.cut = vec![(1, 3), (2, 1)];
-    cluster.input(2, Input::StoreBroken);
+    cluster.input(2, Input::StoreQuarantined);
     cluster.settle();
     cluster.cut = vec![(1, 3)];
 

@@ -28,7 +28,7 @@ fn ticks(cluster: &mut Cluster, count: u64) {
 /// Sends a request, and returns its ticket.
 fn send(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> u64 {
     let ticket = cluster.now_ms * 1_000 + id as u64 * 2 + u64::from(renews);
-    cluster.input(at, Input::AskLeases(vec![LeaseRequest { ticket, id, renews }]));
+    cluster.input(at, Input::LeaseRequests(vec![LeaseRequest { ticket, id, renews }]));
     ticket
 }
 
@@ -246,7 +246,7 @@ fn late_renewals_in_a_stall_keep_no_other_lease_from_being_renewed() {
     ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
 
     let late = (1..=600).map(|ticket| LeaseRequest { ticket, id: 1, renews: true });
-    cluster.input(2, Input::AskLeases(late.collect()));
+    cluster.input(2, Input::LeaseRequests(late.collect()));
     ticks_without(&mut cluster, 20, &[1, 2, 3], Part::Disk);
 
     let ticket = send(&mut cluster, 3, 50, true);

@@ -114,12 +114,12 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
         }
         "give-up" => {
             let ids = words[2..].iter().map(|word| word.parse().expect("an id")).collect();
-            cluster.input(number(1), Input::GivenUp(ids));
+            cluster.input(number(1), Input::Abandoned(ids));
         }
         "read" => cluster.input(number(1), Input::Read { ticket: number(2) }),
         verb @ ("ask" | "renew") => {
             let request = LeaseRequest { ticket: cluster.now_ms, id: number(2) as i64, renews: verb == "renew" };
-            cluster.input(number(1), Input::AskLeases(vec![request]));
+            cluster.input(number(1), Input::LeaseRequests(vec![request]));
         }
         "deliver" => deliver(cluster, &words[1..]),
         "drop" => {
@@ -253,7 +253,7 @@ fn state(cluster: &Cluster, id: u64) -> String {
     if status.is_learner {
         words += " learner";
     }
-    if status.is_newest {
+    if status.is_up_to_date {
         words += " newest";
     }
     if !machine.store.ids.is_empty() {
@@ -309,7 +309,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         }
         Effect::LeasesRefused { tickets, reason } => format!("{id}: refuse leases {tickets:?}: {reason:?}"),
         Effect::NoRepairSource => format!("{id}: nobody to repair it"),
-        Effect::Yielding { to } => format!("{id} yields to {to}"),
+        Effect::TransferringLeadership { to } => format!("{id} yields to {to}"),
         Effect::Refused { ids, reason } => format!("{id}: refuse {ids:?}: {reason:?}"),
         Effect::Status(status) => format!(
             "{id}: status term={} leader={} changes={}{}{}{}",
@@ -317,7 +317,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
             status.leader,
             status.leader_changes,
             if status.is_learner { " learner" } else { "" },
-            if status.is_newest { " newest" } else { "" },
+            if status.is_up_to_date { " newest" } else { "" },
             if status.is_stalled { " stalled" } else { "" }
         ),
     }

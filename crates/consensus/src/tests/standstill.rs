@@ -202,7 +202,7 @@ fn a_leader_with_a_broken_record_hands_over_only_in_quarantine() {
     (0..25).for_each(|_| cluster.tick_all());
     assert_eq!(cluster.leader(), Some(1));
 
-    cluster.input(1, Input::StoreBroken);
+    cluster.input(1, Input::StoreQuarantined);
     (0..25).for_each(|_| cluster.tick_all());
     assert!(matches!(cluster.leader(), Some(2 | 3)), "{:?} leads", cluster.leader());
 }

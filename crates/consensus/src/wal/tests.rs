@@ -266,7 +266,7 @@ fn a_log_shorter_than_its_store_is_noticed() {
         ((4, 2), 4, true),
         ((4, 2), 3, false),
     ] {
-        let verdict = recovered.check_whole("wal", applied, received_index);
+        let verdict = recovered.check_contains_applied("wal", applied, received_index);
         assert_eq!(verdict.is_ok(), fits, "{applied:?}, received at {received_index}: {verdict:?}");
     }
 }

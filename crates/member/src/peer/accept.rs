@@ -12,9 +12,9 @@ use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER,
-    FROM_HEADER, HEARD_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
-    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH, TIMELINE_HEADER,
-    TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
+    FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
+    RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
+    TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
@@ -24,7 +24,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_consensus::wire;
 use quorate_go_compat::Timestamp;
-use quorate_net::client::connect::settle;
+use quorate_net::client::connect::set_socket_options;
 use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
@@ -64,7 +64,7 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
                 continue;
             }
         };
-        if settle(&connection).is_err() {
+        if set_socket_options(&connection).is_err() {
             continue;
         }
         let (transport, handlers) = (transport.clone(), handlers.clone());
@@ -165,8 +165,8 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
     let reader = &transport.config().reader;
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/members") => {
-            let heard: Vec<String> = transport.heard().iter().map(|id| format!("{id:x}")).collect();
-            with_header(json(members_json(reader)), HEARD_HEADER, &heard.join(","))
+            let heard: Vec<String> = transport.seen_members().iter().map(|id| format!("{id:x}")).collect();
+            with_header(json(members_json(reader)), SEEN_MEMBERS_HEADER, &heard.join(","))
         }
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster().version())),
         (_, "/members" | "/version") => method_not_allowed(),

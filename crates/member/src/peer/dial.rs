@@ -90,7 +90,7 @@ pub struct Route {
     pub own_urls: OwnUrls,
     /// Shows that this member knows the cluster's token.
     pub proof: String,
-    pub references: Attestations,
+    pub attestations: Attestations,
     pub(super) keyring: Option<Arc<Keyring>>,
 }
 
@@ -215,7 +215,7 @@ pub(super) async fn upgrade(
             let certificate = header_in(&text, CERTIFICATE_HEADER).map(str::to_owned);
             let urls = header_in(&text, LISTED_HEADER).into_iter().flat_map(|urls| urls.split(','));
             route
-                .references
+                .attestations
                 .lock()
                 .insert(route.to, Attestation { certificate, urls: urls.map(str::to_owned).collect() });
         }

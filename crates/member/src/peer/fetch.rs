@@ -5,7 +5,7 @@ use http::{Request, StatusCode};
 use http_body_util::Full;
 use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_net::client::http1::{FetchError, Fetched, ask, exchange};
+use quorate_net::client::http1::{FetchError, Fetched, connect_and_send, exchange};
 use quorate_net::tls::TlsDialer;
 use quorate_recovery_rules::peer_error::PeerError;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub async fn post<Reply: Message + Default>(
     let mut failure = PeerError::NoUrl;
     for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
         let request = Request::post(path).body(Full::from(message.clone())).expect("a path of this program");
-        failure = match ask(&address, request, dialer, timeout).await {
+        failure = match connect_and_send(&address, request, dialer, timeout).await {
             Ok(response) if response.status == StatusCode::OK => match Reply::decode(response.body) {
                 Ok(reply) => return Ok(reply),
                 Err(_) => PeerError::Undecodable,

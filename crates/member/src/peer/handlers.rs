@@ -26,20 +26,20 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Promotes a learner, if the user in the request's headers would be allowed to do that on the client port.
-pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
+pub type PromotionHandler = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
 /// Serves an authorized join request. Its arguments are the member that wants to join, and the request.
-pub type Admission = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
+pub type JoinHandler = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
 
 /// Answers a request of `quorate recover`.
-pub type Recovery = Arc<dyn Fn(RecoveryRequest) -> BoxFuture<'static, RecoveryReply> + Send + Sync>;
+pub type RecoveryService = Arc<dyn Fn(RecoveryRequest) -> BoxFuture<'static, RecoveryReply> + Send + Sync>;
 
 /// The server's handlers for requests to the peer port.
 #[derive(Clone)]
 pub struct Services {
-    pub promotion: Promotion,
-    pub admission: Admission,
-    pub recovery: Recovery,
+    pub promotion: PromotionHandler,
+    pub admission: JoinHandler,
+    pub recovery: RecoveryService,
 }
 
 const HASH_PATH: &str = "/members/hashkv";
@@ -97,7 +97,7 @@ fn permitted(
     }
 
     let sender = Member { id, name, peer_ur_ls, ..Member::default() };
-    let claim = Claim::Place { sender: &sender, proof };
+    let claim = Claim::Join { sender: &sender, proof };
     trust.permit(caller, claim, members).map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
     Ok(sender)
 }

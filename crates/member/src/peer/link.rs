@@ -317,7 +317,7 @@ impl Link {
     /// Records the addresses that the peer itself reports. The peer may have moved while this member was down, so the
     /// member table may be outdated.
     pub fn set_advertised_addresses(&self, addresses: Vec<Address>) {
-        self.state.lock().addresses.hear(addresses);
+        self.state.lock().addresses.set_advertised(addresses);
     }
 
     /// Records a new incoming main connection from the peer. Returns its number, for [`Self::incoming_lost`].
@@ -343,7 +343,7 @@ impl Link {
 
     /// Returns whether a probe or a new connection has arrived from the peer recently. A live connection carries regular
     /// probes, so a silent connection is stale even if it is still open.
-    pub fn was_heard_lately(&self) -> bool {
+    pub fn was_seen_recently(&self) -> bool {
         self.state.lock().last_seen.is_some_and(|last_seen| last_seen.elapsed() < PROBE_INTERVAL * 3 / 2)
     }
 
@@ -374,7 +374,7 @@ impl Link {
     /// the node follow it again.
     fn is_alive(&self) -> bool {
         let Connections { incoming, controls, .. } = *self.connections.borrow();
-        (incoming != Incoming::Disconnected || controls > 0) && self.was_heard_lately()
+        (incoming != Incoming::Disconnected || controls > 0) && self.was_seen_recently()
     }
 
     /// Reports to the node that the peer's address refuses connections, unless the peer is known to be alive. Each

@@ -33,7 +33,7 @@ mod tests;
 
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
-pub use handlers::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
+pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;
 pub use release::Release;
@@ -65,7 +65,7 @@ pub const TO_HEADER: &str = "x-to";
 pub const PROCESS_HEADER: &str = "x-process";
 /// Response header with the ids of the members that have connected to the responding process, in hex and separated by
 /// commas.
-pub const HEARD_HEADER: &str = "x-heard";
+pub const SEEN_MEMBERS_HEADER: &str = "x-heard";
 /// Header with the sender's peer URLs, separated by commas.
 pub const URLS_HEADER: &str = "x-peer-urls";
 /// Header of a snapshot request and its response. It announces support for skipping runs of records that the receiver

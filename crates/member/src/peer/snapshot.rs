@@ -18,7 +18,9 @@ use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_store::error::DiskError;
-use quorate_store::storage::persist::{Arrived, Known, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource, offer};
+use quorate_store::storage::persist::{
+    ArrivedSegment, CHUNK_BYTES_MAX, Received, ReceiverInventory, SnapshotSink, SnapshotSource, offer,
+};
 use quorate_store::store::BuiltSnapshot;
 use quorate_telemetry::metrics::Metrics;
 use std::convert::Infallible;
@@ -194,9 +196,9 @@ async fn write_while_alive(
 }
 
 /// Reads the list of the data that the receiver already has.
-async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<Known>, SnapshotError> {
+async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<ReceiverInventory>, SnapshotError> {
     let mut frames = FrameReader::new(buffered, KNOWN_FRAME_BYTES_MAX);
-    let mut known = Known::default();
+    let mut known = ReceiverInventory::default();
     loop {
         let Some(chunk) = timeout(DURABLE_TIMEOUT, frames.next(stream)).await?? else {
             return Err(SnapshotError::Protocol("the receiver is gone"));
@@ -204,7 +206,9 @@ async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<Known
         if chunk.is_empty() {
             return Ok(known.finish());
         }
-        known.take(&chunk).map_err(|_| SnapshotError::Protocol("the receiver tells what it has in an unknown way"))?;
+        known
+            .add_chunk(&chunk)
+            .map_err(|_| SnapshotError::Protocol("the receiver tells what it has in an unknown way"))?;
     }
 }
 
@@ -214,7 +218,7 @@ fn next_chunk(source: &mut SnapshotSource) -> Option<Result<(Bytes, u32), DiskEr
         match source.next() {
             // An empty frame would end the stream.
             Ok(Some(chunk)) if chunk.is_empty() => {}
-            Ok(chunk) => return chunk.map(|chunk| Ok((chunk, source.piece_checksum()))),
+            Ok(chunk) => return chunk.map(|chunk| Ok((chunk, source.chunk_checksum()))),
             Err(error) => return Some(Err(error)),
         }
     }
@@ -275,7 +279,7 @@ async fn receive_and_save(
     let (answer, sink) = oneshot::channel();
     config
         .apply
-        .try_send(ApplyTask::AtOnce(StoreWork::Receive(answer)))
+        .try_send(ApplyTask::Immediate(StoreWork::Receive(answer)))
         .map_err(|_| SnapshotError::Protocol("the store is busy"))?;
     let mut sink = sink.await.map_err(|_| SnapshotError::Protocol("the store is stopping"))??;
     if deduplication != Deduplication::Nothing {
@@ -291,8 +295,8 @@ async fn receive_and_save(
     let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let transfer = async {
         loop {
-            // `PIECE_BYTES_MAX` only sizes the buffer. Other releases may send larger chunks.
-            let chunk = timeout(CHUNK_TIMEOUT, frames.next_chunk(&mut incoming, PIECE_BYTES_MAX)).await??;
+            // `CHUNK_BYTES_MAX` only sizes the buffer. Other releases may send larger chunks.
+            let chunk = timeout(CHUNK_TIMEOUT, frames.next_chunk(&mut incoming, CHUNK_BYTES_MAX)).await??;
             let chunk = chunk.ok_or_else(ended)?;
             let is_last = chunk.is_empty();
             if chunks.send(chunk).await.is_err() || is_last {
@@ -336,8 +340,9 @@ fn write_snapshot(
 ) -> Result<Option<Received>, DiskError> {
     let (whole, unsettled) = sync_channel(SEGMENTS_UNSETTLED_MAX);
     let (written, settled, ended) = thread::scope(|scope| {
-        let settling =
-            scope.spawn(move || unsettled.into_iter().inspect(|_| progress.notify_one()).try_for_each(Arrived::settle));
+        let settling = scope.spawn(move || {
+            unsettled.into_iter().inspect(|_| progress.notify_one()).try_for_each(ArrivedSegment::sync_and_verify)
+        });
         let written = write_chunks(&mut arrived, &mut sink, whole, metrics, progress);
         let ended = Instant::now();
         (written, settling.join().unwrap_or_else(|panic| resume_unwind(panic)), ended)
@@ -356,7 +361,7 @@ fn write_snapshot(
 fn write_chunks(
     arrived: &mut mpsc::Receiver<Bytes>,
     sink: &mut SnapshotSink,
-    whole: SyncSender<Arrived>,
+    whole: SyncSender<ArrivedSegment>,
     metrics: &Metrics,
     progress: &Notify,
 ) -> Result<bool, DiskError> {
@@ -382,7 +387,7 @@ async fn send_known(
 ) -> Result<SnapshotSink, SnapshotError> {
     let (chunks, mut read) = mpsc::channel::<Vec<u8>>(CHUNKS_AHEAD_MAX);
     let reading = spawn_low_priority("snapshot-own", move || {
-        sink.list_own(&offered, &mut |chunk| chunks.blocking_send(chunk).is_ok());
+        sink.send_inventory(&offered, &mut |chunk| chunks.blocking_send(chunk).is_ok());
         sink
     })?;
     while let Some(chunk) = read.recv().await {

@@ -10,7 +10,7 @@
 
 use super::queue::{Queue, Queued};
 use parking_lot::Mutex;
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_net::tls::Stream;
 use quorate_proto::quoratepb::PeerMessage;
 use quorate_telemetry::metrics::PeerCounters;
@@ -171,7 +171,7 @@ impl StreamWriter {
                     Ok(_) => return io::ErrorKind::UnexpectedEof.into(),
                     Err(error) => return error,
                 },
-                () = beat::next(RECEIPT_INTERVAL), if receipts == Receipts::Yes => silent_intervals += 1,
+                () = ticker::tick(RECEIPT_INTERVAL), if receipts == Receipts::Yes => silent_intervals += 1,
             }
 
             // Provoke a receipt with an empty message. If the queue is full, its messages serve the same purpose.

@@ -5,16 +5,16 @@ use super::accept::serve;
 use super::dial::{DialError, Route, dial};
 use super::frame::frame;
 use super::link::Link;
-use super::{PeerConfig, Promotion, STREAM_PATH, Transport, Trust};
+use super::{PeerConfig, PromotionHandler, STREAM_PATH, Transport, Trust};
 use crate::mailbox::{InputBatch, Mailbox};
 use crate::tasks::snapshots::SnapshotSlots;
 use quorate_consensus::api::Input;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::Listener;
-use quorate_net::socket::{Bound, ListeningSocket};
+use quorate_net::socket::{ListenAddr, ListeningSocket};
 use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Wanted};
-use quorate_net::tls::{Endpoint, Protocol, Security, TlsAcceptor, TlsDialer, TlsSettings};
+use quorate_net::tls::{ListenerKind, Protocol, Security, TlsAcceptor, TlsDialer, TlsSettings};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{
     Command, ConfState, Forward, ForwardRejected, PeerMessage, PeerProbe, RaftMessage, peer_message,
@@ -68,10 +68,10 @@ async fn listener(address: &str, tls: &TlsSettings) -> Listener {
     let security = if tls.is_empty() {
         Security::Plain
     } else {
-        Security::Tls(Arc::new(TlsAcceptor::new(Endpoint::Peer, tls).expect("TLS")))
+        Security::Tls(Arc::new(TlsAcceptor::new(ListenerKind::Peer, tls).expect("TLS")))
     };
     Listener {
-        address: Bound::Ip(socket.local_addr().expect("address")),
+        address: ListenAddr::Ip(socket.local_addr().expect("address")),
         socket: ListeningSocket::Tcp(socket),
         security,
     }
@@ -91,7 +91,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let store = Store::open(Arc::new(MemoryDisk::default()), "store", config, bootstrap).expect("store");
     let mailbox = Arc::new(Mailbox::default());
     let peer_tls = if let Security::Tls(acceptor) = &listener.security { Some(acceptor.clone()) } else { None };
-    let trust = Trust { peer_tls, verifies_peers: tls.verifies_others(), ..Trust::of_plain_port("token") };
+    let trust = Trust { peer_tls, verifies_peers: tls.verifies_peer(), ..Trust::of_plain_port("token") };
     let transport = Transport::new(PeerConfig {
         trust: Arc::new(trust),
         keyring: None,
@@ -125,7 +125,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
 }
 
 /// Returns a handler that promotes only the learner 7, and only for a request with a token.
-fn promotion() -> Promotion {
+fn promotion() -> PromotionHandler {
     Arc::new(|id, headers| {
         let outcome = match (id, headers.get("authorization")) {
             (7, Some(_)) => Ok(()),

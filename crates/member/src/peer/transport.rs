@@ -202,7 +202,7 @@ impl Transport {
             }
             stays
         });
-        config.trust.references.lock().retain(|id, _| by_id.contains_key(id));
+        config.trust.attestations.lock().retain(|id, _| by_id.contains_key(id));
 
         // Open links to new members, and update the addresses of the others.
         let level = config.reader.cluster().feature_level();
@@ -338,7 +338,7 @@ impl Transport {
         let Ok(permit) = self.inner.record_reads.clone().try_acquire_owned() else { return };
         let transport = self.clone();
         self.inner.config.bulk_runtime.spawn_blocking(move || {
-            let reply = reader.repair().lend(&request);
+            let reply = reader.repair().serve_records(&request);
             tracing::info!(
                 "remote-peer-id" = format!("{to:x}"),
                 wanted = request.records.len(),
@@ -387,7 +387,7 @@ impl Transport {
         let peers = self.inner.peers.lock();
         let Some(peer) = peers.by_id.get(&from) else { return false };
         let is_other = |known: &Receiving| known.process != process && known.process != 0 && process != 0;
-        let is_there = |known: &&Receiving| !known.task.0.is_finished() && peer.link.was_heard_lately();
+        let is_there = |known: &&Receiving| !known.task.0.is_finished() && peer.link.was_seen_recently();
         peer.receiving.as_ref().filter(is_there).is_some_and(is_other) && !peer.link.reaches(process)
     }
 
@@ -397,7 +397,7 @@ impl Transport {
     }
 
     /// Returns the members that have connected since this process started. Each of them had a log when it connected.
-    pub fn heard(&self) -> Vec<u64> {
+    pub fn seen_members(&self) -> Vec<u64> {
         let peers = self.inner.peers.lock();
         peers.by_id.iter().filter(|(_, peer)| peer.receiving.is_some()).map(|(id, _)| *id).collect()
     }
@@ -414,7 +414,7 @@ impl Transport {
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
         let (fingerprint, timeline) = (self.inner.fingerprint.clone(), self.inner.timeline.clone());
-        let (proof, references) = (config.trust.token.prove_id(config.member_id), config.trust.references.clone());
+        let (proof, attestations) = (config.trust.token.prove_id(config.member_id), config.trust.attestations.clone());
         Route {
             cluster_id: config.cluster_id,
             from: config.member_id,
@@ -424,7 +424,7 @@ impl Transport {
             timeline,
             own_urls,
             proof,
-            references,
+            attestations,
             keyring: config.keyring.clone(),
         }
     }

@@ -48,7 +48,7 @@ pub struct Trust {
     /// Whether other machines can reach a listener of the peer port that asks for no certificate.
     pub has_open_listener: bool,
     /// The certificates and hosts for which the other members vouch.
-    pub references: Attestations,
+    pub attestations: Attestations,
 }
 
 /// The kind of certificate that a connection has shown.
@@ -72,7 +72,7 @@ pub enum Claim<'a> {
     /// The same, over a connection on which this member will send.
     Reverse(Sender<'a>),
     /// To bootstrap or join a cluster.
-    Place { sender: &'a Member, proof: &'a [u8] },
+    Join { sender: &'a Member, proof: &'a [u8] },
     /// To be known as a member with data at these peer URLs. That keeps an empty member from bootstrapping a cluster.
     Existence(&'a [String]),
 }
@@ -93,7 +93,7 @@ pub struct Sender<'a> {
 /// A way in which the settings leave the peer port less protected than the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exposure {
-    SharedAuthority,
+    SharedCa,
     NoCertificates,
 }
 
@@ -101,7 +101,7 @@ impl Exposure {
     /// Returns the danger and its remedy.
     fn text(self) -> &'static str {
         match self {
-            Self::SharedAuthority => {
+            Self::SharedCa => {
                 "one CA signs for clients and members, so a client whose certificate names a member's host can act as a \
                  member: set --peer-cert-allowed-cn to the members' common names, or give the members an authority of their own \
                  (\"Who may act as a member\" in docs/security.md)"
@@ -123,7 +123,7 @@ impl Trust {
         let is_good_for_clients = |client_tls: &Arc<TlsAcceptor>| client_tls.trusts(&credential);
 
         let may_be_client = !peer_tls.has_allowed_names()
-            && (self.shares_authority() || self.client_tls.as_ref().is_some_and(is_good_for_clients));
+            && (self.shares_ca() || self.client_tls.as_ref().is_some_and(is_good_for_clients));
         if may_be_client { Caller::SharedCa(Arc::new(credential)) } else { Caller::Member }
     }
 
@@ -140,14 +140,14 @@ impl Trust {
             // If this member verifies its peers, it would see a certificate at the peer's URL before it sends anything. A
             // reverse connection must not bypass that check.
             (Caller::Unchecked, Claim::Reverse(_)) => require(!self.verifies_peers, NO_CERTIFICATE),
-            (Caller::Unchecked, Claim::Place { sender, proof }) => {
+            (Caller::Unchecked, Claim::Join { sender, proof }) => {
                 require(self.token.is_proven(sender, proof), NO_TOKEN)
             }
 
             (Caller::SharedCa(credential), Claim::Member(sender) | Claim::Reverse(sender)) => {
-                let references = self.references.lock();
-                let mut known = listed().chain(references.values().flat_map(|attestation| &attestation.urls));
-                let named = references.get(&sender.id).and_then(|attestation| attestation.certificate.as_ref());
+                let attestations = self.attestations.lock();
+                let mut known = listed().chain(attestations.values().flat_map(|attestation| &attestation.urls));
+                let named = attestations.get(&sender.id).and_then(|attestation| attestation.certificate.as_ref());
                 let is_known = named == Some(&credential.digest()) || known.any(|url| serves(credential, url));
 
                 let has_key = members.iter().any(|member| member.id == sender.id)
@@ -158,7 +158,7 @@ impl Trust {
                     NOT_A_MEMBER,
                 )
             }
-            (Caller::SharedCa(credential), Claim::Place { sender, proof }) => {
+            (Caller::SharedCa(credential), Claim::Join { sender, proof }) => {
                 let is_own_listed_url = |url: &String| listed().any(|known| known == url) && serves(credential, url);
                 let has_token = self.token.is_secret() && self.token.is_proven(sender, proof);
                 require(has_token || sender.peer_ur_ls.iter().all(is_own_listed_url), MAY_NOT_JOIN)
@@ -185,7 +185,7 @@ impl Trust {
             return Some(Exposure::NoCertificates);
         }
         let has_allowed_names = self.peer_tls.as_ref().is_some_and(|tls| tls.has_allowed_names());
-        (!has_allowed_names && self.shares_authority()).then_some(Exposure::SharedAuthority)
+        (!has_allowed_names && self.shares_ca()).then_some(Exposure::SharedCa)
     }
 
     /// Returns the peer URLs for which this member vouches. Returns `None` without TLS, because peers would ignore the list,
@@ -196,8 +196,8 @@ impl Trust {
         (self.peer_tls.is_some() && urls.len() <= VOUCHED_BYTES_MAX).then_some(urls)
     }
 
-    fn shares_authority(&self) -> bool {
-        self.peer_tls.as_ref().zip(self.client_tls.as_ref()).is_some_and(|(peer, client)| peer.shares_authority(client))
+    fn shares_ca(&self) -> bool {
+        self.peer_tls.as_ref().zip(self.client_tls.as_ref()).is_some_and(|(peer, client)| peer.shares_ca(client))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The lifecycle of a member, from its start to its shutdown.
 //!
 //! The server stops a member in steps, because its own work lies between them: [`RunningMember::begin_stop`],
-//! [`RunningMember::hand_over`], [`RunningMember::refuse_callers`] and [`RunningMember::stop`].
+//! [`RunningMember::transfer_leadership`], [`RunningMember::refuse_callers`] and [`RunningMember::stop`].
 
 mod start;
 
@@ -77,7 +77,7 @@ impl RunningMember {
 
     /// Returns when the cluster has removed this member.
     pub async fn removed(&self) {
-        self.peers.config().removal.posted().await;
+        self.peers.config().removal.confirmed().await;
         log_own_removal();
     }
 
@@ -108,7 +108,7 @@ impl RunningMember {
     }
 
     /// Transfers the leadership if this member has it, and waits a short time for the successor.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         let status = self.handle.status();
         if status.leader != status.id || status.sole_voter {
             return;

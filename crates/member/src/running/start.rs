@@ -3,7 +3,7 @@
 use super::RunningMember;
 use crate::clock::Clock;
 use crate::cluster_clock::ClusterClock;
-use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
+use crate::config::{BOOTSTRAP_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::lag::Lag;
 use crate::mailbox::Mailbox;
@@ -73,7 +73,7 @@ impl RunningMember {
     ) -> anyhow::Result<Self> {
         let Storage { disk: files, store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } =
             storage;
-        recovered.hard_state.term = recovered.hard_state.term.max(FOUNDING_TERM);
+        recovered.hard_state.term = recovered.hard_state.term.max(BOOTSTRAP_TERM);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
 
@@ -174,7 +174,7 @@ impl Wiring<'_> {
             first_timeline,
             // The incarnation would not do, because a copy of the data directory has the same one.
             process: rand::random::<u64>().max(1),
-            given_urls: self.config.given_peer_urls.clone(),
+            given_urls: self.config.explicit_peer_urls.clone(),
             frame_bytes_max: FRAME_BYTES_MAX,
             mailbox: self.mailbox.clone(),
             reader: self.reader.clone(),

@@ -18,11 +18,11 @@ pub(crate) type ApplyTask = Task<StoreWork>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defragmented {
     /// No file holds a compacted value.
-    Wholly,
+    Complete,
     /// Only a part, because the disk has no room to rewrite the remaining files.
-    AsFarAsItFits,
+    OutOfSpace,
     /// Only a part, because a file with a corrupt record cannot be rewritten.
-    ExceptForDamage,
+    BlockedByCorruption,
 }
 
 /// Work that the apply thread does itself. The apply loop only decides when it runs.

@@ -33,7 +33,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::{DiskError, advice};
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::revlog::{Compressed, Compression, Shortage};
+use quorate_store::storage::revlog::{Compressed, Compression, LowDiskSpace};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -156,23 +156,23 @@ impl ApplyThread {
                 Some(Step::Apply) => self.apply(),
                 Some(Step::BuildSnapshot) => self.build_snapshot(),
                 Some(Step::Install(point)) => self.install(point),
-                Some(Step::Own(StoreWork::Stop)) => break,
-                Some(Step::Own(StoreWork::CheckpointWritten)) => {
+                Some(Step::Custom(StoreWork::Stop)) => break,
+                Some(Step::Custom(StoreWork::CheckpointWritten)) => {
                     if let Some(written) = self.checkpoints.take_written() {
                         self.end_checkpoint(written);
                     }
                 }
-                Some(Step::Own(StoreWork::Compressed(compressed))) => self.end_compression(*compressed),
-                Some(Step::Own(StoreWork::PointInTime(answer))) => {
+                Some(Step::Custom(StoreWork::Compressed(compressed))) => self.end_compression(*compressed),
+                Some(Step::Custom(StoreWork::PointInTime(answer))) => {
                     // The caller may have stopped waiting.
                     let _ = answer.send(self.apply_loop.store.point_in_time());
                 }
-                Some(Step::Own(StoreWork::Defragment(answer))) => {
+                Some(Step::Custom(StoreWork::Defragment(answer))) => {
                     self.apply_loop.store.defragment();
                     self.defragmenting.retain(|waiting| !waiting.is_closed());
                     self.defragmenting.push(answer);
                 }
-                Some(Step::Own(StoreWork::Receive(answer))) => {
+                Some(Step::Custom(StoreWork::Receive(answer))) => {
                     // The connection that brings the snapshot may have closed.
                     let _ = answer.send(self.apply_loop.store.receive());
                 }
@@ -206,7 +206,7 @@ impl ApplyThread {
 
     /// Returns whether the store may begin background work that changes its files.
     fn may_change_files(&self) -> bool {
-        self.apply_loop.is_at_rest() && !self.disk.is_displaced()
+        self.apply_loop.can_modify_store() && !self.disk.is_displaced()
     }
 
     /// Returns the thread's next wake-up time for background work, or `None` if it can sleep until the next task.
@@ -216,20 +216,20 @@ impl ApplyThread {
             Maintenance::Unknown => Some(Instant::now() + IDLE_DELAY),
             Maintenance::Pending => Some(self.pacer.next()),
         };
-        let release_at = (self.apply_loop.store.spent_bytes() > 0).then_some(self.next_memory_release);
+        let release_at = (self.apply_loop.store.garbage_bytes() > 0).then_some(self.next_memory_release);
         maintenance_at.into_iter().chain(release_at).chain(self.forecast.ends_at()).min()
     }
 
     /// Frees one portion of the memory that compacted versions still occupy, so that the operating system gets it back.
     /// Does nothing if the previous portion was freed less than `MEMORY_RELEASE_INTERVAL` ago.
     fn release_memory(&mut self) {
-        let spent_bytes = self.apply_loop.store.spent_bytes();
+        let spent_bytes = self.apply_loop.store.garbage_bytes();
         if spent_bytes == 0 {
             return;
         }
         let now = Instant::now();
         if now >= self.next_memory_release {
-            self.apply_loop.store.give_back(MEMORY_RELEASE_BYTES_MIN.max(spent_bytes / MEMORY_RELEASE_DIVISOR));
+            self.apply_loop.store.free_garbage(MEMORY_RELEASE_BYTES_MIN.max(spent_bytes / MEMORY_RELEASE_DIVISOR));
             self.next_memory_release = now + MEMORY_RELEASE_INTERVAL;
         }
     }
@@ -246,8 +246,8 @@ impl ApplyThread {
             Ok(true) => Maintenance::Pending,
             Ok(false) => Maintenance::Idle,
             Err(_) if self.disk.is_displaced() => return Maintenance::Idle,
-            Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_others() => {
-                self.apply_loop.admit(Task::FoundBroken(error.to_string()));
+            Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_other_members() => {
+                self.apply_loop.admit(Task::FoundCorruption(error.to_string()));
                 self.report_events();
                 Maintenance::Idle
             }
@@ -264,7 +264,7 @@ impl ApplyThread {
         }
 
         if !self.apply_loop.store.is_defragmenting() {
-            self.report_defragmented(Defragmented::Wholly);
+            self.report_defragmented(Defragmented::Complete);
         }
         if maintenance == Maintenance::Idle && self.apply_loop.store.retired_bytes() == 0 {
             self.report_unfreed();
@@ -292,9 +292,9 @@ impl ApplyThread {
     /// Reports why dead space remains although no work is left: the disk is too full, or files are damaged. Callers that wait
     /// for a defragmentation keep waiting if the lack of space is only temporary.
     fn report_unfreed(&mut self) {
-        let is_disk_full = match self.apply_loop.store.shortage() {
-            Some(Shortage::Passing) => return,
-            shortage => shortage == Some(Shortage::Lasting),
+        let is_disk_full = match self.apply_loop.store.low_disk_space() {
+            Some(LowDiskSpace::Temporary) => return,
+            shortage => shortage == Some(LowDiskSpace::Persistent),
         };
         if is_disk_full && !self.is_disk_full {
             tracing::warn!(
@@ -303,9 +303,9 @@ impl ApplyThread {
         }
         self.is_disk_full = is_disk_full;
         self.report_defragmented(if is_disk_full {
-            Defragmented::AsFarAsItFits
+            Defragmented::OutOfSpace
         } else {
-            Defragmented::ExceptForDamage
+            Defragmented::BlockedByCorruption
         });
     }
 
@@ -401,7 +401,7 @@ impl ApplyThread {
         }
 
         self.report_applied(leases, &mut replies);
-        self.apply_loop.conclude();
+        self.apply_loop.handle_problem();
         self.report_events();
         if !self.may_change_files() {
             return;
@@ -423,7 +423,7 @@ impl ApplyThread {
     /// granted a lease and renews it at once, the node must already know that lease.
     fn report_applied(&mut self, leases: Vec<LeaseChange>, replies: &mut Vec<(u64, Result<Reply, CallError>)>) {
         self.report_events();
-        if let Some(index) = self.apply_loop.take_reached() {
+        if let Some(index) = self.apply_loop.take_applied_index() {
             self.mailbox.post_quietly(Input::Applied { index, leases });
         }
         if !replies.is_empty() {
@@ -482,7 +482,7 @@ impl ApplyThread {
 
         let cluster_version = reader.cluster().version();
         if !cluster_version.is_empty() {
-            self.metrics.cluster_versions.see(&major_minor(&cluster_version));
+            self.metrics.cluster_versions.record(&major_minor(&cluster_version));
         }
     }
 

@@ -5,7 +5,7 @@ use super::apply::ApplyThread;
 use crate::shutdown::die;
 use bytes::Bytes;
 use quorate_consensus::api::Input;
-use quorate_consensus::apply::News;
+use quorate_consensus::apply::ApplyEvent;
 use std::time::Instant;
 
 /// The most keys of corrupt records in a line of the log, and the most bytes of each.
@@ -30,7 +30,7 @@ impl ApplyThread {
         let name = |(key, revision): &(Bytes, i64)| {
             format!("{} at revision {revision}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
         };
-        let advice = match self.apply_loop.has_others() {
+        let advice = match self.apply_loop.has_other_members() {
             true => "no other member has supplied them: start the members that are down",
             false => {
                 "this is the only member: a restart repairs the newest ones; else run `quorate utl recover`, or restore a backup"
@@ -47,14 +47,14 @@ impl ApplyThread {
     /// Forwards or logs the events that the apply loop has reported since the last call.
     pub(super) fn report_events(&mut self) {
         let own_id = self.peers.config().member_id;
-        for event in self.apply_loop.take_news() {
+        for event in self.apply_loop.take_events() {
             match event {
-                News::Node(input) => self.notify_node(*input),
-                News::Stalled(reason) => tracing::warn!(
+                ApplyEvent::Node(input) => self.notify_node(*input),
+                ApplyEvent::Stalled(reason) => tracing::warn!(
                     reason,
                     "an entry of the log needs a record that is corrupt here: it waits until the record is repaired"
                 ),
-                News::RecordsRepaired { from, records, bytes, left } => {
+                ApplyEvent::RecordsRepaired { from, records, bytes, left } => {
                     self.metrics.repair.records.add(records);
                     self.metrics.repair.bytes.add(bytes);
                     if records > 0 {
@@ -67,7 +67,7 @@ impl ApplyThread {
                         );
                     }
                 }
-                News::Quarantined(reason) => {
+                ApplyEvent::Quarantined(reason) => {
                     tracing::error!(
                         reason,
                         "local-member-id" = format!("{own_id:x}"),
@@ -76,8 +76,8 @@ impl ApplyThread {
                     self.metrics.counts.repairs_begun.increment();
                     self.compaction = None;
                 }
-                News::Unrepaired(reason) => self.log_unrepaired(&reason),
-                News::Replaced(index) => {
+                ApplyEvent::Unrepaired(reason) => self.log_unrepaired(&reason),
+                ApplyEvent::Replaced(index) => {
                     tracing::info!(
                         "applied-index" = index,
                         "local-member-id" = format!("{own_id:x}"),
@@ -85,19 +85,19 @@ impl ApplyThread {
                     );
                     self.metrics.counts.repairs_done.increment();
                 }
-                // If this member's own data differs, `News::Quarantined` follows, and that arm logs the error.
-                News::Differs(member) if member == own_id => {}
-                News::Differs(member) => tracing::error!(
+                // If this member's own data differs, `ApplyEvent::Quarantined` follows, and that arm logs the error.
+                ApplyEvent::DigestMismatch(member) if member == own_id => {}
+                ApplyEvent::DigestMismatch(member) => tracing::error!(
                     "alarmed-member-id" = format!("{member:x}"),
                     reason = "the members' data differs: the alarm names the one that is not like the majority (0: there is no majority)",
                     "found hash mismatch"
                 ),
-                News::NoRepairSource => die(
+                ApplyEvent::NoRepairSource => die(
                     "this member's data is not to be trusted, and no other member has any: restore a backup, or use \
                      `quorate utl recover` to go on with what can be read",
                     &self.apply_loop.store.reader().health().corrupt_reason().unwrap_or_default(),
                 ),
-                News::TooMuchHeld => {
+                ApplyEvent::BacklogOverflow => {
                     die("too much happened while this member waited for a store from another one", &"start it again")
                 }
             }

@@ -33,7 +33,8 @@ impl Checkpoints {
                 let started = Instant::now();
                 let result = writing.write();
                 metrics.backend_commit_seconds.observe(started.elapsed().as_secs_f64());
-                if results.send(result).is_err() || apply.send(ApplyTask::AtOnce(StoreWork::CheckpointWritten)).is_err()
+                if results.send(result).is_err()
+                    || apply.send(ApplyTask::Immediate(StoreWork::CheckpointWritten)).is_err()
                 {
                     return;
                 }

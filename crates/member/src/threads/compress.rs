@@ -14,7 +14,7 @@ pub(crate) fn start(apply: Sender<ApplyTask>) -> io::Result<Sender<Compression>>
     let (sender, tasks) = bounded::<Compression>(1);
     let ends_with_the_sender = spawn_low_priority("compress", move || {
         while let Ok(task) = tasks.recv() {
-            if apply.send(ApplyTask::AtOnce(StoreWork::Compressed(Box::new(task.run())))).is_err() {
+            if apply.send(ApplyTask::Immediate(StoreWork::Compressed(Box::new(task.run())))).is_err() {
                 return;
             }
         }

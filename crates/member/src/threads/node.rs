@@ -102,7 +102,7 @@ impl NodeDriver {
             if event_loop.batch.is_stopped {
                 // A send fails only if the thread is already gone, and then it needs no request to stop.
                 let _ = event_loop.parts.disk.force_send(DiskTask::Stop);
-                let _ = event_loop.parts.apply.force_send(ApplyTask::AtOnce(StoreWork::Stop));
+                let _ = event_loop.parts.apply.force_send(ApplyTask::Immediate(StoreWork::Stop));
                 return;
             }
             deadline = event_loop.due.map_or(ticker.deadline(), |due| due.min(ticker.deadline()));
@@ -224,7 +224,7 @@ impl NodeParts {
             self.node.handle(now_ms, Input::Propose(std::mem::take(&mut batch.commands)));
         }
         if !batch.abandoned.is_empty() {
-            self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut batch.abandoned)));
+            self.node.handle(now_ms, Input::Abandoned(std::mem::take(&mut batch.abandoned)));
         }
         batch.clear();
     }
@@ -273,7 +273,7 @@ impl NodeParts {
             Effect::Refused { ids, reason } => {
                 self.waiting.complete_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
             }
-            Effect::Yielding { to } => tracing::info!(
+            Effect::TransferringLeadership { to } => tracing::info!(
                 "transferee-member-id" = format!("{to:x}"),
                 "handing the leadership to a member with a higher --quorate-leader-priority"
             ),

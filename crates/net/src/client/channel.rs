@@ -18,7 +18,7 @@ use quorate_proto::method::Method;
 use tokio::time::timeout;
 
 use super::channel_error::{ChannelError, first_cause};
-use super::connect::{CONNECT_TIMEOUT, settle};
+use super::connect::{CONNECT_TIMEOUT, set_socket_options};
 use super::dial::{DialError, Proxy, open_socket, socket_error, start_tls};
 use super::greeting::Greeted;
 use super::http2::{self, Pings, RequestBody, Sender, Windows, call_request, message_body};
@@ -180,7 +180,7 @@ impl Channel {
         let socket = timeout(limit, open_socket(target, Proxy::FromEnvironment)).await;
         let socket = socket.map_err(|_| DialError::timeout(target))??;
         if settings.detects_dead_server {
-            settle(&socket).map_err(|error| socket_error(target, &error))?;
+            set_socket_options(&socket).map_err(|error| socket_error(target, &error))?;
         }
 
         let (stream, greeted) = Greeted::new(start_tls(socket, target, settings.tls.as_ref()).await?);

@@ -37,7 +37,7 @@ pub enum ConnectError {
 }
 
 /// Turns off Nagle's algorithm, and makes TCP detect a dead peer. Does nothing for a Unix socket.
-pub fn settle(socket: &Socket) -> io::Result<()> {
+pub fn set_socket_options(socket: &Socket) -> io::Result<()> {
     let Socket::Tcp(stream) = socket else { return Ok(()) };
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -57,7 +57,7 @@ pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), Connec
     for address in addresses {
         match await_connection(address, connect_to(address)).await {
             Ok(socket) => {
-                settle(&socket)?;
+                set_socket_options(&socket)?;
                 return Ok((socket, address));
             }
             Err(error) => result = Err(error),

@@ -52,11 +52,11 @@ pub async fn fetch(
     timeout: Duration,
 ) -> Result<Fetched, FetchError> {
     let request = Request::get(path).body(Full::default()).expect("a path of this program");
-    ask(address, request, dialer, timeout).await
+    connect_and_send(address, request, dialer, timeout).await
 }
 
 /// Connects to a server, sends a request whose URI is a path, and reads the whole response.
-pub async fn ask(
+pub async fn connect_and_send(
     address: &Address,
     mut request: Request<Full<Bytes>>,
     dialer: &TlsDialer,

@@ -70,7 +70,7 @@ impl Tls {
             cert_file: path(&files.cert),
             key_file: path(&files.key),
             trusted_ca_file: path(&files.cacert),
-            trusts_everybody: files.verification == Verification::Skipped,
+            insecure_skip_verify: files.verification == Verification::Skipped,
             ..TlsSettings::default()
         };
         let config = ToolConfig::read(settings, Protocol::Http2).map_err(|error| error.text)?;

@@ -2,8 +2,8 @@
 
 use crate::grpc::body::{ReplyBody, refused};
 use crate::grpc::head::{content_type, full_path, is_grpc};
-use crate::grpc::room::NO_ROOM;
-use crate::load::Priority;
+use crate::grpc::partial_request::MEMORY_EXHAUSTED;
+use crate::memory::Priority;
 use crate::reply::refusal;
 use http::{Request, Response, StatusCode};
 use quorate_proto::method::Method;
@@ -23,7 +23,7 @@ pub(super) fn head_bytes<B>(request: &Request<B>) -> usize {
 /// Returns the response that refuses a request because too many are in progress.
 pub(super) fn too_many<B>(request: &Request<B>) -> Response<ReplyBody> {
     if is_grpc(content_type(request)) {
-        return refused(&NO_ROOM);
+        return refused(&MEMORY_EXHAUSTED);
     }
     refusal(StatusCode::TOO_MANY_REQUESTS, "too many requests\n")
 }

@@ -7,7 +7,7 @@
 
 use super::STREAM_WINDOW_BYTES;
 use super::frames::{DATA, END_STREAM, HEAD_BYTES, HEADERS, Head, RST_STREAM};
-use crate::load::{MemoryPermit, Opened};
+use crate::memory::{ConnectionHandle, MemoryPermit};
 use bytes::{BufMut, BytesMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -29,7 +29,7 @@ const LARGE_FRAME_BYTES: usize = 16_000;
 
 /// The flow control of one connection's requests.
 pub(super) struct FlowControl {
-    connection: Opened,
+    connection: ConnectionHandle,
     is_announced: bool,
     /// The streams that have sent data, and have more to send.
     streams: BTreeMap<u32, Stream>,
@@ -54,12 +54,12 @@ struct Stream {
 }
 
 impl FlowControl {
-    pub(super) fn new(connection: Opened) -> Self {
+    pub(super) fn new(connection: ConnectionHandle) -> Self {
         let (streams, waiting, responding) = Default::default();
         Self { connection, is_announced: false, streams, waiting, expired: 0, responding, serial: None }
     }
 
-    pub(super) fn connection(&self) -> &Opened {
+    pub(super) fn connection(&self) -> &ConnectionHandle {
         &self.connection
     }
 
@@ -100,7 +100,7 @@ impl FlowControl {
     /// Records a frame from the server.
     pub(super) fn sent(&mut self, head: Head) {
         if head.kind == DATA && head.length >= LARGE_FRAME_BYTES {
-            self.connection.note_read();
+            self.connection.record_read();
         }
 
         match head.kind {
@@ -158,7 +158,7 @@ impl FlowControl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::Loads;
+    use crate::memory::MemoryPool;
     use std::task::Waker;
 
     fn widened(flow_control: &mut FlowControl) -> Vec<u32> {
@@ -169,8 +169,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_requests_are_serialized_while_memory_is_scarce() {
-        let connection = Loads::new().unattributed();
-        let held = connection.hold_request(200 << 20);
+        let connection = MemoryPool::new().unattributed();
+        let held = connection.reserve_request(200 << 20);
         let mut flow_control = FlowControl::new(connection);
         let frame = |kind, flags, stream| Head { length: 16_384, kind, flags, stream };
         for stream in [1, 3, 5, 7, 9, 11, 13, 15].repeat(3) {

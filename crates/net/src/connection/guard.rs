@@ -16,7 +16,7 @@ use super::authority::AuthorityRewriter;
 use super::flow_control::FlowControl;
 use super::frames::{ACK, DATA, END_STREAM, FrameTracker, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
 use super::ping_pacer::PingPacer;
-use crate::load::{MemoryPermit, Resource};
+use crate::memory::{MemoryPermit, Resource};
 use bytes::{Buf, BytesMut};
 use std::collections::VecDeque;
 use std::io;

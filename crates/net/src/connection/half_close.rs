@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 /// How long a response may still take after its client has closed its sending side.
-pub const ANSWER_WAIT: Duration = Duration::from_millis(500);
+pub const HALF_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// The slices of a vectored write are copied into one buffer if they have at most this many bytes.
 const JOINED_BYTES_MAX: usize = 2_048;
@@ -81,7 +81,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClose<S> {
             }
             self.has_read_eof = true;
             let is_response_due = self.exchange.is_response_due.load(Ordering::Relaxed);
-            self.eof_delay = is_response_due.then(|| Box::pin(tokio::time::sleep(ANSWER_WAIT)));
+            self.eof_delay = is_response_due.then(|| Box::pin(tokio::time::sleep(HALF_CLOSE_GRACE)));
         }
         self.poll_eof(cx).map(Ok)
     }

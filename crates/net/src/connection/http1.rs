@@ -10,7 +10,7 @@ use super::stop::Stop;
 use super::streaming_response::{Ended, StreamingResponse};
 use super::{HEAD_BYTES_MAX, Rewound, ServeError};
 use crate::grpc::body::ReplyBody;
-use crate::load::{CountedBody, Opened};
+use crate::memory::{ConnectionHandle, CountedBody};
 use crate::routes::waits_for_others;
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue};
@@ -37,7 +37,7 @@ use tokio::task::coop::unconstrained;
 pub(super) async fn serve<S, A, F>(
     mut stream: Rewound<S>,
     handler: A,
-    connection: &Opened,
+    connection: &ConnectionHandle,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
@@ -58,7 +58,7 @@ where
             let response = response_future.await;
             shared.is_response_due.store(false, Ordering::Relaxed);
             if may_detach
-                && matches!(response.body(), ReplyBody::Text(_) | ReplyBody::Events(_) | ReplyBody::Switched(_))
+                && matches!(response.body(), ReplyBody::Text(_) | ReplyBody::Events(_) | ReplyBody::Upgraded(_))
             {
                 *shared.detached.lock() = Some((response, closes));
                 // `serve_with_hyper` takes the response from there, and drops this future together with hyper's state.
@@ -72,7 +72,7 @@ where
         let serving = Box::pin(serve_with_hyper(stream, service, &exchange, shutdown.clone()));
         let Some((detached, kept)) = serving.await? else { return Ok(()) };
         let (parts, body) = detached.response.into_parts();
-        if let ReplyBody::Switched(upgrade_handler) = body {
+        if let ReplyBody::Upgraded(upgrade_handler) = body {
             let stream = send_head(detached.stream, detached.read_ahead, parts).await?;
             upgrade_handler(Box::new(stream)).await;
             return Ok(());

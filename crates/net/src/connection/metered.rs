@@ -1,6 +1,6 @@
 //! Reports the progress of a client's socket to the memory budget, whatever protocol the socket carries.
 
-use crate::load::{Direction, Opened, StallGuard};
+use crate::memory::{ConnectionHandle, Direction, StallGuard};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -8,13 +8,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(super) struct MeteredStream<S> {
     stream: S,
-    connection: Opened,
+    connection: ConnectionHandle,
     /// Set while the socket takes no more bytes.
     blocked: Option<StallGuard>,
 }
 
 impl<S> MeteredStream<S> {
-    pub(super) fn new(stream: S, connection: Opened) -> Self {
+    pub(super) fn new(stream: S, connection: ConnectionHandle) -> Self {
         Self { stream, connection, blocked: None }
     }
 

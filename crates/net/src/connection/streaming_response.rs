@@ -5,7 +5,7 @@
 use super::Rewound;
 use super::head::{begin_head, put_date};
 use crate::grpc::body::ReplyBody;
-use crate::load::{MemoryPermit, Opened};
+use crate::memory::{ConnectionHandle, MemoryPermit};
 use bytes::{Bytes, BytesMut};
 use http::Response;
 use http_body::Body;
@@ -30,7 +30,7 @@ pub(super) struct StreamingResponse<S> {
     body: ReplyBody,
     closes: bool,
     unsent: BytesMut,
-    connection: Opened,
+    connection: ConnectionHandle,
     /// Counts `unsent` against the memory budget.
     permit: Option<MemoryPermit>,
     /// Whether the final chunk has been queued.
@@ -54,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamingResponse<S> {
         stream: Rewound<S>,
         read_ahead: Bytes,
         response: Response<ReplyBody>,
-        connection: &Opened,
+        connection: &ConnectionHandle,
         closes: bool,
     ) -> Self {
         let (parts, body) = response.into_parts();
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamingResponse<S> {
                         self.unsent.extend_from_slice(&chunk);
                         self.unsent.extend_from_slice(b"\r\n");
                         self.permit = None;
-                        self.permit = self.connection.waits(self.unsent.capacity());
+                        self.permit = self.connection.charge_response(self.unsent.capacity());
                     }
                 }
                 Poll::Ready(Some(Err(_))) => self.is_aborted = true,

@@ -109,7 +109,7 @@ fn start_within(bytes: usize) -> (DuplexStream, Server) {
     (
         client,
         Server {
-            task: tokio::spawn(serve(ConnectionSettings::default(), Loads::new(), server, answer, stopping)),
+            task: tokio::spawn(serve(ConnectionSettings::default(), MemoryPool::new(), server, answer, stopping)),
             stop,
             chunks,
         },
@@ -192,7 +192,7 @@ async fn a_reply_takes_one_write_for_each_48_kib() {
     let answer = move |request| Echo::default().answer(request, stopped.clone());
     tokio::spawn(serve(
         ConnectionSettings::default(),
-        Loads::new(),
+        MemoryPool::new(),
         CountedWrites(far, writes.clone()),
         answer,
         stopping,

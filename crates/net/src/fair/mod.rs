@@ -1,7 +1,7 @@
 //! The fair scheduler, which orders everything that clients wait for.
 //!
 //! Every cost is counted in *work*: one unit is the CPU time to process one byte. [`FairQueue`] gives each *flow*, which is
-//! usually a connection, an equal amount of work. [`Window`] uses it to bound the work in progress, and [`crate::turns`] to
+//! usually a connection, an equal amount of work. [`Window`] uses it to bound the work in progress, and [`crate::scheduler`] to
 //! share a thread.
 
 mod queue;

@@ -37,7 +37,7 @@ pub type UpgradeHandler = Box<dyn FnOnce(Box<dyn Duplex>) -> Pin<Box<dyn Future<
 /// mistake the partial content for a complete response.
 #[derive(Debug, thiserror::Error)]
 #[error("the server stops")]
-pub struct BrokenOff;
+pub struct BodyAborted;
 
 /// A response's body.
 pub enum ReplyBody {
@@ -55,9 +55,9 @@ pub enum ReplyBody {
     /// Plain HTTP content that is streamed in pieces, without trailers.
     Text(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
     /// Like [`Self::Text`], but the stream may end with an error.
-    Events(Pin<Box<dyn Stream<Item = Result<Bytes, BrokenOff>> + Send>>),
+    Events(Pin<Box<dyn Stream<Item = Result<Bytes, BodyAborted>> + Send>>),
     /// No body. The connection switches to another protocol.
-    Switched(UpgradeHandler),
+    Upgraded(UpgradeHandler),
 }
 
 impl ReplyBody {
@@ -89,7 +89,7 @@ impl Body for ReplyBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let body = self.get_mut();
         let trailers: HeaderMap = match body {
-            Self::Empty | Self::Switched(_) => return Poll::Ready(None),
+            Self::Empty | Self::Upgraded(_) => return Poll::Ready(None),
             Self::Message(bytes) => {
                 let bytes = std::mem::take(bytes);
                 *body = Self::OkTrailers;
@@ -136,7 +136,7 @@ impl Body for ReplyBody {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Empty | Self::Switched(_) => true,
+            Self::Empty | Self::Upgraded(_) => true,
             Self::Content(bytes) => bytes.is_empty(),
             Self::Message(_) | Self::OkTrailers | Self::Stream(..) | Self::Text(_) | Self::Events(_) => false,
         }
@@ -144,7 +144,7 @@ impl Body for ReplyBody {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Empty | Self::Switched(_) => SizeHint::with_exact(0),
+            Self::Empty | Self::Upgraded(_) => SizeHint::with_exact(0),
             Self::Content(bytes) => SizeHint::with_exact(bytes.len() as u64),
             // Give only a lower bound. An exact size would make hyper send a content-length, which gRPC clients do not
             // use.
@@ -160,7 +160,7 @@ impl Body for ReplyBody {
 
 /// A future that produces a response. It is boxed so that each request allocates only the size of its own future.
 /// Without the box, every request would need as much memory as the large future of the JSON gateway.
-pub type Answering = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
 
 pub const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 

@@ -1,10 +1,10 @@
 //! Reserves the memory that a decoded request needs, before the request is decoded.
 
+use crate::grpc::partial_request::MEMORY_EXHAUSTED;
 use crate::grpc::request::check;
-use crate::grpc::room::NO_ROOM;
 use crate::grpc::status::Status;
-use crate::load::{MemoryPermit, Opened};
-use crate::turns::{self, LARGE_BYTES};
+use crate::memory::{ConnectionHandle, MemoryPermit};
+use crate::scheduler::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 
 /// Assumed number of copies that a handler makes of a request's bytes. For example, the lock service copies a lock's
@@ -24,15 +24,15 @@ pub fn decoded_bytes(method: Method, message: &[u8], txn_levels_max: usize) -> R
     Ok((bytes > SMALL_BYTES).then_some(bytes))
 }
 
-/// Reserves `bytes` of memory for decoding a message, as estimated by [`decoded_bytes`]. Fails with `NO_ROOM`
+/// Reserves `bytes` of memory for decoding a message, as estimated by [`decoded_bytes`]. Fails with `MEMORY_EXHAUSTED`
 /// if too little memory is free. For a large message, first lets the thread's other connections run.
-pub async fn reserve_decoding(connection: &Opened, bytes: usize) -> Result<MemoryPermit, Status> {
-    // Decoding a large message keeps this thread busy. So first wait in `turns::next`, which lets the connections
+pub async fn reserve_decoding(connection: &ConnectionHandle, bytes: usize) -> Result<MemoryPermit, Status> {
+    // Decoding a large message keeps this thread busy. So first wait in `scheduler::acquire_slot`, which lets the connections
     // of this thread take turns at expensive work. Reserve the memory after that wait, because it is not needed
     // until decoding starts.
     if bytes as u64 >= LARGE_BYTES {
-        turns::next(connection).await;
-        turns::made(bytes as u64);
+        scheduler::acquire_slot(connection).await;
+        scheduler::record_work(bytes as u64);
     }
-    connection.hold_request(bytes).ok_or(NO_ROOM)
+    connection.reserve_request(bytes).ok_or(MEMORY_EXHAUSTED)
 }

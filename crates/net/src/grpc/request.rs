@@ -7,10 +7,10 @@
 //! `Bytes` that refers to it is dropped. A decompressed copy of the message also counts until it is dropped.
 
 use crate::grpc::gzip;
-use crate::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
+use crate::grpc::partial_request::{MEMORY_EXHAUSTED, PartialRequest, TOO_SLOW};
 use crate::grpc::status::{Code, Status};
-use crate::load::Opened;
-use crate::turns;
+use crate::memory::ConnectionHandle;
+use crate::scheduler;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::Body;
 use prost::Message;
@@ -26,10 +26,10 @@ pub const FRAME_HEAD_BYTES: usize = 5;
 /// Cost of decompressing a byte, relative to the cost of producing a byte of a reply.
 const INFLATE_FACTOR: u64 = 2;
 
-/// A future that resolves when the fair scheduler in [`turns`] lets the connection do expensive work.
+/// A future that resolves when the fair scheduler in [`scheduler`] lets the connection do expensive work.
 type SlotFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
-/// A compressed message that waits until the fair scheduler in [`turns`] allows it to be decompressed.
+/// A compressed message that waits until the fair scheduler in [`scheduler`] allows it to be decompressed.
 struct Compressed {
     message: Bytes,
     slot: SlotFuture,
@@ -51,9 +51,9 @@ pub struct MessageReader<B> {
     /// whole. It holds at most that one message, plus any later bytes that arrive in the message's last piece.
     partial: Option<Box<BytesMut>>,
     /// The connection that is charged for the memory of the messages.
-    connection: Option<Opened>,
-    arriving: Option<Arriving>,
-    /// The next message, if it is compressed and waits for the fair scheduler in [`turns`] to allow its decompression.
+    connection: Option<ConnectionHandle>,
+    arriving: Option<PartialRequest>,
+    /// The next message, if it is compressed and waits for the fair scheduler in [`scheduler`] to allow its decompression.
     compressed: Option<Box<Compressed>>,
     /// Whether the bytes in `buffered` already count against the connection's share of the memory for requests.
     is_rest_charged: bool,
@@ -86,7 +86,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     }
 
     /// Charges the memory of the messages to a client connection.
-    pub fn within(self, connection: Opened) -> Self {
+    pub fn within(self, connection: ConnectionHandle) -> Self {
         Self { connection: Some(connection), ..self }
     }
 
@@ -129,9 +129,9 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             };
             let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) else {
                 if !self.buffer_partial(0) {
-                    return Poll::Ready(Some(Err(self.fail(NO_ROOM))));
+                    return Poll::Ready(Some(Err(self.fail(MEMORY_EXHAUSTED))));
                 }
-                return self.poll_late(cx).map(|()| Some(Err(self.fail(TOO_SLOW))));
+                return self.poll_deadline(cx).map(|()| Some(Err(self.fail(TOO_SLOW))));
             };
             match frame {
                 None => self.ended = true,
@@ -143,7 +143,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                     if let Ok(data) = frame.into_data()
                         && !self.push(data)
                     {
-                        return Poll::Ready(Some(Err(self.fail(NO_ROOM))));
+                        return Poll::Ready(Some(Err(self.fail(MEMORY_EXHAUSTED))));
                     }
                 }
             }
@@ -164,8 +164,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         })
     }
 
-    fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx))
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_deadline(cx))
     }
 
     fn fail(&mut self, status: Status) -> Status {
@@ -220,7 +220,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         let whole = announced(held).unwrap_or(0).min(self.message_bytes_max as usize) + FRAME_HEAD_BYTES;
         let bytes = bytes.max(whole.min(2 * bytes));
         if let Some(connection) = &self.connection
-            && !Arriving::hold(&mut self.arriving, connection, bytes)
+            && !PartialRequest::reserve(&mut self.arriving, connection, bytes)
         {
             return false;
         }
@@ -272,29 +272,32 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         // Count the message against the memory limit for requests. Also count the bytes that follow it in `buffered`,
         // because they may stay there for a long time: if the client does not read its replies, the server stops taking
         // messages from this reader.
-        let message = connection.keep_request(message).ok_or(NO_ROOM)?;
+        let message = connection.track_request(message).ok_or(MEMORY_EXHAUSTED)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();
         } else if !std::mem::replace(&mut self.is_rest_charged, true) {
-            self.buffered = connection.keep_request(std::mem::take(&mut self.buffered)).ok_or(NO_ROOM)?;
+            self.buffered = connection.track_request(std::mem::take(&mut self.buffered)).ok_or(MEMORY_EXHAUSTED)?;
         }
 
         if is_compressed {
-            self.compressed = Some(Box::new(Compressed { message, slot: Box::pin(turns::next(connection)) }));
+            self.compressed =
+                Some(Box::new(Compressed { message, slot: Box::pin(scheduler::acquire_slot(connection)) }));
             return Ok(None);
         }
         Ok(Some(message))
     }
 
-    /// Decompresses a message. For a client connection, it also reports the work to the fair scheduler ([`turns`]), and
+    /// Decompresses a message. For a client connection, it also reports the work to the fair scheduler ([`scheduler`]), and
     /// counts the decompressed bytes against the memory limit for requests.
     fn inflate(&self, message: &[u8]) -> Result<Bytes, Status> {
         let bytes_max = self.message_bytes_max as usize;
         let inflated = gzip::decompress(message, bytes_max);
         let Some(connection) = &self.connection else { return inflated };
 
-        turns::made(INFLATE_FACTOR * (message.len() + inflated.as_ref().map_or(bytes_max, Bytes::len)) as u64);
-        connection.keep_request(inflated?).ok_or(NO_ROOM)
+        scheduler::record_work(
+            INFLATE_FACTOR * (message.len() + inflated.as_ref().map_or(bytes_max, Bytes::len)) as u64,
+        );
+        connection.track_request(inflated?).ok_or(MEMORY_EXHAUSTED)
     }
 }
 
@@ -380,7 +383,7 @@ pub fn put_frame_head(out: &mut Vec<u8>, length: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::{Loads, Resource};
+    use crate::memory::{MemoryPool, Resource};
     use futures::{FutureExt, StreamExt};
     use http_body::Frame;
     use http_body_util::StreamBody;
@@ -423,7 +426,7 @@ mod tests {
         const ANNOUNCED: u32 = 2_000_000;
         let wire = [&[0][..], &ANNOUNCED.to_be_bytes(), &[7; ANNOUNCED as usize]].concat();
         for pieces in [vec![3], vec![5], vec![5, 1, 1], vec![100, 16_000], vec![16_384; 60]] {
-            let (loads, arrived) = (Loads::new(), pieces.iter().sum::<usize>());
+            let (memory_pool, arrived) = (MemoryPool::new(), pieces.iter().sum::<usize>());
             let mut rest = &wire[..];
             let frames: Vec<_> = pieces
                 .iter()
@@ -431,14 +434,14 @@ mod tests {
                 .map(|piece| Ok::<_, Infallible>(Frame::data(piece)))
                 .collect();
             let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
-            let mut reader = MessageReader::new(body, wire.len(), None).within(loads.unattributed());
+            let mut reader = MessageReader::new(body, wire.len(), None).within(memory_pool.unattributed());
             assert!(poll_fn(|cx| reader.poll_message(cx)).now_or_never().is_none());
 
-            let taken = loads.taken(Resource::Requests);
+            let taken = memory_pool.taken(Resource::Requests);
             assert!((arrived..=2 * arrived).contains(&taken), "{taken} bytes for {pieces:?}");
             assert!(reader.partial.is_some_and(|partial| partial.capacity() <= taken) && reader.buffered.is_empty());
             drop(reader.arriving);
-            assert_eq!(loads.taken(Resource::Requests), 0);
+            assert_eq!(memory_pool.taken(Resource::Requests), 0);
         }
     }
 

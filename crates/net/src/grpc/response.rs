@@ -4,7 +4,7 @@ use crate::grpc::body::{Chunk, ChunkStream};
 use crate::grpc::bounds::MessageBounds;
 use crate::grpc::request::MessageReader;
 use crate::grpc::status::{Code, Status};
-use crate::load::{MemoryPermit, Opened};
+use crate::memory::{ConnectionHandle, MemoryPermit};
 use bytes::Bytes;
 use futures::stream;
 use http::{HeaderMap, Response, StatusCode};
@@ -117,14 +117,14 @@ impl CallResponse {
 pub struct Messages {
     reader: MessageReader<StatusRecorder>,
     outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
-    connection: Option<Opened>,
+    connection: Option<ConnectionHandle>,
     /// Accounts for the memory of the message that is partly received.
     partial: Option<MemoryPermit>,
 }
 
 impl Messages {
     /// Charges the memory of each message to `connection`, from the message's first byte until it is dropped.
-    pub fn count_for(&mut self, connection: Opened) {
+    pub fn count_for(&mut self, connection: ConnectionHandle) {
         self.connection = Some(connection);
     }
 
@@ -140,8 +140,8 @@ impl Messages {
         let Some(connection) = &self.connection else { return polled };
 
         self.partial = None;
-        self.partial = connection.waits(self.reader.partial_bytes());
-        polled.map_ok(|message| connection.keep_answer(message))
+        self.partial = connection.charge_response(self.reader.partial_bytes());
+        polled.map_ok(|message| connection.track_response(message))
     }
 
     /// Returns the next message, or `None` if the call ended successfully.

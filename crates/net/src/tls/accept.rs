@@ -13,7 +13,7 @@ use super::sources::{OwnKeyPair, Sources};
 use super::stream::Stream;
 use super::verify::{ClientVerifier, verify};
 use super::{generated, suites};
-use crate::socket::{Remote, Socket};
+use crate::socket::{RemoteAddr, Socket};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -33,13 +33,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The kind of port that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Endpoint {
+pub enum ListenerKind {
     Client,
     Peer,
     Metrics,
 }
 
-impl Endpoint {
+impl ListenerKind {
     /// Returns the log message for a rejected connection. As in etcd, the client port and the metrics port share one.
     fn rejection(self) -> &'static str {
         match self {
@@ -80,11 +80,11 @@ pub struct Accepted {
     /// The common name of the client's verified certificate. It is set only with `--client-cert-auth`.
     pub common_name: Option<Arc<str>>,
     /// The client's address.
-    pub remote: Remote,
+    pub remote: RemoteAddr,
 }
 
 impl Accepted {
-    pub fn plain(socket: Socket, remote: Remote) -> Self {
+    pub fn plain(socket: Socket, remote: RemoteAddr) -> Self {
         Self { stream: Stream::Plain(socket), common_name: None, remote }
     }
 }
@@ -137,7 +137,7 @@ struct ListenerConfig {
 
 impl TlsAcceptor {
     /// Reads the TLS files. Generates the certificate first if the settings ask for that.
-    pub fn new(endpoint: Endpoint, settings: &TlsSettings) -> Result<Self, TlsError> {
+    pub fn new(endpoint: ListenerKind, settings: &TlsSettings) -> Result<Self, TlsError> {
         if let Some(own) = &settings.generated {
             generated::ensure(own, SystemTime::now())?;
         }
@@ -194,7 +194,7 @@ impl TlsAcceptor {
 
     /// Returns whether a CA that this listener trusts is related to those of `other`. If `other` asks for no certificate, its CA
     /// is the one that has signed its own.
-    pub fn shares_authority(&self, other: &Self) -> bool {
+    pub fn shares_ca(&self, other: &Self) -> bool {
         let (loaded, other) = (self.sources.config(), other.sources.config());
         let others = other.authorities.as_ref().map_or(&other.own[..], |authorities| &authorities.signers);
         loaded.authorities.as_ref().is_some_and(|authorities| are_related(&authorities.signers, others))
@@ -202,7 +202,7 @@ impl TlsAcceptor {
 
     /// Performs the handshake and checks the client. On failure it logs the reason, closes the connection and returns
     /// `None`.
-    pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
+    pub async fn accept(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         let rejection = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
         let rejected = match self.handshakes.run(self.handshake(socket, remote)).await {
             Ok(Ok(accepted)) => return Some(accepted),
@@ -215,7 +215,7 @@ impl TlsAcceptor {
     }
 
     /// Works like [`Self::accept`], but accepts a connection as plaintext if it does not start with a TLS record.
-    async fn accept_either(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
+    async fn accept_either(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         match self.handshakes.run(socket.peek()).await {
             Ok(Ok(Some(HANDSHAKE_RECORD))) => self.accept(socket, remote).await,
             Ok(Ok(Some(_))) => Some(Accepted::plain(socket, remote)),
@@ -223,7 +223,7 @@ impl TlsAcceptor {
         }
     }
 
-    async fn handshake(&self, socket: Socket, remote: Remote) -> Result<Accepted, Rejected> {
+    async fn handshake(&self, socket: Socket, remote: RemoteAddr) -> Result<Accepted, Rejected> {
         let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket)
             .await
             .map_err(|error| Rejected::new("", &error))?;
@@ -252,7 +252,7 @@ impl TlsAcceptor {
     }
 
     /// Performs etcd's checks after the handshake: the remote address, and the revocation list.
-    async fn check(&self, presented: &[CertificateNames], remote: Remote) -> Result<(), String> {
+    async fn check(&self, presented: &[CertificateNames], remote: RemoteAddr) -> Result<(), String> {
         let Some(own) = presented.first() else { return Ok(()) };
         if self.checks_addresses {
             remote_address::check(own, remote, &SystemResolver).await?;
@@ -282,7 +282,7 @@ fn read_key_pair(settings: &TlsSettings) -> Result<OwnKeyPair, TlsError> {
 }
 
 fn build_config(
-    endpoint: Endpoint,
+    endpoint: ListenerKind,
     settings: &TlsSettings,
     own: OwnKeyPair,
     authorities: Option<CertificateAuthorities>,
@@ -310,7 +310,7 @@ fn build_config(
 
 impl Security {
     /// Performs the TLS handshake if the listener needs one. Returns `None` if the connection was rejected.
-    pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
+    pub async fn accept(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         match self {
             Self::Plain => Some(Accepted::plain(socket, remote)),
             Self::Tls(acceptor) => acceptor.accept(socket, remote).await,

@@ -110,7 +110,7 @@ fn read_key_pair(settings: &TlsSettings) -> Result<OwnKeyPair, TlsError> {
 }
 
 fn verifies(settings: &TlsSettings) -> bool {
-    !settings.trusts_everybody && settings.generated.is_none()
+    !settings.insecure_skip_verify && settings.generated.is_none()
 }
 
 /// The configuration of a tool's connections. It follows the files, so that a command that runs for long uses a renewed certificate.

@@ -1,7 +1,7 @@
 //! Logs failed handshakes at a limited rate. The texts are Go's, because operators search their logs for those.
 
 use super::certificate::{CertificateNames, name_text};
-use crate::socket::Remote;
+use crate::socket::RemoteAddr;
 use parking_lot::Mutex;
 use quorate_go_compat::{alert_text, io_text};
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
@@ -111,7 +111,7 @@ impl FailureLog {
         Self { message, state: Mutex::new(RateWindow { began: Instant::now(), lines: 0, suppressed: 0 }) }
     }
 
-    pub(super) fn write(&self, remote: Remote, rejected: &Rejected) {
+    pub(super) fn write(&self, remote: RemoteAddr, rejected: &Rejected) {
         let Rejected { server_name, certificate, reason, is_eof } = rejected;
         let message = self.message;
         let remote = remote.to_string();

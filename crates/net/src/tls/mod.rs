@@ -26,7 +26,7 @@ pub mod test_certificates;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Accepted, Endpoint, Security, TlsAcceptor};
+pub use accept::{Accepted, ListenerKind, Security, TlsAcceptor};
 pub use certificate::CertificateNames;
 pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer};

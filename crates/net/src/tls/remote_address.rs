@@ -1,7 +1,7 @@
 //! Checks that a peer's certificate names the address from which the peer connects, as etcd does.
 
 use super::certificate::CertificateNames;
-use crate::socket::Remote;
+use crate::socket::RemoteAddr;
 use std::net::IpAddr;
 
 /// The DNS lookups that the check needs.
@@ -35,11 +35,15 @@ impl Resolver for SystemResolver {
 
 /// Checks that one of the certificate's alternative names matches `remote`. The error text is etcd's. A certificate
 /// without alternative names passes.
-pub(super) async fn check(names: &CertificateNames, remote: Remote, resolver: &impl Resolver) -> Result<(), String> {
+pub(super) async fn check(
+    names: &CertificateNames,
+    remote: RemoteAddr,
+    resolver: &impl Resolver,
+) -> Result<(), String> {
     if names.ip_addresses.is_empty() && names.dns_names.is_empty() {
         return Ok(());
     }
-    let Remote::Ip(remote) = remote else { return Err(format!("address {remote}: missing port in address")) };
+    let RemoteAddr::Ip(remote) = remote else { return Err(format!("address {remote}: missing port in address")) };
     let remote = remote.ip().to_canonical();
     let host = remote.to_string();
     if !names.ip_addresses.is_empty() {
@@ -124,7 +128,7 @@ mod tests {
                 ip_addresses: ip_addresses.to_vec(),
                 ..CertificateNames::default()
             };
-            let from = Remote::Ip((remote, 2380).into());
+            let from = RemoteAddr::Ip((remote, 2380).into());
             assert_eq!(check(&names, from, &Fixed).await, expected.map_err(str::to_owned), "{dns_names:?} {remote}");
         }
     }

@@ -30,7 +30,7 @@ pub struct TlsSettings {
     /// The name that a server's certificate must have, or `None` for the host in the address.
     pub server_name: Option<String>,
     /// Whether outgoing connections skip the verification of the server's certificate.
-    pub trusts_everybody: bool,
+    pub insecure_skip_verify: bool,
     /// A certificate that the server makes for itself instead of one in files.
     pub generated: Option<GeneratedCertificate>,
     /// Go's names of the cipher suites to offer for TLS 1.2. An empty list offers all supported suites.
@@ -139,9 +139,9 @@ impl TlsSettings {
     }
 
     /// Returns whether TLS is configured, and outgoing connections verify the server's certificate.
-    pub fn verifies_others(&self) -> bool {
+    pub fn verifies_peer(&self) -> bool {
         let has_rules = !self.is_empty() || self.trusted_ca_file.is_some();
-        has_rules && self.generated.is_none() && !self.trusts_everybody
+        has_rules && self.generated.is_none() && !self.insecure_skip_verify
     }
 
     /// Whether the listener asks for a certificate.

@@ -3,7 +3,7 @@
 use super::failure::handshake_text;
 use super::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
 use super::*;
-use crate::socket::{Remote, Socket};
+use crate::socket::{RemoteAddr, Socket};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
@@ -63,7 +63,7 @@ struct Server {
 }
 
 impl Server {
-    async fn start(endpoint: Endpoint, settings: &TlsSettings) -> Self {
+    async fn start(endpoint: ListenerKind, settings: &TlsSettings) -> Self {
         let acceptor = Arc::new(TlsAcceptor::new(endpoint, settings).expect("settings"));
         Self::serve(Security::Tls(acceptor)).await
     }
@@ -77,7 +77,7 @@ impl Server {
                 let security = security.clone();
                 tokio::spawn(async move {
                     let Some(Accepted { mut stream, common_name, .. }) =
-                        security.accept(Socket::Tcp(tcp), Remote::Ip(remote)).await
+                        security.accept(Socket::Tcp(tcp), RemoteAddr::Ip(remote)).await
                     else {
                         return;
                     };
@@ -157,7 +157,7 @@ fn unwanted(text: &str) -> Result<String, String> {
 #[tokio::test]
 async fn any_client_is_accepted_if_no_certificate_is_required() {
     let room = Room::new("anybody");
-    let server = Server::start(Endpoint::Client, &room.settings).await;
+    let server = Server::start(ListenerKind::Client, &room.settings).await;
     let trusts = room.authority.pem();
     assert_eq!(Client::new(&trusts, None).ask(&server).await, Ok("nobody x".to_owned()));
     for (offered, chosen) in [
@@ -173,7 +173,7 @@ async fn any_client_is_accepted_if_no_certificate_is_required() {
 #[tokio::test]
 async fn only_valid_certificates_are_accepted() {
     let room = Room::new("good");
-    let server = Server::start(Endpoint::Client, &room.demanding()).await;
+    let server = Server::start(ListenerKind::Client, &room.demanding()).await;
     let trusts = room.authority.pem();
     for version in [&TLS12, &TLS13] {
         let ask = async |leaf: Option<&Leaf>| {
@@ -205,7 +205,7 @@ async fn only_valid_certificates_are_accepted() {
 async fn a_trusted_authority_alone_demands_a_certificate_but_gives_no_name() {
     let room = Room::new("trusted");
     let settings = TlsSettings { client_cert_auth: false, ..room.demanding() };
-    let server = Server::start(Endpoint::Client, &settings).await;
+    let server = Server::start(ListenerKind::Client, &settings).await;
     let trusts = room.authority.pem();
     assert!(Client::new(&trusts, None).ask(&server).await.is_err());
     assert_eq!(Client::new(&trusts, Some(&room.client("alice"))).ask(&server).await, Ok("nobody x".to_owned()));
@@ -216,7 +216,7 @@ async fn a_self_signed_certificate_among_the_authorities_is_trusted_as_it_is() {
     let room = Room::new("self");
     let own = Wanted::new("self", &["localhost"]).self_signed();
     room.directory.write("ca.pem", &own.certificate);
-    let server = Server::start(Endpoint::Client, &room.demanding()).await;
+    let server = Server::start(ListenerKind::Client, &room.demanding()).await;
     let trusts = room.authority.pem();
     assert_eq!(Client::new(&trusts, Some(&own)).ask(&server).await, Ok("self x".to_owned()));
     let another = Wanted::new("self", &["localhost"]).self_signed();
@@ -228,7 +228,7 @@ async fn allowed_hostnames_are_demanded() {
     let room = Room::new("hostnames");
     let settings =
         TlsSettings { allowed_hostnames: vec!["a.test".to_owned(), "b.test".to_owned()], ..room.demanding() };
-    let server = Server::start(Endpoint::Client, &settings).await;
+    let server = Server::start(ListenerKind::Client, &settings).await;
     let trusts = room.authority.pem();
     let ask = async |hosts: &[&str]| {
         let leaf = room.authority.sign(&Wanted::new("alice", hosts));
@@ -237,7 +237,7 @@ async fn allowed_hostnames_are_demanded() {
     assert_eq!(ask(&["b.test"]).await, Ok("alice x".to_owned()));
     assert_eq!(ask(&["c.test"]).await, unwanted("remote error: tls: bad certificate"));
     let both = TlsSettings { allowed_common_names: vec!["x".to_owned()], ..settings };
-    let error = TlsAcceptor::new(Endpoint::Client, &both).err().expect("exclusive");
+    let error = TlsAcceptor::new(ListenerKind::Client, &both).err().expect("exclusive");
     assert_eq!(
         error.to_string(),
         "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"x\"], hostnames=[\"a.test\" \"b.test\"])"
@@ -249,7 +249,7 @@ async fn revocations_count_as_soon_as_they_are_written() {
     let room = Room::new("revoked");
     let (good, bad) = (room.client("good"), room.client("bad"));
     let crl_file = Some(room.directory.write("list.crl", room.authority.revoke(&[])));
-    let server = Server::start(Endpoint::Client, &TlsSettings { crl_file, ..room.demanding() }).await;
+    let server = Server::start(ListenerKind::Client, &TlsSettings { crl_file, ..room.demanding() }).await;
     let trusts = room.authority.pem();
     assert_eq!(Client::new(&trusts, Some(&bad)).ask(&server).await, Ok("bad x".to_owned()));
     room.directory.write("list.crl", room.authority.revoke(&[&bad.serial]));
@@ -267,7 +267,7 @@ async fn a_dialer_detects_a_revoked_certificate() {
     let room = Room::new("dialed");
     let (shown, other) = (room.authority.sign(&Wanted::new("server", &["127.0.0.1"])), room.client("other"));
     room.put(&shown);
-    let server = Server::start(Endpoint::Peer, &room.settings).await;
+    let server = Server::start(ListenerKind::Peer, &room.settings).await;
     for (name, serial, expected) in [("other.crl", &other.serial, false), ("shown.crl", &shown.serial, true)] {
         let crl_file = Some(room.directory.write(name, room.authority.revoke(&[serial])));
         let dialer = TlsDialer::new(&TlsSettings { crl_file, ..room.demanding() }, Protocol::Http1).expect("settings");
@@ -280,7 +280,7 @@ async fn a_dialer_detects_a_revoked_certificate() {
 #[tokio::test]
 async fn a_new_certificate_is_shown_and_a_broken_one_is_not() {
     let room = Room::new("renewed");
-    let server = Server::start(Endpoint::Client, &room.settings).await;
+    let server = Server::start(ListenerKind::Client, &room.settings).await;
     let old = room.authority.pem();
     let new_authority = CertificateAuthority::new("next");
     let new = new_authority.pem();
@@ -302,7 +302,7 @@ async fn versions_and_suites_are_bounded() {
     let room = Room::new("versions");
     let trusts = room.authority.pem();
     let ask = async |settings: &TlsSettings, version| {
-        let server = Server::start(Endpoint::Client, settings).await;
+        let server = Server::start(ListenerKind::Client, settings).await;
         Client { versions: vec![version], ..Client::new(&trusts, None) }.ask(&server).await
     };
     let new_only = TlsSettings { version_min: TlsVersion::Tls13, ..room.settings.clone() };
@@ -323,7 +323,7 @@ async fn file_errors_name_the_file() {
     let room = Room::new("wrong");
     let directory = room.directory.path().display().to_string();
     let told =
-        |settings: &TlsSettings| TlsAcceptor::new(Endpoint::Client, settings).err().map(|error| error.to_string());
+        |settings: &TlsSettings| TlsAcceptor::new(ListenerKind::Client, settings).err().map(|error| error.to_string());
     let settings = room.demanding();
     assert_eq!(told(&settings), None);
     let missing = Some(room.directory.path().join("missing"));
@@ -367,7 +367,7 @@ async fn file_errors_name_the_file() {
 #[tokio::test]
 async fn silent_connections_do_not_starve_handshakes() {
     let room = Room::new("silent");
-    let server = Server::start(Endpoint::Client, &room.settings).await;
+    let server = Server::start(ListenerKind::Client, &room.settings).await;
     let trusts = room.authority.pem();
     // Both ends of a connection are files of this process; more than the handshakes that may be in progress in any case.
     let files_max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -390,7 +390,7 @@ async fn silent_connections_do_not_starve_handshakes() {
 #[tokio::test]
 async fn plaintext_is_rejected_on_a_tls_port_and_served_on_a_mixed_port() {
     let room = Room::new("plain");
-    let server = Server::start(Endpoint::Client, &room.settings).await;
+    let server = Server::start(ListenerKind::Client, &room.settings).await;
     let talk = async |server: &Server| {
         let mut tcp = TcpStream::connect(server.address).await.expect("connect");
         tcp.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("write");
@@ -402,7 +402,7 @@ async fn plaintext_is_rejected_on_a_tls_port_and_served_on_a_mixed_port() {
     let trusts = room.authority.pem();
     assert!(Client::new(&trusts, None).ask(&server).await.is_ok(), "and nothing else is harmed");
 
-    let acceptor = TlsAcceptor::new(Endpoint::Client, &room.settings).expect("settings");
+    let acceptor = TlsAcceptor::new(ListenerKind::Client, &room.settings).expect("settings");
     let mixed = Server::serve(Security::Either(Arc::new(acceptor))).await;
     assert!(talk(&mixed).await.starts_with(b"nobody G\n"));
     assert_eq!(Client::new(&trusts, None).ask(&mixed).await, Ok("nobody x".to_owned()));
@@ -417,7 +417,7 @@ async fn a_self_made_certificate_is_served() {
         validity_years: 1,
     };
     let settings = TlsSettings { generated: Some(generated.clone()), ..TlsSettings::default() };
-    let server = Server::start(Endpoint::Client, &settings).await;
+    let server = Server::start(ListenerKind::Client, &settings).await;
     let pem = std::fs::read_to_string(generated.files().0).expect("made");
     assert_eq!(Client::new(&pem, None).ask(&server).await, Ok("nobody x".to_owned()));
 }

@@ -16,12 +16,12 @@ use hyper::body::Incoming;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
 use quorate_net::grpc::head::CallHead;
+use quorate_net::grpc::partial_request::MEMORY_EXHAUSTED;
 use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::request::{MessageReader, framed_bytes};
 use quorate_net::grpc::response::Messages;
-use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened};
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_proto::method::{Kind, Method, Property};
@@ -38,7 +38,7 @@ const IDENTITY: [&str; 3] = ["authorization", "hasleader", "token"];
 /// A call that the proxy forwards.
 struct ProxiedCall<'a> {
     proxy: &'a Arc<Proxy>,
-    connection: &'a Opened,
+    connection: &'a ConnectionHandle,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
@@ -47,7 +47,7 @@ struct ProxiedCall<'a> {
 /// Answers a call.
 pub(super) async fn respond(
     proxy: &Arc<Proxy>,
-    connection: &Opened,
+    connection: &ConnectionHandle,
     method: Method,
     headers: HeaderMap,
     body: Incoming,
@@ -78,8 +78,8 @@ pub(super) async fn respond(
                 None => None,
             };
             let copies = connection
-                .hold_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
-                .ok_or(NO_ROOM)?;
+                .reserve_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
+                .ok_or(MEMORY_EXHAUSTED)?;
 
             let message = apply_namespace(proxy, method, message)?;
             if message.len() > bytes_max {

@@ -32,10 +32,10 @@ use quorate_net::grpc::failure::NO_LEADER;
 use quorate_net::grpc::head::{content_type, is_grpc};
 use quorate_net::grpc::reply::{response, unknown};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::listen::{Listener, ReusePort, accept_all, claim_all, listen_all};
-use quorate_net::load::{Loads, Opened};
+use quorate_net::listen::{Listener, ReusePort, accept_all, bind_all, listen_all};
+use quorate_net::memory::{ConnectionHandle, MemoryPool};
 use quorate_net::reply::method_not_allowed;
-use quorate_net::tls::{Accepted, Endpoint, Protocol, TlsAcceptor, TlsDialer};
+use quorate_net::tls::{Accepted, ListenerKind, Protocol, TlsAcceptor, TlsDialer};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse, RangeRequest};
 use quorate_proto::method::Method;
@@ -65,9 +65,9 @@ struct Proxy {
     settings: Settings,
     balancer: Balancer,
     /// The memory that clients hold.
-    loads: Arc<Loads>,
+    memory_pool: Arc<MemoryPool>,
     /// The account for responses that belong to no single client.
-    unattributed: Opened,
+    unattributed: ConnectionHandle,
     cache: Arc<Cache>,
     shared_watches: watch::SharedWatches,
     /// The newest revision in any response, with `--experimental-serializable-ordering`.
@@ -110,10 +110,10 @@ async fn run(flags: &Values) -> Result<(), String> {
         pings_idle: settings.pings_idle,
     };
 
-    let loads = Loads::within(settings.budget);
+    let memory_pool = MemoryPool::from_budget(settings.budget);
     let proxy = Arc::new(Proxy {
-        unattributed: loads.unattributed(),
-        loads,
+        unattributed: memory_pool.unattributed(),
+        memory_pool,
         balancer: Balancer::new(balancer, endpoints, settings.response_bytes_max),
         cache: Arc::default(),
         shared_watches: watch::SharedWatches::default(),
@@ -136,13 +136,13 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
         true => None,
         false => {
             tracing::info!("tls-info" = settings.client_tls.to_string(), "gRPC proxy server TLS");
-            let acceptor = TlsAcceptor::new(Endpoint::Client, &settings.client_tls);
+            let acceptor = TlsAcceptor::new(ListenerKind::Client, &settings.client_tls);
             Some(Arc::new(acceptor.map_err(|error| error.to_string())?))
         }
     };
 
     let bind = |address| {
-        let claims = claim_all(std::slice::from_ref(address), acceptor.as_ref(), ReusePort::No);
+        let claims = bind_all(std::slice::from_ref(address), acceptor.as_ref(), ReusePort::No);
         let listeners = claims.and_then(listen_all);
         let mut listeners = listeners.map_err(|error| format!("{error:#}"))?;
         listeners.pop().ok_or_else(|| "there is no address to listen on".to_owned())
@@ -161,18 +161,19 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
         let serve = move |accepted: Accepted| {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
-                let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
+                let (info, registration) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.memory_pool);
                 let client = info.connection.clone();
                 let stopped = stopping.clone();
                 let respond =
                     move |request| respond(proxy.clone(), client.clone(), request, stopped.clone(), only_pages);
                 // A broken connection affects only its own client.
-                let _ = connection::serve_client(connection, load, &info, accepted.stream, respond, stopping).await;
+                let _ =
+                    connection::serve_client(connection, registration, &info, accepted.stream, respond, stopping).await;
             }
         };
         let stopped = stopped.clone();
         tokio::spawn(async move {
-            accept_all(listener, connection_slots, &ClientThreads::only_this(), stopped, serve).await;
+            accept_all(listener, connection_slots, &ClientThreads::current_only(), stopped, serve).await;
         });
     };
 
@@ -205,7 +206,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
 
 async fn respond(
     proxy: Arc<Proxy>,
-    client: Opened,
+    client: ConnectionHandle,
     request: Request<Incoming>,
     stopping: Stopping,
     only_pages: bool,
@@ -219,7 +220,7 @@ async fn respond(
         }
         let path = request.uri().path();
         if proxy.settings.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {
-            return Box::pin(profiles::answer(path, request.uri().query().unwrap_or(""))).await;
+            return Box::pin(profiles::serve(path, request.uri().query().unwrap_or(""))).await;
         }
         return pages::respond(&proxy, path).await;
     }

@@ -14,7 +14,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use quorate_proto::method::Method;
-use quorate_telemetry::metrics::common::{client_memory, figures, method_labels};
+use quorate_telemetry::metrics::common::{client_memory, method_labels, process_metrics};
 use quorate_telemetry::metrics::exposition::Exposition;
 use serde_json::json;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ fn own_metrics(proxy: &Proxy) -> String {
     .show(proxy.shared_watches.events_coalesced.load(Relaxed));
     out.counter("grpc_server_started_total", "Total number of RPCs started on the server.")
         .show_each(Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls[method as usize].get())));
-    client_memory(&mut out, &proxy.loads);
-    figures(&mut out, ClientThreads::only_this().tasks());
+    client_memory(&mut out, &proxy.memory_pool);
+    process_metrics(&mut out, ClientThreads::current_only().tasks());
     out.finish()
 }

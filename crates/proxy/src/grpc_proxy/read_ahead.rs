@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::poll_fn;
 use quorate_net::client::http2::STREAM_WINDOW_BYTES;
 use quorate_net::grpc::body::ChunkStream;
-use quorate_net::load::Opened;
+use quorate_net::memory::ConnectionHandle;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,24 +23,24 @@ const CHUNK_COST_MIN: usize = 16 << 10;
 const STALLED_BYTES: usize = 4 * STREAM_WINDOW_BYTES as usize;
 
 /// Waits for the client to read. After [`GRACE`], the client is charged for the stalled stream from the member.
-async fn charge_if_stalled<T>(connection: &Opened, taking: impl Future<Output = T>) -> T {
+async fn charge_if_stalled<T>(connection: &ConnectionHandle, taking: impl Future<Output = T>) -> T {
     let mut taking = pin!(taking);
     if let Ok(taken) = timeout(GRACE, &mut taking).await {
         return taken;
     }
-    let _charge = connection.waits(STALLED_BYTES);
+    let _charge = connection.charge_response(STALLED_BYTES);
     taking.await
 }
 
 /// Returns the same chunks, and charges them to the client while it is behind.
-pub(super) fn read_ahead(mut chunks: ChunkStream, connection: Opened) -> ChunkStream {
+pub(super) fn read_ahead(mut chunks: ChunkStream, connection: ConnectionHandle) -> ChunkStream {
     let capacity = Arc::new(Semaphore::new(STREAM_WINDOW_BYTES as usize));
     // The semaphore bounds the channel.
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let reading = async move {
         while let Some(chunk) = chunks.next().await {
             let bytes = chunk.as_ref().map_or(0, |chunk| chunk.bytes.len());
-            let (charge, is_last) = (connection.waits(bytes), chunk.is_err());
+            let (charge, is_last) = (connection.charge_response(bytes), chunk.is_err());
             let cost = bytes.clamp(CHUNK_COST_MIN, STREAM_WINDOW_BYTES as usize) as u32;
             let permit = charge_if_stalled(&connection, capacity.clone().acquire_many_owned(cost)).await;
             if sender.send((chunk, charge, permit)).is_err() || is_last {

@@ -5,7 +5,7 @@ use super::registration::RegistrationSettings;
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::urls::{Address, parse as parse_url, parse_endpoint};
 use quorate_net::connection::ConnectionSettings;
-use quorate_net::load::Budget;
+use quorate_net::memory::Budget;
 use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -111,7 +111,7 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
         cert_file: path(flags, "cert"),
         key_file: path(flags, "key"),
         trusted_ca_file: path(flags, "cacert"),
-        trusts_everybody: flags.is_set("insecure-skip-tls-verify"),
+        insecure_skip_verify: flags.is_set("insecure-skip-tls-verify"),
         ..TlsSettings::default()
     };
     check_common_name(&member_tls)?;

@@ -10,8 +10,8 @@ use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed_bytes};
 use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened};
-use quorate_net::turns;
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
+use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::CompactionResponse;
 use quorate_proto::method::{Method, Property};
@@ -53,7 +53,7 @@ pub(super) async fn send(
 }
 
 /// Returns the messages of a response that the proxy must buffer. They are charged to `connection`.
-pub(super) fn messages(proxy: &Proxy, connection: &Opened, response: CallResponse) -> Messages {
+pub(super) fn messages(proxy: &Proxy, connection: &ConnectionHandle, response: CallResponse) -> Messages {
     let mut messages = response.messages(proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX));
     messages.count_for(connection.clone());
     messages
@@ -93,7 +93,7 @@ impl SizedResponse {
 /// Makes a unary call with `call`, and waits until the response fits the client's budget. The proxy holds at most `held_max`
 /// bytes of the response.
 async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
-    connection: &Opened,
+    connection: &ConnectionHandle,
     method: Method,
     held_max: usize,
     call: impl Fn() -> Call,
@@ -102,25 +102,25 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
     let bytes = response.framed_bytes.min(held_max);
 
     // The member sends a window ahead. So a read is cancelled while it waits, and is then repeated. A write cannot be repeated.
-    if bytes as u64 > turns::LARGE_BYTES && !connection.has_room_for_answer(bytes) {
+    if bytes as u64 > scheduler::LARGE_BYTES && !connection.can_buffer_response(bytes) {
         if method.has(Property::ReadOnly) {
             drop(response);
-            let _reservation = connection.reserve_answer(bytes).await;
+            let _reservation = connection.reserve_response(bytes).await;
             response = SizedResponse::read(call().await?).await?;
         } else if let Some(rest) = bytes.checked_sub(STREAM_WINDOW_BYTES as usize) {
-            let _ahead = connection.waits(bytes - rest);
-            connection.reserve_answer(rest).await;
+            let _ahead = connection.charge_response(bytes - rest);
+            connection.reserve_response(rest).await;
         }
     }
 
-    let permit = connection.waits(response.framed_bytes.min(held_max));
+    let permit = connection.charge_response(response.framed_bytes.min(held_max));
     Ok(response.holding(permit))
 }
 
 /// Makes a unary call, and returns the chunks of the response as they arrive.
 pub(super) async fn call_streamed(
     proxy: &Proxy,
-    connection: &Opened,
+    connection: &ConnectionHandle,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
@@ -134,7 +134,7 @@ pub(super) async fn call_streamed(
 /// Reads the only message of a response.
 async fn collect(
     SizedResponse { mut chunks, framed_bytes }: SizedResponse,
-    connection: &Opened,
+    connection: &ConnectionHandle,
 ) -> Result<Bytes, Status> {
     let mut buffer = Vec::with_capacity(framed_bytes);
     while buffer.len() <= framed_bytes
@@ -142,7 +142,7 @@ async fn collect(
     {
         buffer.extend_from_slice(&chunk.bytes);
         if buffer.len() < framed_bytes {
-            connection.note_read();
+            connection.record_read();
         }
     }
     (buffer.len() == framed_bytes).then(|| Bytes::from(buffer).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
@@ -151,7 +151,7 @@ async fn collect(
 /// Makes a unary call, and returns the whole response without the namespace prefix.
 pub(super) async fn call_buffered(
     proxy: &Proxy,
-    connection: &Opened,
+    connection: &ConnectionHandle,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
@@ -159,9 +159,9 @@ pub(super) async fn call_buffered(
     let bytes_max = proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX);
     let call = || send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(bytes_max));
     let response = call_within_budget(connection, method, bytes_max, call).await?;
-    let response = connection.keep_answer(collect(response, connection).await?);
-    turns::next(connection).await;
-    turns::made(response.len() as u64);
+    let response = connection.track_response(collect(response, connection).await?);
+    scheduler::acquire_slot(connection).await;
+    scheduler::record_work(response.len() as u64);
 
     if let Some(newest) = &proxy.newest_revision {
         newest.fetch_max(revision_of(&response), Relaxed);

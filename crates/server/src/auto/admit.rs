@@ -1,8 +1,8 @@
 //! Answers a member without data that asks to join. Every member describes its cluster, and the leader adds the new member.
 
 use quorate_member::MemberHandle;
-use quorate_member::peer::{Admission, Transport};
-use quorate_member::{CallError, FOUNDING_TERM};
+use quorate_member::peer::{JoinHandler, Transport};
+use quorate_member::{BOOTSTRAP_TERM, CallError};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::join_reply::State;
@@ -63,7 +63,7 @@ struct Admitter {
 }
 
 /// The peer port's service for members without data.
-pub(crate) fn admission(config: &ClusterSettings, handle: MemberHandle, peers: Transport) -> Admission {
+pub(crate) fn admission(config: &ClusterSettings, handle: MemberHandle, peers: Transport) -> JoinHandler {
     let admitter = Arc::new(Admitter {
         handle,
         peers,
@@ -92,9 +92,9 @@ impl Admitter {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             members: reader.cluster().members(),
-            heard: self.peers.heard(),
+            heard: self.peers.seen_members(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.handle.status().term == reader.cluster().timeline().first_term.max(FOUNDING_TERM),
+            is_unelected: self.handle.status().term == reader.cluster().timeline().first_term.max(BOOTSTRAP_TERM),
             has_initial_data: reader.cluster().fingerprint() > EMPTY_FINGERPRINT,
             admitted_id,
             refusal,
@@ -127,7 +127,7 @@ impl Admitter {
         while joiner.id == 0 || membership.is_removed(joiner.id) {
             joiner.id = joiner.id.wrapping_add(1);
         }
-        let heard = self.peers.heard();
+        let heard = self.peers.seen_members();
         let is_awaited = |member: &&Member| {
             (member.id == joiner.id || member.name.is_empty())
                 && share_url(member, &joiner)
@@ -186,7 +186,7 @@ impl Admitter {
 
     fn is_reachable(&self, id: u64) -> bool {
         let is_connected =
-            self.peers.link(id).is_some_and(|link| link.active_since().is_some() || link.was_heard_lately());
+            self.peers.link(id).is_some_and(|link| link.active_since().is_some() || link.was_seen_recently());
         id == self.handle.identity().member_id || is_connected
     }
 }

@@ -23,7 +23,7 @@ use quorate_proto::quoratepb::{BackupManifest, JoinReply, JoinRequest};
 use quorate_recovery_command::RecoveryHandler;
 use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
-use quorate_server_config::{Config, Finding};
+use quorate_server_config::{Config, DiscoveryMethod};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +90,7 @@ pub(crate) async fn bootstrap_or_join(
     };
     // DNS records have no names, so each member has invented those of the others.
     let is_invented =
-        |member: &Member| matches!(config.cluster.finding, Finding::Dns { .. }) && member.name != own.name;
+        |member: &Member| matches!(config.cluster.discovery, DiscoveryMethod::Dns { .. }) && member.name != own.name;
     let known = initial_members
         .iter()
         .cloned()
@@ -205,7 +205,7 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
         return false;
     }
 
-    let (name, cluster_id) = (config.cluster.name.clone(), config.cluster.first_members().1);
+    let (name, cluster_id) = (config.cluster.name.clone(), config.cluster.initial_members().1);
     let token_hash = Token::new(&config.cluster.initial_cluster_token).hash();
     let is_own = move |manifest: &BackupManifest| {
         manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash && manifest.member_name == name

@@ -12,7 +12,7 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::listen::{Listener, accept_all};
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
@@ -72,17 +72,19 @@ impl Server {
 }
 
 async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
-    let (stopped, loads) = (shared.stopped.clone(), Loads::new());
+    let (stopped, memory_pool) = (shared.stopped.clone(), MemoryPool::new());
     let serve = move |accepted: Accepted| {
-        let (shared, loads) = (shared.clone(), loads.clone());
+        let (shared, memory_pool) = (shared.clone(), memory_pool.clone());
         async move {
             let (stopped, caller) = (shared.stopped.clone(), shared.trust.caller(&accepted.stream));
             let answer = move |request| answer(shared.clone(), port, caller.clone(), request);
             // A broken connection is its client's own matter.
-            let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
+            let _ =
+                connection::serve(ConnectionSettings::default(), memory_pool, accepted.stream, answer, stopped).await;
         }
     };
-    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::only_this(), stopped, serve).await;
+    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::current_only(), stopped, serve)
+        .await;
 }
 
 async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Request<Incoming>) -> Response<ReplyBody> {

@@ -9,8 +9,8 @@ use anyhow::{Context, bail, ensure};
 use quorate_api_core::auth::Authenticator;
 use quorate_go_compat::since_1970_ns;
 use quorate_go_compat::urls::{Address, parse};
-use quorate_net::socket::{Remote, Socket};
-use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer, TlsSettings, handshake_text};
+use quorate_net::socket::{RemoteAddr, Socket};
+use quorate_net::tls::{ListenerKind, Protocol, TlsAcceptor, TlsDialer, TlsSettings, handshake_text};
 use quorate_server_config::Config;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -36,7 +36,7 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     if config.clients.tls.generated.is_some() {
         config.clients.listen_urls.clear();
         config.clients.listen_http_urls.clear();
-        config.operability.listen_metrics_urls.clear();
+        config.operations.listen_metrics_urls.clear();
     }
     let tls = Tls::load(&config)?;
 
@@ -95,12 +95,12 @@ async fn handshake(settings: &TlsSettings, host: &str) -> anyhow::Result<()> {
         ..settings.clone()
     };
     let outgoing = settings.client_cert_file.as_ref().or(settings.cert_file.as_ref());
-    let acceptor = TlsAcceptor::new(Endpoint::Peer, &trusting(outgoing.filter(|_| settings.client_cert_auth)))?;
+    let acceptor = TlsAcceptor::new(ListenerKind::Peer, &trusting(outgoing.filter(|_| settings.client_cert_auth)))?;
     let dialer = TlsDialer::new(&trusting(settings.cert_file.as_ref()), Protocol::Http1)?;
 
     let (near, far) = UnixStream::pair()?;
     let (dialed, accepted) =
-        tokio::join!(dialer.connect(Socket::Unix(near), host), acceptor.accept(Socket::Unix(far), Remote::Unix));
+        tokio::join!(dialer.connect(Socket::Unix(near), host), acceptor.accept(Socket::Unix(far), RemoteAddr::Unix));
     if let Err(error) = &dialed {
         bail!("{}", handshake_text(error));
     }
@@ -118,7 +118,7 @@ fn listeners(config: &Config) -> Vec<(&'static str, &str, u16)> {
         ("listen-client-urls", &config.clients.listen_urls),
         ("listen-client-http-urls", &config.clients.listen_http_urls),
         ("listen-peer-urls", &config.peers.listen_urls),
-        ("listen-metrics-urls", &config.operability.listen_metrics_urls),
+        ("listen-metrics-urls", &config.operations.listen_metrics_urls),
     ];
     let urls = flags.into_iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (flag, url)));
     let urls = urls.filter(|(_, url)| !url.is_unix()).map(|(flag, url)| (flag, url.host.as_str(), url.port));
@@ -145,7 +145,7 @@ fn ensure_distinct_ports(config: &Config) -> anyhow::Result<()> {
     let listeners = listeners(config);
     for (flag, host, port) in listeners.iter().filter(|(_, _, port)| *port != 0) {
         let rival = listeners.iter().find(|other| other.0 != *flag && other.2 == *port && covers(host, other.1));
-        if let Some((other, ..)) = rival.filter(|_| !config.operability.socket_reuse_port) {
+        if let Some((other, ..)) = rival.filter(|_| !config.operations.socket_reuse_port) {
             bail!("--{flag} and --{other} both want the port {port}");
         }
     }

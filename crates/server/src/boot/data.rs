@@ -18,8 +18,8 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_recovery_command::next_series;
 use quorate_recovery_rules::bootstrap::{FirstStart, InitialData};
-use quorate_server_config::{Config, Finding, InitialClusterState};
-use quorate_store::auth::Act;
+use quorate_server_config::{Config, DiscoveryMethod, InitialClusterState};
+use quorate_store::auth::AuthAction;
 use quorate_store::error::{DiskError, advice};
 use quorate_store::meta::timeline;
 use quorate_store::reader::StoreStats;
@@ -89,7 +89,7 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     if is_new && config.cluster.is_replica {
         return config.cluster.verify_replica().map_err(Error::msg);
     }
-    if is_new && matches!(config.cluster.finding, Finding::Listed) {
+    if is_new && matches!(config.cluster.discovery, DiscoveryMethod::Static) {
         match config.cluster.initial_cluster_state {
             InitialClusterState::New => config.cluster.verify_bootstrap().map_err(Error::msg)?,
             InitialClusterState::Existing => config.cluster.verify_join().map_err(Error::msg)?,
@@ -146,7 +146,7 @@ pub(super) fn find_start_first(
 ) -> anyhow::Result<Option<Start>> {
     let is_new = !config.directories.member().exists() && !config.directories.has_log();
     match config.cluster.initial_cluster_state {
-        _ if !is_new || !matches!(config.cluster.finding, Finding::Listed) => Ok(None),
+        _ if !is_new || !matches!(config.cluster.discovery, DiscoveryMethod::Static) => Ok(None),
         InitialClusterState::New => begin_cluster(config, runtime, dialer),
         InitialClusterState::Existing => join_cluster(config, runtime, dialer).map(Some),
         // Its flags are the same at every start.
@@ -250,7 +250,7 @@ pub(super) fn open_data(
         );
     }
     let applied = (position.applied_index, position.applied_term);
-    recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
+    recovered.check_contains_applied(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
     if config.cluster.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
         store = begin_timeline(config, store, &recovered, member_disk).context("--force-new-cluster")?;
@@ -279,7 +279,7 @@ impl Data {
     /// Returns whether the store has the current users and roles. It may not if the log holds a change of them that this member
     /// does not know to be committed or dropped.
     pub(super) fn permissions_are_certain(&self) -> bool {
-        !self.storage.recovered.undecided().iter().any(|entry| Act::changes_rights(entry.data.clone()))
+        !self.storage.recovered.undecided().iter().any(|entry| AuthAction::changes_permissions(entry.data.clone()))
     }
 
     /// Logs the members of a new store, and returns the files for the member's start.
@@ -303,7 +303,7 @@ impl Data {
         storage.wal.hold(from, bytes_max)?;
 
         log_replica_flag_mismatch(config, reader.cluster().membership().get(storage.identity.member_id));
-        log_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
+        log_defragmentation(config.operations.bootstrap_defrag_megabytes, &reader.stats());
         Ok(storage)
     }
 }
@@ -334,7 +334,7 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 
 /// The start of a member that the settings name as one of the first.
 fn as_initial_member(config: &Config, initial_data: InitialData) -> (wal::Identity, Bootstrap) {
-    let (members, cluster_id) = config.cluster.first_members();
+    let (members, cluster_id) = config.cluster.initial_members();
     let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
 
@@ -391,7 +391,7 @@ async fn bootstrap_or_join(
         std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
     }
 
-    let (first, cluster_id) = config.cluster.first_members();
+    let (first, cluster_id) = config.cluster.initial_members();
     Ok(match auto::bootstrap_or_join(config, first, cluster_id, ports()?, dialer).await {
         FirstStart::InitialMember(initial_data) => as_initial_member(config, initial_data),
         FirstStart::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),

@@ -5,7 +5,7 @@
 
 use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::layout::{DataDirectories, WAL_SEGMENT_BYTES};
-use quorate_net::beat;
+use quorate_net::ticker;
 use std::fs::{read_dir, remove_file};
 use std::io;
 use std::path::Path;
@@ -43,7 +43,7 @@ pub(super) async fn keep_reserve(directories: DataDirectories, held: HeldDirecto
         let (directories, held) = (directories.clone(), held.clone());
         // A file system without `fallocate` gets no reserve.
         let _ = tokio::task::spawn_blocking(move || reserve(&directories, &held)).await;
-        beat::next(CHECK_INTERVAL).await;
+        ticker::tick(CHECK_INTERVAL).await;
     }
 }
 

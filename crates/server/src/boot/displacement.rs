@@ -2,7 +2,7 @@
 //! [`quorate_datadir::held`] has the rule.
 
 use quorate_datadir::held::HeldDirectories;
-use quorate_net::beat;
+use quorate_net::ticker;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -19,7 +19,7 @@ const ADVICE: &str = "if that was intended, as in a restore or a reset, stop thi
 /// Returns when the member is displaced, and logs that.
 pub(super) async fn noticed(held: &HeldDirectories) {
     while held.change().is_none() {
-        beat::next(CHECK_INTERVAL).await;
+        ticker::tick(CHECK_INTERVAL).await;
         let held = held.clone();
         let _ = spawn_blocking(move || held.check_some().is_some()).await;
     }

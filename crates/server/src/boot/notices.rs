@@ -1,6 +1,6 @@
 //! Log lines about states that no single request causes. They have etcd's words, because alerts and runbooks look for them.
 
-use quorate_net::beat;
+use quorate_net::ticker;
 use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_store::reader::StoreReader;
@@ -16,7 +16,7 @@ const FILES_INTERVAL: Duration = Duration::from_secs(10 * 60);
 pub(super) async fn log_changes(reader: StoreReader) {
     let (mut known_alarms, mut known_version) = (Vec::new(), String::new());
     loop {
-        beat::next(CHANGES_INTERVAL).await;
+        ticker::tick(CHANGES_INTERVAL).await;
         let (alarms, version) = (reader.health().alarms(), reader.cluster().version());
         if alarms != known_alarms {
             log_alarms(&alarms, &known_alarms, "alarm raised");
@@ -45,11 +45,11 @@ fn log_alarms(alarms: &[AlarmMember], except: &[AlarmMember], message: &str) {
 
 /// Warns when the process nears its limit of open files.
 pub(super) async fn watch_open_files() {
-    while let Ok(figures) = tokio::task::spawn_blocking(process::figures).await {
+    while let Ok(figures) = tokio::task::spawn_blocking(process::stats).await {
         let (used, limit) = (figures.open_files, figures.open_files_max);
         if limit > 0 && used >= limit / 5 * 4 {
             tracing::warn!(used, limit, "80% of file descriptors are used");
         }
-        beat::next(FILES_INTERVAL).await;
+        ticker::tick(FILES_INTERVAL).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::ready::Served;
 use crate::auto;
-use crate::http::watching;
+use crate::http::monitoring;
 use crate::port::accept_clients;
 use crate::state::ServerState;
 use anyhow::Context;
@@ -12,8 +12,8 @@ use quorate_go_compat::urls::Address;
 use quorate_member::peer::{Token, Trust};
 use quorate_member::{RunningMember, peer};
 use quorate_net::connection::Traffic;
-use quorate_net::listen::{Claim, Listener, ReusePort, claim_all, client_connections_max, listen_all};
-use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
+use quorate_net::listen::{BoundSocket, Listener, ReusePort, bind_all, client_connections_max, listen_all};
+use quorate_net::tls::{ListenerKind, Protocol, TlsAcceptor, TlsDialer};
 use quorate_recovery_command::RecoveryHandler;
 use quorate_server_config::Config;
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ impl Tls {
             let info = config.peers.tls.to_string();
             tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with peer TLS");
         }
-        let peers = acceptor(Endpoint::Peer, &config.peers.listen_urls, &config.peers.tls).context("peer TLS")?;
+        let peers = acceptor(ListenerKind::Peer, &config.peers.listen_urls, &config.peers.tls).context("peer TLS")?;
         let dialer = Arc::new(TlsDialer::new(&config.peers.tls, Protocol::Http1).context("peer TLS")?);
 
         if !config.clients.tls.is_empty() {
@@ -54,8 +54,8 @@ impl Tls {
             tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with client TLS");
         }
         let for_clients = [&config.clients.listen_urls[..], &config.clients.listen_http_urls].concat();
-        let clients = acceptor(Endpoint::Client, &for_clients, &config.clients.tls).context("client TLS")?;
-        let metrics = acceptor(Endpoint::Metrics, &config.operability.listen_metrics_urls, &config.clients.tls)
+        let clients = acceptor(ListenerKind::Client, &for_clients, &config.clients.tls).context("client TLS")?;
+        let metrics = acceptor(ListenerKind::Metrics, &config.operations.listen_metrics_urls, &config.clients.tls)
             .context("client TLS")?;
 
         let trust = Arc::new(trust(config, peers.clone(), clients.clone()));
@@ -88,18 +88,18 @@ fn trust(config: &Config, peer_tls: Option<Arc<TlsAcceptor>>, client_tls: Option
         peer_tls,
         client_tls,
         given_urls: given_urls.cloned().collect(),
-        verifies_peers: config.peers.tls.verifies_others(),
+        verifies_peers: config.peers.tls.verifies_peer(),
         has_open_listener: config.peers.listen_urls.iter().any(|address| !is_local(address) && !is_checked(address)),
-        references: Arc::default(),
+        attestations: Arc::default(),
     }
 }
 
 /// Sockets that are bound to the member's addresses, and do not listen yet.
 pub(super) struct Claims {
-    clients: Vec<Claim>,
-    http: Vec<Claim>,
-    peers: Vec<Claim>,
-    metrics: Vec<Claim>,
+    clients: Vec<BoundSocket>,
+    http: Vec<BoundSocket>,
+    peers: Vec<BoundSocket>,
+    metrics: Vec<BoundSocket>,
 }
 
 impl Claims {
@@ -107,7 +107,7 @@ impl Claims {
     pub(super) fn new(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
         // Sockets that do not listen may share an address. So only listening on all of them, for a moment, shows a conflict.
         let Self { clients, http, peers, metrics } = Self::each(config, tls)?;
-        [clients, http, peers, metrics].iter().flatten().try_for_each(Claim::try_out)?;
+        [clients, http, peers, metrics].iter().flatten().try_for_each(BoundSocket::test_listen)?;
 
         Self::each(config, tls)
     }
@@ -137,15 +137,15 @@ impl Claims {
     }
 
     fn each(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
-        let reuse_port = if config.operability.socket_reuse_port { ReusePort::Yes } else { ReusePort::No };
+        let reuse_port = if config.operations.socket_reuse_port { ReusePort::Yes } else { ReusePort::No };
         let claim = |addresses: &[Address], acceptor: &Option<Arc<TlsAcceptor>>| {
-            claim_all(addresses, acceptor.as_ref(), reuse_port)
+            bind_all(addresses, acceptor.as_ref(), reuse_port)
         };
         Ok(Self {
             clients: claim(&config.clients.listen_urls, &tls.clients)?,
             http: claim(&config.clients.listen_http_urls, &tls.clients)?,
             peers: claim(&config.peers.listen_urls, &tls.peers)?,
-            metrics: claim(&config.operability.listen_metrics_urls, &tls.metrics)?,
+            metrics: claim(&config.operations.listen_metrics_urls, &tls.metrics)?,
         })
     }
 }
@@ -179,7 +179,7 @@ impl Listeners {
         stopped: &watch::Receiver<bool>,
     ) -> Clients {
         let services = peer::Services {
-            promotion: promotion(server.gate.clone(), server.loads.unattributed()),
+            promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
             admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
             recovery: recovery_handler.service(member.handle().clone(), member.lag().clone()),
         };
@@ -194,7 +194,7 @@ impl Listeners {
             // Health probes are answered for as long as the process runs, even after it has disconnected its clients.
             tokio::spawn(async move {
                 let (_running, never) = watch::channel(false);
-                watching::serve(listener, server, never).await;
+                monitoring::serve(listener, server, never).await;
             });
         }
 

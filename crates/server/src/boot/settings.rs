@@ -4,7 +4,7 @@ use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::Token;
 use quorate_member::{Limits, MemberConfig};
-use quorate_net::load::Budget;
+use quorate_net::memory::Budget;
 use quorate_server_config::{Config, InitialClusterState};
 use quorate_store::meta::quota::Quota;
 use std::time::Duration;
@@ -19,13 +19,13 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
         quota: Quota { bytes: config.limits.quota_bytes },
         sticky_nospace: config.integrity.sticky_nospace,
         progress_interval: config.limits.progress_interval,
-        slow_request: config.operability.warning_unary_request_duration,
-        slow_apply: config.operability.warning_apply_duration,
+        slow_request: config.operations.warning_unary_request_duration,
+        slow_apply: config.operations.warning_apply_duration,
     };
 
     MemberConfig {
         name: config.cluster.name.clone(),
-        given_peer_urls: config.cluster.given_peer_urls.clone(),
+        explicit_peer_urls: config.cluster.explicit_peer_urls.clone(),
         heartbeat_interval_ms: config.consensus.heartbeat_interval_ms,
         election_timeout_ms: config.consensus.election_timeout_ms,
         early_election: config.consensus.early_election,
@@ -35,8 +35,8 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
         initial_check: config.integrity.initial_check,
         digest_interval: config.integrity.digest_interval,
         scrub_bytes_per_second: config.integrity.scrub_bytes_per_second,
-        auto_compaction: config.operability.auto_compaction,
-        downgrade_check: config.operability.downgrade_check,
+        auto_compaction: config.operations.auto_compaction,
+        downgrade_check: config.operations.downgrade_check,
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) fn log(config: &Config) {
         "heartbeat-interval" = milliseconds(config.consensus.heartbeat_interval_ms),
         "election-timeout" = milliseconds(config.consensus.election_timeout_ms),
         "snapshot-count" = config.consensus.snapshot_count,
-        "snapshot-catchup-entries" = config.operability.snapshot_catchup_entries,
+        "snapshot-catchup-entries" = config.operations.snapshot_catchup_entries,
         "max-request-bytes" = config.limits.max_request_bytes as u64,
         "max-txn-ops" = config.limits.max_txn_ops as u64,
         "max-concurrent-streams" = config.clients.connection.concurrent_streams_max,

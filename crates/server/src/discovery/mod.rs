@@ -10,7 +10,9 @@ mod service;
 use anyhow::{anyhow, ensure};
 use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
-use quorate_server_config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
+use quorate_server_config::{
+    ClusterSettings, Config, DiscoveryMethod, InitialClusterState, member_text, parse_cluster,
+};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,9 +30,9 @@ const SIZE_MAX: usize = 1_000;
 /// token, so that the ids are derived as in etcd. Peers still authenticate each other with `--initial-cluster-token`.
 pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow::Result<Cow<'a, Config>> {
     let mut found = config.clone();
-    match &config.cluster.finding {
-        Finding::Listed => return Ok(Cow::Borrowed(config)),
-        Finding::Dns { domain, service_name } => {
+    match &config.cluster.discovery {
+        DiscoveryMethod::Static => return Ok(Cow::Borrowed(config)),
+        DiscoveryMethod::Dns { domain, service_name } => {
             let members = dns::find_members(&config.cluster, domain, service_name, &dns::SystemResolver)?;
             // Members are matched by their resolved addresses, so this member advertises the host names of its records.
             if let Some(own) = members.get(&config.cluster.name)
@@ -40,11 +42,11 @@ pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow:
             }
             found.cluster.initial_cluster = members;
         }
-        Finding::Registry(registry) => {
+        DiscoveryMethod::Registry(registry) => {
             found.cluster.initial_cluster_token.clone_from(&registry.token);
             found.cluster.initial_cluster = runtime.block_on(registry::join(&config.cluster, registry))?;
         }
-        Finding::Service(url) => {
+        DiscoveryMethod::Service(url) => {
             found.cluster.initial_cluster_token.clone_from(url);
             // The service is not a member, so the system's CAs verify it, whatever certificates the members use.
             let dialer = TlsDialer::new(&TlsSettings::default(), Protocol::Http1)?;

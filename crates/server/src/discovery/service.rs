@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use quorate_go_compat::urls::Address;
-use quorate_net::client::http1::ask;
+use quorate_net::client::http1::connect_and_send;
 use quorate_net::tls::TlsDialer;
 use quorate_server_config::ClusterSettings;
 use serde_json::Value;
@@ -136,7 +136,7 @@ impl Service<'_> {
     async fn wait_for_change(&self, index: u64) {
         let path = format!("{}?wait=true&recursive=true&waitIndex={}", self.url.path, index + 1);
         let request = Request::get(path).body(Full::default()).expect("checked when it was read");
-        if ask(&self.url.address, request, self.dialer, WAIT_TIMEOUT).await.is_err() {
+        if connect_and_send(&self.url.address, request, self.dialer, WAIT_TIMEOUT).await.is_err() {
             tokio::time::sleep(BACKOFF_MIN).await;
         }
     }
@@ -152,7 +152,7 @@ impl Service<'_> {
                 .header(http::header::CONTENT_TYPE, "application/x-www-form-urlencoded")
                 .body(Full::new(Bytes::from(form.clone().unwrap_or_default())))
                 .expect("checked when it was read");
-            let reason = match ask(&self.url.address, request, self.dialer, REQUEST_TIMEOUT).await {
+            let reason = match connect_and_send(&self.url.address, request, self.dialer, REQUEST_TIMEOUT).await {
                 Ok(response) if !response.status.is_server_error() => {
                     let index =
                         response.headers.get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());

@@ -127,7 +127,7 @@ impl ZoneUpdater<'_> {
             for delivery in deliveries {
                 match delivery {
                     Delivery::Events { revision, events, .. } => self.apply(revision, events)?,
-                    Delivery::Compacted { .. } | Delivery::Broken { .. } => return Ok(()),
+                    Delivery::Compacted { .. } | Delivery::Unreadable { .. } => return Ok(()),
                     Delivery::Progress { .. } | Delivery::WatcherProgress { .. } => {}
                 }
             }

@@ -25,7 +25,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{HTML, JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use ring::digest::{SHA256, digest};
 use std::sync::{Arc, LazyLock};
 
@@ -142,7 +142,7 @@ pub(super) fn data<'a, B>(
     }
     match path {
         HISTORY_PATH => {
-            Some(measurements(server, Request::new(&server.gate, origin, request.headers(), false)).left_future())
+            Some(measurements(server, Request::new(&server.api, origin, request.headers(), false)).left_future())
         }
         BACKUP_PATH => {
             Some(backup::respond(server, origin, request.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
@@ -153,7 +153,7 @@ pub(super) fn data<'a, B>(
 
 /// The measurements need the same permission as the member's status.
 async fn measurements(server: &ServerState, request: Arc<Request>) -> Response<ReplyBody> {
-    match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
+    match request.authorize(AuthAction::Call(ApiMethod::Status), Freshness::Applied).await {
         Ok(_) => content(JSON, server.metrics.history.text()),
         Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
     }

@@ -28,7 +28,7 @@ pub(super) fn respond(server: &ServerState, path: &str) -> Option<Response<Reply
 
 /// The text of `/debug/vars`, one variable a line. The command line is left out: it may hold secrets.
 fn variables(server: &ServerState) -> String {
-    let figures = process::figures();
+    let figures = process::stats();
     let status = server.handle.status();
     let state = match status.leader {
         leader if leader == status.id => "StateLeader",

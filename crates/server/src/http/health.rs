@@ -47,7 +47,7 @@ fn excluded(query: &str) -> Vec<&str> {
 }
 
 async fn unhealthy_reason(server: &ServerState, serializable: bool, excluded: &[&str]) -> Option<String> {
-    for alarm in server.gate.alarms() {
+    for alarm in server.api.alarms() {
         let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         if !excluded.contains(&name) {
             tracing::warn!(alarm = alarm_text(&alarm), "serving /health false due to an alarm");
@@ -193,7 +193,7 @@ async fn linearizable_read(server: &ServerState) -> Result<(), String> {
     match tokio::time::timeout(handle.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
         Ok(()) => {
             serializable_read(server)?;
-            server.gate.write_refusal().map_or(Ok(()), |refusal| Err(refusal.message.into_owned()))
+            server.api.write_refusal().map_or(Ok(()), |refusal| Err(refusal.message.into_owned()))
         }
         Err(error) if has_read => Err(format!("reads work, but a write failed: {}", Status::from(error).message)),
         Err(error) => Err(read_failure(error, leader_before, handle.status().leader)),
@@ -211,7 +211,7 @@ fn read_failure(error: CallError, leader_before: u64, leader: u64) -> String {
 }
 
 fn no_corruption(server: &ServerState) -> Result<(), String> {
-    let corrupt = server.gate.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
+    let corrupt = server.api.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
     if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
 }
 

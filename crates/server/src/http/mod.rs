@@ -4,9 +4,9 @@ mod dashboard;
 mod debug;
 mod health;
 mod malformed;
+pub(crate) mod monitoring;
 mod path;
 mod settings;
-pub(crate) mod watching;
 
 use crate::metrics_page;
 use crate::state::ServerState;
@@ -18,11 +18,11 @@ use http_body::Body;
 use quorate_api_core::activity::Client;
 use quorate_api_core::{ClientProtocol, Origin};
 use quorate_api_v3::gateway::{self, socket};
-use quorate_net::connection::{ConnectionInfo, Sent};
-use quorate_net::grpc::body::{Answering, ReplyBody};
+use quorate_net::connection::{ConnectionInfo, DrainingBody};
+use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
 use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
-use quorate_net::routes::{self, asked_path};
-use quorate_net::turns;
+use quorate_net::routes::{self, normalize_path};
+use quorate_net::scheduler;
 use quorate_proto::quoratepb::Counts;
 use quorate_telemetry::profiles;
 use std::future::ready;
@@ -36,15 +36,19 @@ const METRICS_TEXT: HeaderValue =
 const PAGE_FACTOR: u64 = 32;
 
 /// Answers a request that is not gRPC.
-pub(crate) fn respond(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
+pub(crate) fn respond(
+    server: &Arc<ServerState>,
+    info: &ConnectionInfo,
+    request: Request<DrainingBody>,
+) -> ResponseFuture {
     if let Some(refusal) = malformed::refuse(&request).or_else(|| refuse(server, info, &request)) {
         return Box::pin(ready(refusal));
     }
 
-    let allowed_origin = server.http.opened_to(request.headers());
+    let allowed_origin = server.http.allowed_origin(request.headers());
     let with_cors = move |mut response: Response<ReplyBody>| {
         if let Some(origin) = allowed_origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-            quorate_net::access::open(response.headers_mut(), origin);
+            quorate_net::access::add_cors_headers(response.headers_mut(), origin);
         }
         response
     };
@@ -56,7 +60,7 @@ pub(crate) fn respond(server: &Arc<ServerState>, info: &ConnectionInfo, request:
     let server = server.clone();
     if server.http.v2 && quorate_api_v2::is_v2(request.uri().path()) {
         let origin = Origin::new(ClientProtocol::V2, info);
-        return Box::pin(async move { with_cors(quorate_api_v2::answer(&server.gate, origin, request).await) });
+        return Box::pin(async move { with_cors(quorate_api_v2::handle(&server.api, origin, request).await) });
     }
     let origin = Origin::new(ClientProtocol::Page, info);
     Box::pin(async move { with_cors(route(&server, origin, request).await) })
@@ -71,7 +75,7 @@ fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) 
     let names_user = info.common_name.as_deref().is_some_and(|name| !name.is_empty());
     // The refusal is only a warning for clients that expect permissions from the name. The dashboard asks for a password.
     let is_gateway =
-        asked_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
+        normalize_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
     let ignored = names_user && is_gateway && server.http.gateway && server.handle.reader().access().auth_enabled();
     ignored.then(|| {
         refusal(
@@ -81,9 +85,9 @@ fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) 
     })
 }
 
-async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>) -> Response<ReplyBody> {
+async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<DrainingBody>) -> Response<ReplyBody> {
     let uri = request.uri().clone();
-    let path = asked_path(uri.path());
+    let path = normalize_path(uri.path());
     let query = uri.query().unwrap_or("");
     let normalized = path::normalize(&path);
     let gateway = server.http.gateway;
@@ -97,24 +101,23 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     }
 
     if gateway && path.starts_with(routes::ROOT) {
-        if socket::is_asked_for(request.headers()) {
+        if socket::is_upgrade_request(request.headers()) {
             // Browsers send no CORS preflight for a WebSocket, so the server must refuse a forbidden origin itself.
-            if request.headers().contains_key(ORIGIN) && server.http.opened_to(request.headers()).is_none() {
+            if request.headers().contains_key(ORIGIN) && server.http.allowed_origin(request.headers()).is_none() {
                 return refusal(StatusCode::FORBIDDEN, "Forbidden\n");
             }
             return socket::open(
-                &server.gate,
+                &server.api,
                 Origin { protocol: ClientProtocol::WebSocket, ..origin },
                 &path,
                 &request,
             );
         }
-        return gateway::answer(&server.gate, Origin { protocol: ClientProtocol::Json, ..origin }, &path, request)
-            .await;
+        return gateway::handle(&server.api, Origin { protocol: ClientProtocol::Json, ..origin }, &path, request).await;
     }
 
     // The metrics take a millisecond and need no authentication, so pages wait for a scheduling slot.
-    turns::next(&origin.connection).await;
+    scheduler::acquire_slot(&origin.connection).await;
     let connection = origin.connection.clone();
     let response = if path == settings::PATH {
         settings::respond(server, origin, request.method(), request.headers()).await
@@ -126,7 +129,7 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     };
 
     let bytes_out = response.body().size_hint().lower();
-    turns::made(PAGE_FACTOR * bytes_out);
+    scheduler::record_work(PAGE_FACTOR * bytes_out);
     if let Some(client) = Client::of(&connection) {
         client.count(None, &Counts { calls: 1, bytes_in: 0, bytes_out, work: 1 });
     }
@@ -147,7 +150,7 @@ async fn page(
         }
         None if path == "/version" => Some(content(JSON, version_text(&server.handle.reader().cluster().version()))),
         None if server.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
-            Some(Box::pin(profiles::answer(path, query)).await)
+            Some(Box::pin(profiles::serve(path, query)).await)
         }
         None => debug::respond(server, path).or_else(|| dashboard::respond(server, method, headers, path)),
     };

@@ -9,7 +9,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 
 pub(super) const PATH: &str = "/quorate/settings";
 
@@ -24,8 +24,8 @@ pub(super) async fn respond(
         return method_not_allowed(Some("GET"));
     }
 
-    let request = Request::new(&server.gate, origin, headers, false);
-    match request.authorize(Act::Call(ApiMethod::Backup), Freshness::Applied).await {
+    let request = Request::new(&server.api, origin, headers, false);
+    match request.authorize(AuthAction::Call(ApiMethod::Backup), Freshness::Applied).await {
         Ok(_) => content(JSON, serde_json::json!(server.common_settings).to_string()),
         Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
     }

@@ -43,7 +43,7 @@ pub(super) fn network(out: &mut Exposition, server: &ServerState) {
         "quorate_peer_authority_shared",
         "1 if one certificate authority (CA) signs for clients and members, and no names are allowed.",
     )
-    .show(u64::from(exposure == Some(Exposure::SharedAuthority)));
+    .show(u64::from(exposure == Some(Exposure::SharedCa)));
     out.gauge("quorate_peer_port_open", "1 if clients need a certificate, but callers of the peer port do not.")
         .show(u64::from(exposure == Some(Exposure::NoCertificates)));
 

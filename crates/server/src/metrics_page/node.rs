@@ -63,7 +63,7 @@ pub(super) fn node(out: &mut Exposition, server: &ServerState) {
         .show_each([(label("version", version::QUORATE), 1u64)]);
     let cluster_version = server.handle.reader().cluster().version();
     if !cluster_version.is_empty() {
-        let seen = metrics.cluster_versions.see(&major_minor(&cluster_version));
+        let seen = metrics.cluster_versions.record(&major_minor(&cluster_version));
         out.gauge(
             "etcd_cluster_version",
             "Which version is running. 1 for 'cluster_version' label with current cluster version",

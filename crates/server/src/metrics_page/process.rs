@@ -1,12 +1,12 @@
 //! Metrics of the process, from the operating system and the runtime.
 
 use crate::state::ServerState;
-use quorate_telemetry::metrics::common::{client_memory, figures};
+use quorate_telemetry::metrics::common::{client_memory, process_metrics};
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 
 pub(super) fn process(out: &mut Exposition, server: &ServerState) {
-    figures(out, server.threads.tasks());
-    client_memory(out, &server.loads);
+    process_metrics(out, server.threads.tasks());
+    client_memory(out, &server.memory_pool);
     scrapes_and_certificates(out, server);
 }
 

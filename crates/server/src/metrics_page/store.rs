@@ -13,7 +13,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     let hub = server.handle.reader().watch_hub();
     let v2 = server.handle.reader().v2().stats();
     out.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.")
-        .show(server.handle.limits().quota.shown());
+        .show(server.handle.limits().quota.reported_bytes());
     out.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.").show(stats.puts);
     out.counter("etcd_mvcc_delete_total", "Total number of deletes seen by this member.").show(stats.deletes);
     out.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.").show(stats.txns);
@@ -98,7 +98,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     out.gauge("quorate_quarantined", "1 while this member serves nobody because its data is not to be trusted.")
         .show(u64::from(reader.health().is_quarantined()));
     out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")
-        .show(u64::from(server.handle.limits().quota.is_warned(stats.live_bytes)));
+        .show(u64::from(server.handle.limits().quota.should_warn(stats.live_bytes)));
     let alarms = server.handle.reader().health().alarms().into_iter().map(|alarm| {
         let name = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
         ([label("alarm_type", name), label("server_id", format!("{:x}", alarm.member_id))].join(","), 1u64)

@@ -49,7 +49,7 @@ impl World {
                 if let Some(process) = machine.process.as_mut().filter(|_| machine.paused.is_none())
                     && !process.reader.cluster().is_removed(id)
                 {
-                    process.peer_addresses.entry(id).or_default().hear(urls.iter().cloned());
+                    process.peer_addresses.entry(id).or_default().set_advertised(urls.iter().cloned());
                 }
             }
         }

@@ -77,7 +77,7 @@ fn command(operation: Operation) -> Input {
 impl World {
     /// Runs one tick of a member's backup worker.
     pub(super) fn tick_backup(&mut self, member: usize) {
-        if !self.options.backup || !self.process(member).apply_loop.is_at_rest() {
+        if !self.options.backup || !self.process(member).apply_loop.can_modify_store() {
             return;
         }
         let unix_s = (self.now_us * TIME_SCALE / 1_000_000) as i64;
@@ -99,10 +99,10 @@ impl World {
         let leads = process.status.leader == member as u64 + 1;
         if leads && view.state.series.is_none() {
             let series = BackupSeries { run: self.backups.series_id, url: "sim".to_owned(), ..BackupSeries::default() };
-            return self.tell(member, command(Operation::BackupSeries(Box::new(series))));
+            return self.send_to_node(member, command(Operation::BackupSeries(Box::new(series))));
         }
         if leads && process.reader.revision() > process.reader.times().marked_revision() {
-            self.tell(member, command(Operation::TimeMark(TimeMark { unix_s, ..TimeMark::default() })));
+            self.send_to_node(member, command(Operation::TimeMark(TimeMark { unix_s, ..TimeMark::default() })));
         }
         let (seed, Some((series, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };
         let series = series.clone();
@@ -135,7 +135,7 @@ impl World {
             worker.record_base(input, written.map(drop).map_err(Into::into));
         }
         if let Some(operation) = proposal {
-            self.tell(member, command(operation));
+            self.send_to_node(member, command(operation));
         }
     }
 

@@ -85,7 +85,7 @@ impl World {
             Fault::TransferLeader => {
                 if let Some(leader) = self.leader().filter(|leader| self.machines[*leader].paused.is_none()) {
                     let to = if self.fault_random.coin() { 0 } else { member as u64 + 1 };
-                    self.tell(leader, Input::TransferLeader { to });
+                    self.send_to_node(leader, Input::TransferLeader { to });
                 }
             }
             Fault::Stop => self.stop_process(member, StopReason::Stopped),

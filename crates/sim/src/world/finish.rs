@@ -221,7 +221,7 @@ impl World {
                     }
                     Delivery::Progress { .. } => return Some(history),
                     Delivery::WatcherProgress { .. } => {}
-                    Delivery::Compacted { .. } | Delivery::Broken { .. } => return None,
+                    Delivery::Compacted { .. } | Delivery::Unreadable { .. } => return None,
                 }
             }
         }

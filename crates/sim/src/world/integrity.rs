@@ -9,7 +9,7 @@ use quorate_consensus::apply::Task;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, V2Change};
-use quorate_store::mvcc::scrub::Scrubbed;
+use quorate_store::mvcc::scrub::ScrubProgress;
 
 /// Ticks between two rounds of digests.
 const ROUND_TICKS: u64 = 10;
@@ -35,7 +35,7 @@ impl World {
         }
         if self.fault_random.permille(SCRUB_PERMILLE) || self.phase != Phase::Chaos {
             let mut scrub = self.machines[member].process.as_ref().expect("it ticks").reader.health().scrub();
-            while let Ok(Scrubbed::Bytes(_)) = scrub.step(1 << 20) {}
+            while let Ok(ScrubProgress::Bytes(_)) = scrub.step(1 << 20) {}
         }
         self.poll_for_corruption(member);
         self.corrupt_running_member(member);
@@ -87,8 +87,8 @@ impl World {
     /// Reports to a member's apply loop that its store is corrupt, if other members can repair it.
     pub(super) fn report_corrupt_store(&mut self, member: usize, reason: &str) {
         let process = self.machines[member].process.as_mut().expect("it runs");
-        if process.apply_loop.has_others() {
-            process.apply_loop.admit(Task::FoundBroken(reason.to_owned()));
+        if process.apply_loop.has_other_members() {
+            process.apply_loop.admit(Task::FoundCorruption(reason.to_owned()));
             self.deliver_apply_events(member);
         }
     }
@@ -109,7 +109,7 @@ impl World {
             machine.is_permanently_down
                 || !self.is_member(member)
                 || machine.process.as_ref().is_some_and(|process| {
-                    process.apply_loop.is_at_rest()
+                    process.apply_loop.can_modify_store()
                         && machine.diverged_since.is_none()
                         && process.reader.health().own_alarms().is_empty()
                 })

@@ -149,8 +149,8 @@ impl World {
                     self.schedule_after(self.scenario.election_us() * 3 / 2, Event::Resume { member });
                 }
             }
-            LastingFault::Transfer => self.tell(leader, Input::TransferLeader { to: 0 }),
-            LastingFault::Lead(member) => self.tell(leader, Input::TransferLeader { to: member as u64 + 1 }),
+            LastingFault::Transfer => self.send_to_node(leader, Input::TransferLeader { to: 0 }),
+            LastingFault::Lead(member) => self.send_to_node(leader, Input::TransferLeader { to: member as u64 + 1 }),
             LastingFault::HangDiskOfLeader => return self.hang(Thread::Disk, vec![leader]),
             LastingFault::HangStores => {
                 let others = (0..count).filter(|member| *member != leader);
@@ -174,7 +174,7 @@ impl World {
                 self.lasting_faults.copy.take().expect("a directory is copied before it is restored");
             self.lasting_faults.restored = Some(last);
             if leader != last {
-                self.tell(leader, Input::TransferLeader { to: 1 });
+                self.send_to_node(leader, Input::TransferLeader { to: 1 });
             }
             // A member that votes with an old log could elect a leader that lacks entries. No protocol can help that.
             return self.schedule_after(

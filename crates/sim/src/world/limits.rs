@@ -59,7 +59,7 @@ impl World {
     fn propose_internal(&mut self, member: usize, operation: Operation) {
         let command =
             Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()), ..Command::default() };
-        self.tell(member, Input::Propose(vec![command]));
+        self.send_to_node(member, Input::Propose(vec![command]));
     }
 
     /// Checks whether to clear the alarm, to compact, or to change the cluster version. Runs on each tick.
@@ -72,7 +72,8 @@ impl World {
         self.compacted(member);
         let process = self.machines[member].process.as_ref().expect("it ticks");
         let (id, leads) = (member as u64 + 1, process.status.leader == member as u64 + 1);
-        if self.quota.has_room(process.reader.space().live_bytes()) && self.options.plant != Some(Plant::KeepAlarm) {
+        if self.quota.has_headroom(process.reader.space().live_bytes()) && self.options.plant != Some(Plant::KeepAlarm)
+        {
             let mut alarms = process.reader.health().own_alarms();
             alarms.retain(|alarm| alarm.alarm == AlarmType::Nospace as i32);
             for alarm in alarms {
@@ -113,7 +114,7 @@ impl World {
     pub(super) fn is_near_quota(&self) -> bool {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         self.log.model().limits().is_full()
-            || processes.into_iter().any(|process| !self.quota.has_room(process.reader.space().live_bytes()))
+            || processes.into_iter().any(|process| !self.quota.has_headroom(process.reader.space().live_bytes()))
     }
 
     /// Tells the checker whether a member is full, after the member has applied entries.

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, TxnRequest};
 use quorate_proto::quoratepb::{LeaseRenew, command::Operation};
 use quorate_store::error::Error;
-use quorate_store::kv::lock_queue::{Place, Queue, found, made_at, put, range};
+use quorate_store::kv::lock_queue::{Queue, QueueEntry, created_at, found, put, range};
 
 /// The client number of the first lock client. Only the administrator, the operator and the clean-ups come after the lock clients.
 pub(super) const LOCK_CLIENTS: usize = 1_000;
@@ -109,21 +109,21 @@ impl LockClient {
             Step::Grant => Operation::LeaseGrant(LeaseGrantRequest { ttl: ttl_s, id }),
             Step::Renew => Operation::LeaseRenew(LeaseRenew { id }),
             Step::Lock => {
-                let mut taking = Place::take(&self.key(), Bytes::new(), id);
+                let mut taking = QueueEntry::create(&self.key(), Bytes::new(), id);
                 for operations in [&mut taking.success, &mut taking.failure] {
                     operations.push(range(Queue::new(LOCK).oldest()));
                 }
                 Operation::Txn(taking)
             }
             Step::Write => Operation::Txn(TxnRequest {
-                compare: vec![made_at(&self.key(), held().token)],
+                compare: vec![created_at(&self.key(), held().token)],
                 success: vec![put(&Bytes::from_static(GUARDED), held().token.to_string().into(), 0)],
                 failure: Vec::new(),
             }),
             Step::Unlock if held().release_mode == ReleaseMode::Revoke => {
                 Operation::LeaseRevoke(LeaseRevokeRequest { id })
             }
-            Step::Unlock => Operation::Txn(Place { key: self.key(), revision: held().token }.leave()),
+            Step::Unlock => Operation::Txn(QueueEntry { key: self.key(), revision: held().token }.leave()),
         }
     }
 
@@ -237,7 +237,7 @@ impl World {
                 let token = found(response, 0).first().map_or(*revision, |own| own.create_revision);
                 if found(response, 1).first().is_some_and(|oldest| oldest.create_revision != token) {
                     if client.random.below(CLEAN_UP_ODDS) == 0 {
-                        let place = Place { key: client.key(), revision: token };
+                        let place = QueueEntry { key: client.key(), revision: token };
                         let event = Event::LockCleanUp { member: client.member, place };
                         clean_up = Some((client.random.below(CLEAN_UP_US), event));
                         client.member = client.random.below(self.machines.len() as u64) as usize;
@@ -285,7 +285,7 @@ impl World {
     }
 
     /// A member cleans up after a call that has ended while it waited.
-    pub(super) fn clean_up_lock_call(&mut self, member: usize, place: &Place) {
+    pub(super) fn clean_up_lock_call(&mut self, member: usize, place: &QueueEntry) {
         if self.phase != Phase::Chaos || self.calls.len() >= CALLS_MAX {
             return;
         }

@@ -100,7 +100,7 @@ pub(super) enum StoreWork {
 impl Process {
     /// Whether the store is not to be trusted, or some of its records cannot be read.
     pub(super) fn is_broken(&self) -> bool {
-        !self.apply_loop.is_at_rest() || self.reader.health().corrupt_reason().is_some()
+        !self.apply_loop.can_modify_store() || self.reader.health().corrupt_reason().is_some()
     }
 }
 
@@ -191,7 +191,11 @@ impl World {
         let (mut wal, recovered, damage) =
             Wal::open_for_store(disk, "wal", wal_config, identity, position.applied_index)?;
         self.counts.files_done_without += damaged_files as u64 + u64::from(damage.is_some());
-        recovered.check_whole("wal", (position.applied_index, position.applied_term), position.received_index)?;
+        recovered.check_contains_applied(
+            "wal",
+            (position.applied_index, position.applied_term),
+            position.received_index,
+        )?;
         let incarnation = wal.next_incarnation()?;
         // The node mixes its id into the seed in the same way, which would cancel out. Two voters must not draw the same
         // election timeouts forever; with three voters, the timeouts drift apart anyway.
@@ -358,15 +362,15 @@ impl World {
         if !persists.is_empty() {
             let _ = process.wal.append(&persists);
         }
-        let (is_at_rest, is_stalled) = (process.apply_loop.is_at_rest(), process.apply_loop.is_stalled());
+        let (can_modify_store, is_stalled) = (process.apply_loop.can_modify_store(), process.apply_loop.is_stalled());
         let store = &mut process.apply_loop.store;
         match process.apply_task.take() {
             Some(Task::Install(_)) if may_begin && !is_stalled => {
                 let received = process.installing.take().expect("it waits for its turn");
                 drop(store.install(received));
             }
-            Some(Task::InTurn(StoreWork::Checkpoint)) if may_begin && is_at_rest => drop(store.checkpoint()),
-            Some(Task::InTurn(StoreWork::Maintain)) if is_at_rest => drop(store.maintain(MAINTAIN_BYTES)),
+            Some(Task::Ordered(StoreWork::Checkpoint)) if may_begin && can_modify_store => drop(store.checkpoint()),
+            Some(Task::Ordered(StoreWork::Maintain)) if can_modify_store => drop(store.maintain(MAINTAIN_BYTES)),
             Some(_) | None => {}
         }
         if let Some(writing) = process.checkpoint.take() {
@@ -389,7 +393,7 @@ impl World {
         if let Some(writing) = process.checkpoint.take() {
             written = written.and(process.apply_loop.store.end_checkpoint(writing.write()).map(drop));
         }
-        if written.is_ok() && process.apply_loop.is_at_rest() {
+        if written.is_ok() && process.apply_loop.can_modify_store() {
             drop(process.apply_loop.store.close());
         }
     }
@@ -408,7 +412,7 @@ impl World {
         machine.generation += 1;
         machine.paused = None;
         machine.deferred_events.clear();
-        machine.disk.end_life(loss);
+        machine.disk.end_process(loss);
         self.break_streams_of(member);
         let machine = &mut self.machines[member];
         if empty {

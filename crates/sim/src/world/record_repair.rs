@@ -9,7 +9,7 @@ use quorate_consensus::api::Input;
 use quorate_consensus::apply::Task;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RecordsRequest};
-use quorate_store::store::record_repair::Examined;
+use quorate_store::store::record_repair::DamageReport;
 
 /// The member whose files rot.
 const ROTTING: usize = 0;
@@ -41,7 +41,7 @@ impl World {
     /// Checks whether a read has met damage. Runs on each tick.
     pub(super) fn poll_for_corruption(&mut self, member: usize) {
         let process = self.machines[member].process.as_ref().expect("it ticks");
-        if !process.apply_loop.is_quarantined() && process.reader.repair().doubt().is_some() {
+        if !process.apply_loop.is_quarantined() && process.reader.repair().damage_reason().is_some() {
             self.examine_corruption(member);
         }
     }
@@ -53,9 +53,11 @@ impl World {
             return;
         }
         match reader.repair().examine() {
-            Examined::Whole => self.queue_apply_task(member, Task::RecordsRepaired),
-            Examined::Wanted(_) => self.tell(member, Input::RecordsWanted(reader.repair().wanted())),
-            Examined::TooMany => self.queue_apply_task(member, Task::FoundBroken("too many records".to_owned())),
+            DamageReport::Intact => self.queue_apply_task(member, Task::RecordsRepaired),
+            DamageReport::Damaged(_) => self.send_to_node(member, Input::RecordsWanted(reader.repair().wanted())),
+            DamageReport::TooMany => {
+                self.queue_apply_task(member, Task::FoundCorruption("too many records".to_owned()))
+            }
         }
     }
 
@@ -65,7 +67,7 @@ impl World {
         if process.apply_loop.is_quarantined() {
             return;
         }
-        let mut reply = process.reader.repair().lend(request);
+        let mut reply = process.reader.repair().serve_records(request);
         if self.options.plant == Some(Plant::ForgeRecords) {
             self.planted += reply.records.len() as u64;
             reply.records = reply.records.iter().map(|record| forged(record)).collect();

@@ -6,7 +6,7 @@ use crate::history::Violation;
 use quorate_consensus::api::Input;
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_store::error::DiskError;
-use quorate_store::storage::persist::{Known, SnapshotSource, offer};
+use quorate_store::storage::persist::{ReceiverInventory, SnapshotSource, offer};
 
 /// The sender's chunks are split to this size, so that the stream can break in more places.
 const CHUNK_BYTES: usize = 1024;
@@ -105,7 +105,7 @@ impl World {
                 self.trace.print(self.now_us, || format!("the snapshot for member {} breaks off: {error}", to + 1));
                 if member == from {
                     let index = transfer.message.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-                    self.tell(from, Input::SnapshotUnreadable { index });
+                    self.send_to_node(from, Input::SnapshotUnreadable { index });
                 }
                 // This error is expected: the receiver has refused corrupt data, or one of the two members cannot read its own
                 // records.
@@ -148,10 +148,10 @@ impl World {
             // Only every second transfer skips the records that the receiver has. The others act as if one member lacked that
             // feature.
             if self.options.integrity && number.is_multiple_of(2) {
-                let mut known = Known::default();
+                let mut known = ReceiverInventory::default();
                 // Half of these act as if the sender had offered no segments.
                 let offer = if number.is_multiple_of(4) { &transfer.offer[..] } else { &[] };
-                sink.list_own(offer, &mut |chunk| known.take(&chunk).is_ok());
+                sink.send_inventory(offer, &mut |chunk| known.add_chunk(&chunk).is_ok());
                 transfer.source = transfer.source.take().map(|source| source.without(known.finish()));
             }
             receiver.incoming = Some((number, sink));
@@ -193,7 +193,7 @@ impl World {
     }
 
     pub(super) fn snapshot_sent(&mut self, member: usize, to: u64, delivered: bool) {
-        self.tell(member, Input::SnapshotSent { to, delivered });
+        self.send_to_node(member, Input::SnapshotSent { to, delivered });
     }
 }
 

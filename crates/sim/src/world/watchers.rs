@@ -277,7 +277,7 @@ impl World {
         server.turn_planned = false;
         let deliveries = server.stream.next(DELIVERY_BYTES_MAX);
         self.trace.record(self.now_us, "stream", &[member as u64 + 1, connection, deliveries.len() as u64]);
-        let broken = deliveries.iter().any(|delivery| matches!(delivery, Delivery::Broken { .. }));
+        let broken = deliveries.iter().any(|delivery| matches!(delivery, Delivery::Unreadable { .. }));
         if broken && self.machines[member].disk.has_failed() {
             return self.stop_process(member, StopReason::FailedDisk);
         }
@@ -410,8 +410,10 @@ impl World {
             Delivery::WatcherProgress { watch_id, revision } => (watch_id, Delivered::Progress(revision)),
             Delivery::Compacted { watch_id, compact_revision } => (watch_id, Delivered::Compacted(compact_revision)),
             // The member cannot read its files: its clients go elsewhere.
-            Delivery::Broken { .. } if self.options.rot || self.options.integrity => return self.break_watch(number),
-            Delivery::Broken { .. } => {
+            Delivery::Unreadable { .. } if self.options.rot || self.options.integrity => {
+                return self.break_watch(number);
+            }
+            Delivery::Unreadable { .. } => {
                 let what = format!("member {} cannot read its history", client.member + 1);
                 return self.report_violation(Violation::new("watch", what));
             }

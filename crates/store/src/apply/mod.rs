@@ -15,9 +15,9 @@ pub(crate) mod txn;
 
 use crate::apply::change::Change;
 use crate::apply::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
-use crate::apply::reply::TxnAnswer;
+use crate::apply::reply::TxnReply;
 use crate::apply::txn::{Failure, Step};
-use crate::auth::{Act, Changed};
+use crate::auth::{AuthAction, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::meta::command::Footprint;
@@ -84,8 +84,8 @@ impl<'a> Applier<'a> {
         self.author = &command.author;
         let operation = command.operation.as_ref();
         let refusal = operation.and_then(|operation| self.blocking_alarm(operation)).or_else(|| {
-            let act = Act::of(operation);
-            self.state.auth.authorize(command.caller.as_ref(), act, &self.state.leases).err().map(Error::Auth)
+            let action = AuthAction::of(operation);
+            self.state.auth.authorize(command.caller.as_ref(), action, &self.state.leases).err().map(Error::Auth)
         });
         let refusal = refusal.or_else(|| {
             let is_within = cost::is_within(self.state, operation?, command.allowance?);
@@ -268,7 +268,7 @@ impl<'a> Applier<'a> {
         limits::check(self.state, &steps)?;
 
         let answered = self.change(self.author, |change| txn::execute(core, change, &steps, answer))?;
-        Ok(ReplyBody::Txn(Box::new(TxnAnswer { revision: self.state.revision, ..answered })))
+        Ok(ReplyBody::Txn(Box::new(TxnReply { revision: self.state.revision, ..answered })))
     }
 
     fn compact(&mut self, revision: i64) -> Result<ReplyBody, Failure> {

@@ -1,7 +1,7 @@
 //! The results of applying a log entry: replies for callers, and changes that the rest of the member must act on.
 
 use crate::apply::operation_counts::OperationCounts;
-use crate::apply::reply::{DeleteAnswer, PutAnswer, TxnAnswer};
+use crate::apply::reply::{DeleteReply, PutReply, TxnReply};
 use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
 use crate::v2::ChangeOutcome;
@@ -47,11 +47,11 @@ pub struct Reply {
 #[derive(Clone, Debug)]
 pub enum ReplyBody {
     /// The reply to a put.
-    Put(Box<PutAnswer>),
+    Put(Box<PutReply>),
     /// The reply to a deletion.
-    DeleteRange(Box<DeleteAnswer>),
+    DeleteRange(Box<DeleteReply>),
     /// The reply to a transaction.
-    Txn(Box<TxnAnswer>),
+    Txn(Box<TxnReply>),
     /// The reply to a lease grant or renewal.
     Lease {
         /// The lease's id.

@@ -36,7 +36,7 @@ const TAG_TXN: u8 = 0x22;
 
 /// The answer to a put.
 #[derive(Clone, Debug)]
-pub struct PutAnswer {
+pub struct PutReply {
     /// The store's revision after the put.
     pub revision: i64,
     /// The previous key-value, if the request set `prev_kv` and the key existed. Holds at most one item.
@@ -45,7 +45,7 @@ pub struct PutAnswer {
 
 /// The answer to a deletion.
 #[derive(Clone, Debug)]
-pub struct DeleteAnswer {
+pub struct DeleteReply {
     /// The store's revision after the deletion.
     pub revision: i64,
     /// Number of deleted keys.
@@ -56,35 +56,35 @@ pub struct DeleteAnswer {
 
 /// The answer to a transaction.
 #[derive(Clone, Debug)]
-pub struct TxnAnswer {
+pub struct TxnReply {
     /// The store's revision after the transaction; 0 for a nested transaction, as in etcd.
     pub revision: i64,
     /// Whether all comparisons held.
     pub succeeded: bool,
     /// The answers to the operations of the chosen branch, in order.
-    pub operations: Vec<OperationAnswer>,
+    pub operations: Vec<OperationReply>,
 }
 
 /// The answer to one operation of a transaction.
 #[derive(Clone, Debug)]
-pub enum OperationAnswer {
+pub enum OperationReply {
     /// The empty answer to an operation whose `request` field is not set.
     Nothing,
     /// The answer to a range.
     Range(RangeReply),
     /// The answer to a put.
-    Put(PutAnswer),
+    Put(PutReply),
     /// The answer to a deletion.
-    DeleteRange(DeleteAnswer),
+    DeleteRange(DeleteReply),
     /// The answer to a nested transaction.
-    Txn(TxnAnswer),
+    Txn(TxnReply),
 }
 
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-impl PutAnswer {
+impl PutReply {
     /// Reads the previous key-value and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<PutResponse, Error> {
         let previous = self.previous.map(|items| items.decode()).transpose()?;
@@ -92,8 +92,8 @@ impl PutAnswer {
     }
 
     /// Returns a streaming encoder for the fields after the header.
-    pub fn into_fields(self) -> AnswerFields {
-        AnswerFields::of(|fields| self.write(fields))
+    pub fn into_fields(self) -> ReplyFields {
+        ReplyFields::of(|fields| self.write(fields))
     }
 
     fn write(self, fields: &mut ReverseEncoder) {
@@ -101,7 +101,7 @@ impl PutAnswer {
     }
 }
 
-impl DeleteAnswer {
+impl DeleteReply {
     /// Reads the deleted key-values and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<DeleteRangeResponse, Error> {
         let prev_kvs = self.previous.map_or(Ok(Vec::new()), |items| items.decode())?;
@@ -109,8 +109,8 @@ impl DeleteAnswer {
     }
 
     /// Returns a streaming encoder for the fields after the header.
-    pub fn into_fields(self) -> AnswerFields {
-        AnswerFields::of(|fields| self.write(fields))
+    pub fn into_fields(self) -> ReplyFields {
+        ReplyFields::of(|fields| self.write(fields))
     }
 
     fn write(self, fields: &mut ReverseEncoder) {
@@ -119,16 +119,16 @@ impl DeleteAnswer {
     }
 }
 
-impl TxnAnswer {
+impl TxnReply {
     /// Reads all key-values and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<TxnResponse, Error> {
-        let responses = self.operations.into_iter().map(OperationAnswer::into_response).collect::<Result<_, _>>()?;
+        let responses = self.operations.into_iter().map(OperationReply::into_response).collect::<Result<_, _>>()?;
         Ok(TxnResponse { header: header(self.revision), succeeded: self.succeeded, responses })
     }
 
     /// Returns a streaming encoder for the fields after the header.
-    pub fn into_fields(self) -> AnswerFields {
-        AnswerFields::of(|fields| self.write(fields))
+    pub fn into_fields(self) -> ReplyFields {
+        ReplyFields::of(|fields| self.write(fields))
     }
 
     fn write(self, fields: &mut ReverseEncoder) {
@@ -139,7 +139,7 @@ impl TxnAnswer {
     }
 }
 
-impl OperationAnswer {
+impl OperationReply {
     fn into_response(self) -> Result<ResponseOp, Error> {
         let response = match self {
             Self::Nothing => None,
@@ -243,14 +243,14 @@ impl ReverseEncoder {
 }
 
 /// A streaming encoder for the fields that follow the header of a response.
-pub struct AnswerFields {
+pub struct ReplyFields {
     /// The remaining parts, as a stack: the part to send next is last.
     parts: Vec<Part>,
     bytes: u64,
     reading_work: u64,
 }
 
-impl AnswerFields {
+impl ReplyFields {
     fn of(write: impl FnOnce(&mut ReverseEncoder)) -> Self {
         let mut backwards = ReverseEncoder::default();
         write(&mut backwards);

@@ -10,7 +10,7 @@ pub(crate) use choosing::{BranchChooser, Step, fails_comparison};
 
 use crate::apply::change::Change;
 use crate::apply::reply::{
-    DeleteAnswer, OperationAnswer, PutAnswer, TAG_PREVIOUS_OF_DELETION, TAG_PREVIOUS_OF_PUT, TxnAnswer,
+    DeleteReply, OperationReply, PutReply, TAG_PREVIOUS_OF_DELETION, TAG_PREVIOUS_OF_PUT, TxnReply,
 };
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
@@ -138,7 +138,7 @@ pub(crate) fn put(
     change: &mut Change<'_>,
     request: &PutRequest,
     answer: bool,
-) -> Result<PutAnswer, Failure> {
+) -> Result<PutReply, Failure> {
     debug_assert!(check_lease(change.state, request).is_ok(), "a put's lease is checked before the put is executed");
 
     let shown = if request.prev_kv && answer {
@@ -161,7 +161,7 @@ pub(crate) fn put(
     }
 
     change.put(&request.key, &value, lease)?;
-    Ok(PutAnswer { revision: change.state.revision, previous: shown })
+    Ok(PutReply { revision: change.state.revision, previous: shown })
 }
 
 /// Deletes the keys of a range.
@@ -170,12 +170,12 @@ pub(crate) fn delete_range(
     change: &mut Change<'_>,
     request: &DeleteRangeRequest,
     answer: bool,
-) -> Result<DeleteAnswer, Failure> {
+) -> Result<DeleteReply, Failure> {
     let range = KeyRange::new(request.key.clone(), request.range_end.clone());
     let shown =
         if request.prev_kv && answer { previous(core, change.state, &range, TAG_PREVIOUS_OF_DELETION) } else { None };
     let deleted = change.delete_range(&range)?;
-    Ok(DeleteAnswer { revision: change.state.revision, deleted, previous: shown })
+    Ok(DeleteReply { revision: change.state.revision, deleted, previous: shown })
 }
 
 /// Returns whether executing a range reads the values themselves, and not only their locations.
@@ -225,19 +225,19 @@ pub(crate) fn execute(
     change: &mut Change<'_>,
     steps: &[Step<'_>],
     answer: bool,
-) -> Result<TxnAnswer, Failure> {
+) -> Result<TxnReply, Failure> {
     answer_each(&mut steps.iter(), &mut |step| {
         Ok(match step {
             Step::Range(range) => {
                 core.counters.ranges.fetch_add(1, Relaxed);
                 if !answer {
-                    return Ok(OperationAnswer::Nothing);
+                    return Ok(OperationReply::Nothing);
                 }
-                OperationAnswer::Range(range_in(core, change.state, range, change.state.revision)?)
+                OperationReply::Range(range_in(core, change.state, range, change.state.revision)?)
             }
-            Step::Put(request) => OperationAnswer::Put(put(core, change, request, answer)?),
-            Step::DeleteRange(request) => OperationAnswer::DeleteRange(delete_range(core, change, request, answer)?),
-            Step::Txn { .. } | Step::Nothing => OperationAnswer::Nothing,
+            Step::Put(request) => OperationReply::Put(put(core, change, request, answer)?),
+            Step::DeleteRange(request) => OperationReply::DeleteRange(delete_range(core, change, request, answer)?),
+            Step::Txn { .. } | Step::Nothing => OperationReply::Nothing,
         })
     })
 }
@@ -249,8 +249,8 @@ pub(crate) fn execute(
 /// transactions keep 0, as in etcd.
 pub(crate) fn answer_each<E>(
     steps: &mut slice::Iter<'_, Step<'_>>,
-    each: &mut dyn FnMut(&Step<'_>) -> Result<OperationAnswer, E>,
-) -> Result<TxnAnswer, E> {
+    each: &mut dyn FnMut(&Step<'_>) -> Result<OperationReply, E>,
+) -> Result<TxnReply, E> {
     let Some(&Step::Txn { succeeded, operations }) = steps.next() else {
         unreachable!("a transaction begins its steps")
     };
@@ -258,9 +258,9 @@ pub(crate) fn answer_each<E>(
     let mut answers = Vec::with_capacity(operations);
     for _ in 0..operations {
         answers.push(match steps.as_slice().first() {
-            Some(Step::Txn { .. }) => OperationAnswer::Txn(answer_each(steps, each)?),
+            Some(Step::Txn { .. }) => OperationReply::Txn(answer_each(steps, each)?),
             _ => each(steps.next().expect("as many as were counted"))?,
         });
     }
-    Ok(TxnAnswer { revision: 0, succeeded, operations: answers })
+    Ok(TxnReply { revision: 0, succeeded, operations: answers })
 }

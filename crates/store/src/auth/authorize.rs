@@ -3,7 +3,7 @@
 //! An action is allowed only if the user may read every key that it reads and write every key that it writes, including
 //! the keys of nested transactions. An unknown action is denied.
 
-use super::act::Act;
+use super::action::AuthAction;
 use super::user::User;
 use super::view::AuthView;
 use crate::error::auth::AuthError;
@@ -38,54 +38,60 @@ impl AuthView {
     /// revision at which its credentials were valid. It is refused as outdated if its own user has since been deleted,
     /// recreated, or given another password or other permissions, or if auth was disabled in between. Changes of other
     /// users do not affect it.
-    pub fn authorize(&self, caller: Option<&Caller>, action: Act<'_>, leases: &Leases) -> Result<(), AuthError> {
+    pub fn authorize(&self, caller: Option<&Caller>, action: AuthAction<'_>, leases: &Leases) -> Result<(), AuthError> {
         if !self.enabled || caller.is_some_and(|caller| caller.cluster) {
             return Ok(());
         }
 
         let permitted = match action {
-            Act::Members => true,
-            Act::Unknown => false,
-            Act::Call(method) => match method.access() {
+            AuthAction::Internal => true,
+            AuthAction::Unknown => false,
+            AuthAction::Call(method) => match method.access() {
                 Access::Public | Access::Anonymous => true,
                 Access::Named => self.is_authenticated(caller)?,
                 Access::Root => self.user_for_admin(caller)?.is_root(),
                 Access::ByRequest => false,
             },
-            Act::Alarm(alarm_action) if alarm_action == AlarmAction::Get as i32 => self.is_authenticated(caller)?,
-            Act::Alarm(_) | Act::Compact | Act::AuthChange => self.user_for_admin(caller)?.is_root(),
-            Act::UserGet(name) => {
+            AuthAction::Alarm(alarm_action) if alarm_action == AlarmAction::Get as i32 => {
+                self.is_authenticated(caller)?
+            }
+            AuthAction::Alarm(_) | AuthAction::Compact | AuthAction::AuthChange => {
+                self.user_for_admin(caller)?.is_root()
+            }
+            AuthAction::UserGet(name) => {
                 let user = self.user_for_admin(caller)?;
                 user.is_root() || caller.is_some_and(|caller| caller.user == name)
             }
-            Act::RoleGet(role) => {
+            AuthAction::RoleGet(role) => {
                 let user = self.user_for_admin(caller)?;
                 user.is_root() || user.holds(role)
             }
-            Act::LeaseGrant | Act::LeaseTimeToLive { keys: false, .. } => self.user_of(caller).map(|_| true)?,
-            Act::LeaseRevoke(id) | Act::LeaseRenew(id) => {
+            AuthAction::LeaseGrant | AuthAction::LeaseTimeToLive { keys: false, .. } => {
+                self.user_of(caller).map(|_| true)?
+            }
+            AuthAction::LeaseRevoke(id) | AuthAction::LeaseRenew(id) => {
                 self.user_of(caller)?.is_root()
                     || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.write)?
             }
-            Act::LeaseTimeToLive { id, keys: true } => {
+            AuthAction::LeaseTimeToLive { id, keys: true } => {
                 self.user_of(caller)?.is_root()
                     || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.read)?
             }
-            Act::LeaseLeases => {
+            AuthAction::LeaseLeases => {
                 let keys = leases.iter().map(|(_, lease)| &lease.keys);
                 self.user_of(caller)?.is_root() || self.covers_attached_keys(caller, keys, |user| &user.read)?
             }
-            Act::Range(_)
-            | Act::Put(_)
-            | Act::DeleteRange(_)
-            | Act::Txn(_)
-            | Act::Watch { .. }
-            | Act::Inspect { .. }
-            | Act::Contend { .. }
-            | Act::Unlock(_)
-            | Act::Proclaim { .. }
-            | Act::Resign(_)
-            | Act::Observe(_) => {
+            AuthAction::Range(_)
+            | AuthAction::Put(_)
+            | AuthAction::DeleteRange(_)
+            | AuthAction::Txn(_)
+            | AuthAction::Watch { .. }
+            | AuthAction::Inspect { .. }
+            | AuthAction::LockOrCampaign { .. }
+            | AuthAction::Unlock(_)
+            | AuthAction::Proclaim { .. }
+            | AuthAction::Resign(_)
+            | AuthAction::Observe(_) => {
                 let user = self.user_for_keys(caller)?;
                 user.is_root() || user.permits(action, leases)
             }
@@ -160,25 +166,25 @@ fn keys_of(leases: &Leases, id: i64) -> impl Iterator<Item = &BTreeSet<Bytes>> {
 
 impl User {
     /// Returns whether the user's key permissions allow the action. The role root is not considered here.
-    fn permits(&self, action: Act<'_>, leases: &Leases) -> bool {
+    fn permits(&self, action: AuthAction<'_>, leases: &Leases) -> bool {
         match action {
-            Act::Range(request) => self.can_read(&request.key, &request.range_end),
-            Act::Put(request) => self.can_put(request, leases),
-            Act::DeleteRange(request) => self.can_delete(request),
-            Act::Txn(request) => self.can_run_txn(request, leases),
-            Act::Watch { key, range_end } | Act::Inspect { key, range_end } => {
+            AuthAction::Range(request) => self.can_read(&request.key, &request.range_end),
+            AuthAction::Put(request) => self.can_put(request, leases),
+            AuthAction::DeleteRange(request) => self.can_delete(request),
+            AuthAction::Txn(request) => self.can_run_txn(request, leases),
+            AuthAction::Watch { key, range_end } | AuthAction::Inspect { key, range_end } => {
                 self.can_read(if key.is_empty() { &[0] } else { key }, range_end)
             }
-            Act::Contend { name, lease } => {
+            AuthAction::LockOrCampaign { name, lease } => {
                 let queue = Queue::new(name);
                 self.can_read_queue(&queue) && self.can_write(&queue.key(lease), &[]) && self.can_attach(lease, leases)
             }
-            Act::Unlock(key) => self.can_write(key, &[]),
-            Act::Proclaim { key, lease } => {
+            AuthAction::Unlock(key) => self.can_write(key, &[]),
+            AuthAction::Proclaim { key, lease } => {
                 self.can_read(key, &[]) && self.can_write(key, &[]) && self.can_attach(lease, leases)
             }
-            Act::Resign(key) => self.can_read(key, &[]) && self.can_write(key, &[]),
-            Act::Observe(name) => self.can_read_queue(&Queue::new(name)),
+            AuthAction::Resign(key) => self.can_read(key, &[]) && self.can_write(key, &[]),
+            AuthAction::Observe(name) => self.can_read_queue(&Queue::new(name)),
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! Tests authorization: a table of actions and roles, the parts of transactions, and tokens that predate a change.
 
-use super::{Act, AuthError, AuthView, ROOT, cluster_caller};
+use super::{AuthAction, AuthError, AuthView, ROOT, cluster_caller};
 use crate::meta::lease::Leases;
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
@@ -109,7 +109,7 @@ fn comparing(key: &'static str, range_end: &'static str) -> TxnRequest {
 /// `e` user name is empty, `n` user name not found.
 const CALLERS: [&str; 7] = ["", "unknown", "nobody", "reader", "writer", "owner", ROOT];
 
-fn told(view: &AuthView, action: Act<'_>) -> String {
+fn told(view: &AuthView, action: AuthAction<'_>) -> String {
     CALLERS
         .map(|user| {
             let caller = Some(caller(view, user)).filter(|_| !user.is_empty());
@@ -126,104 +126,104 @@ fn told(view: &AuthView, action: Act<'_>) -> String {
 }
 
 #[track_caller]
-fn check(action: Act<'_>, expected: &str) {
+fn check(action: AuthAction<'_>, expected: &str) {
     assert_eq!(told(&view(), action), expected, "{action:?} of {CALLERS:?}");
 }
 
 #[test]
 fn keys() {
-    check(Act::Range(&range("c", "")), "e--+-++");
-    check(Act::Range(&range("b", "f")), "e--+-++");
-    check(Act::Range(&range("c", "\0")), "e-----+");
-    check(Act::Range(&range("a", "c")), "e-----+");
-    check(Act::Range(&range("q/1", "")), "e----++");
-    check(Act::Range(&range("q/", "q0")), "e-----+");
-    check(Act::Watch { key: b"c", range_end: b"" }, "e--+-++");
-    check(Act::Watch { key: b"c", range_end: b"e" }, "e--+-++");
-    check(Act::Watch { key: b"c", range_end: b"\0" }, "e-----+");
-    check(Act::Watch { key: b"q/1", range_end: b"\0" }, "e-----+");
-    check(Act::Watch { key: b"", range_end: b"\0" }, "e-----+");
-    check(Act::Watch { key: b"", range_end: b"" }, "e-----+");
-    check(Act::Put(&put("c", 0, false)), "e---+++");
-    check(Act::Put(&put("c", 0, true)), "e----++");
-    check(Act::Put(&put("f", 0, false)), "e-----+");
-    check(Act::Put(&put("c", 1, false)), "e---+++");
-    check(Act::Put(&put("c", 2, false)), "e-----+");
-    check(Act::Put(&put("c", 3, false)), "e---+++");
-    check(Act::Put(&put("c", 4, false)), "e---+++");
-    check(Act::DeleteRange(&delete("b", "f", false)), "e---+++");
-    check(Act::DeleteRange(&delete("b", "f", true)), "e----++");
-    check(Act::DeleteRange(&delete("b", "\0", false)), "e-----+");
+    check(AuthAction::Range(&range("c", "")), "e--+-++");
+    check(AuthAction::Range(&range("b", "f")), "e--+-++");
+    check(AuthAction::Range(&range("c", "\0")), "e-----+");
+    check(AuthAction::Range(&range("a", "c")), "e-----+");
+    check(AuthAction::Range(&range("q/1", "")), "e----++");
+    check(AuthAction::Range(&range("q/", "q0")), "e-----+");
+    check(AuthAction::Watch { key: b"c", range_end: b"" }, "e--+-++");
+    check(AuthAction::Watch { key: b"c", range_end: b"e" }, "e--+-++");
+    check(AuthAction::Watch { key: b"c", range_end: b"\0" }, "e-----+");
+    check(AuthAction::Watch { key: b"q/1", range_end: b"\0" }, "e-----+");
+    check(AuthAction::Watch { key: b"", range_end: b"\0" }, "e-----+");
+    check(AuthAction::Watch { key: b"", range_end: b"" }, "e-----+");
+    check(AuthAction::Put(&put("c", 0, false)), "e---+++");
+    check(AuthAction::Put(&put("c", 0, true)), "e----++");
+    check(AuthAction::Put(&put("f", 0, false)), "e-----+");
+    check(AuthAction::Put(&put("c", 1, false)), "e---+++");
+    check(AuthAction::Put(&put("c", 2, false)), "e-----+");
+    check(AuthAction::Put(&put("c", 3, false)), "e---+++");
+    check(AuthAction::Put(&put("c", 4, false)), "e---+++");
+    check(AuthAction::DeleteRange(&delete("b", "f", false)), "e---+++");
+    check(AuthAction::DeleteRange(&delete("b", "f", true)), "e----++");
+    check(AuthAction::DeleteRange(&delete("b", "\0", false)), "e-----+");
 }
 
 #[test]
 fn transactions() {
-    check(Act::Txn(&TxnRequest::default()), "e-+++++");
-    check(Act::Txn(&comparing("c", "")), "e--+-++");
-    check(Act::Txn(&comparing("c", "g")), "e-----+");
+    check(AuthAction::Txn(&TxnRequest::default()), "e-+++++");
+    check(AuthAction::Txn(&comparing("c", "")), "e--+-++");
+    check(AuthAction::Txn(&comparing("c", "g")), "e-----+");
     let puts = || Request::RequestPut(put("c", 0, false));
-    check(Act::Txn(&branches(vec![puts()], vec![])), "e---+++");
-    check(Act::Txn(&branches(vec![], vec![puts()])), "e---+++");
-    check(Act::Txn(&branches(vec![Request::RequestRange(range("c", ""))], vec![puts()])), "e----++");
-    check(Act::Txn(&branches(vec![Request::RequestPut(put("c", 2, false))], vec![])), "e-----+");
-    check(Act::Txn(&branches(vec![Request::RequestPut(put("c", 0, true))], vec![])), "e----++");
-    check(Act::Txn(&branches(vec![Request::RequestDeleteRange(delete("c", "", true))], vec![])), "e----++");
+    check(AuthAction::Txn(&branches(vec![puts()], vec![])), "e---+++");
+    check(AuthAction::Txn(&branches(vec![], vec![puts()])), "e---+++");
+    check(AuthAction::Txn(&branches(vec![Request::RequestRange(range("c", ""))], vec![puts()])), "e----++");
+    check(AuthAction::Txn(&branches(vec![Request::RequestPut(put("c", 2, false))], vec![])), "e-----+");
+    check(AuthAction::Txn(&branches(vec![Request::RequestPut(put("c", 0, true))], vec![])), "e----++");
+    check(AuthAction::Txn(&branches(vec![Request::RequestDeleteRange(delete("c", "", true))], vec![])), "e----++");
     let nested = |inner: Request| branches(vec![], vec![Request::RequestTxn(branches(vec![inner], vec![]))]);
-    check(Act::Txn(&nested(puts())), "e---+++");
-    check(Act::Txn(&nested(Request::RequestPut(put("x", 0, false)))), "e-----+");
-    check(Act::Txn(&nested(Request::RequestPut(put("c", 2, false)))), "e-----+");
-    check(Act::Txn(&nested(Request::RequestPut(put("c", 0, true)))), "e----++");
-    check(Act::Txn(&nested(Request::RequestRange(range("a", "")))), "e-----+");
-    check(Act::Txn(&nested(Request::RequestTxn(comparing("a", "")))), "e-----+");
-    check(Act::Txn(&nested(Request::RequestDeleteRange(delete("c", "\0", false)))), "e-----+");
+    check(AuthAction::Txn(&nested(puts())), "e---+++");
+    check(AuthAction::Txn(&nested(Request::RequestPut(put("x", 0, false)))), "e-----+");
+    check(AuthAction::Txn(&nested(Request::RequestPut(put("c", 2, false)))), "e-----+");
+    check(AuthAction::Txn(&nested(Request::RequestPut(put("c", 0, true)))), "e----++");
+    check(AuthAction::Txn(&nested(Request::RequestRange(range("a", "")))), "e-----+");
+    check(AuthAction::Txn(&nested(Request::RequestTxn(comparing("a", "")))), "e-----+");
+    check(AuthAction::Txn(&nested(Request::RequestDeleteRange(delete("c", "\0", false)))), "e-----+");
     let unknown = TxnRequest { success: vec![RequestOp { request: None }], ..TxnRequest::default() };
-    check(Act::Txn(&unknown), "e-----+");
+    check(AuthAction::Txn(&unknown), "e-----+");
 }
 
 #[test]
 fn leases_and_their_keys() {
-    check(Act::LeaseGrant, "e-+++++");
-    check(Act::LeaseRevoke(1), "e---+++");
-    check(Act::LeaseRevoke(2), "e-----+");
-    check(Act::LeaseRevoke(3), "e-+++++");
-    check(Act::LeaseRevoke(4), "e-+++++");
-    check(Act::LeaseRenew(1), "e---+++");
-    check(Act::LeaseRenew(2), "e-----+");
-    check(Act::LeaseRenew(3), "e-+++++");
-    check(Act::LeaseTimeToLive { id: 2, keys: false }, "e-+++++");
-    check(Act::LeaseTimeToLive { id: 1, keys: true }, "e--+-++");
-    check(Act::LeaseTimeToLive { id: 2, keys: true }, "e-----+");
-    check(Act::LeaseTimeToLive { id: 3, keys: true }, "e-+++++");
-    check(Act::LeaseLeases, "e-----+");
+    check(AuthAction::LeaseGrant, "e-+++++");
+    check(AuthAction::LeaseRevoke(1), "e---+++");
+    check(AuthAction::LeaseRevoke(2), "e-----+");
+    check(AuthAction::LeaseRevoke(3), "e-+++++");
+    check(AuthAction::LeaseRevoke(4), "e-+++++");
+    check(AuthAction::LeaseRenew(1), "e---+++");
+    check(AuthAction::LeaseRenew(2), "e-----+");
+    check(AuthAction::LeaseRenew(3), "e-+++++");
+    check(AuthAction::LeaseTimeToLive { id: 2, keys: false }, "e-+++++");
+    check(AuthAction::LeaseTimeToLive { id: 1, keys: true }, "e--+-++");
+    check(AuthAction::LeaseTimeToLive { id: 2, keys: true }, "e-----+");
+    check(AuthAction::LeaseTimeToLive { id: 3, keys: true }, "e-+++++");
+    check(AuthAction::LeaseLeases, "e-----+");
 }
 
 #[test]
 fn locks_and_elections() {
-    check(Act::Contend { name: b"c", lease: 3 }, "e----++");
-    check(Act::Contend { name: b"c", lease: 2 }, "e-----+");
-    check(Act::Contend { name: b"q", lease: 3 }, "e-----+");
-    check(Act::Contend { name: b"\xff", lease: 3 }, "e-----+");
-    check(Act::Unlock(b"c/1"), "e---+++");
-    check(Act::Unlock(b"x/1"), "e-----+");
-    check(Act::Proclaim { key: b"c/1", lease: 3 }, "e----++");
-    check(Act::Proclaim { key: b"c/1", lease: 2 }, "e-----+");
-    check(Act::Resign(b"c/1"), "e----++");
-    check(Act::Resign(b"x"), "e-----+");
-    check(Act::Observe(b"c"), "e--+-++");
-    check(Act::Observe(b"q"), "e-----+");
+    check(AuthAction::LockOrCampaign { name: b"c", lease: 3 }, "e----++");
+    check(AuthAction::LockOrCampaign { name: b"c", lease: 2 }, "e-----+");
+    check(AuthAction::LockOrCampaign { name: b"q", lease: 3 }, "e-----+");
+    check(AuthAction::LockOrCampaign { name: b"\xff", lease: 3 }, "e-----+");
+    check(AuthAction::Unlock(b"c/1"), "e---+++");
+    check(AuthAction::Unlock(b"x/1"), "e-----+");
+    check(AuthAction::Proclaim { key: b"c/1", lease: 3 }, "e----++");
+    check(AuthAction::Proclaim { key: b"c/1", lease: 2 }, "e-----+");
+    check(AuthAction::Resign(b"c/1"), "e----++");
+    check(AuthAction::Resign(b"x"), "e-----+");
+    check(AuthAction::Observe(b"c"), "e--+-++");
+    check(AuthAction::Observe(b"q"), "e-----+");
 }
 
-fn call(path: &str) -> Act<'static> {
-    Act::Call(quorate_proto::method::Method::find(path).unwrap())
+fn call(path: &str) -> AuthAction<'static> {
+    AuthAction::Call(quorate_proto::method::Method::find(path).unwrap())
 }
 
 #[test]
 fn what_needs_root() {
-    check(Act::Compact, "en----+");
-    check(Act::AuthChange, "en----+");
-    check(Act::Alarm(0), "e++++++");
+    check(AuthAction::Compact, "en----+");
+    check(AuthAction::AuthChange, "en----+");
+    check(AuthAction::Alarm(0), "e++++++");
     for action in [1, 2, 3, -1] {
-        check(Act::Alarm(action), "en----+");
+        check(AuthAction::Alarm(action), "en----+");
     }
     for method in ["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"] {
         check(call(&format!("/etcdserverpb.Maintenance/{method}")), "en----+");
@@ -234,10 +234,10 @@ fn what_needs_root() {
     for method in ["UserList", "RoleList"] {
         check(call(&format!("/etcdserverpb.Auth/{method}")), "en----+");
     }
-    check(Act::UserGet("reader"), "en-+--+");
-    check(Act::UserGet(ROOT), "en----+");
-    check(Act::RoleGet("read"), "en-+-++");
-    check(Act::RoleGet("unknown"), "en----+");
+    check(AuthAction::UserGet("reader"), "en-+--+");
+    check(AuthAction::UserGet(ROOT), "en----+");
+    check(AuthAction::RoleGet("read"), "en-+-++");
+    check(AuthAction::RoleGet("unknown"), "en----+");
 }
 
 #[test]
@@ -250,24 +250,30 @@ fn what_needs_no_grant() {
 
 #[test]
 fn what_nobody_knows_is_denied_even_to_root() {
-    check(Act::Unknown, "-------");
+    check(AuthAction::Unknown, "-------");
     for method in ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Alarm"] {
         check(call(method), "-------");
     }
-    assert_eq!(told(&view(), Act::of(None)), "-------");
+    assert_eq!(told(&view(), AuthAction::of(None)), "-------");
 }
 
 #[test]
 fn members_and_the_cluster_are_not_asked_for_a_name() {
-    check(Act::Members, "+++++++");
-    assert_eq!(view().authorize(Some(&cluster_caller()), Act::Compact, &leases()), Ok(()));
+    check(AuthAction::Internal, "+++++++");
+    assert_eq!(view().authorize(Some(&cluster_caller()), AuthAction::Compact, &leases()), Ok(()));
 }
 
 #[test]
 fn while_auth_is_off_everything_is_permitted() {
     let mut view = view();
     change(&mut view, Operation::AuthDisable(AuthDisableRequest {}));
-    for action in [Act::Compact, Act::Unknown, Act::AuthChange, Act::LeaseRevoke(2), Act::Range(&range("a", "\0"))] {
+    for action in [
+        AuthAction::Compact,
+        AuthAction::Unknown,
+        AuthAction::AuthChange,
+        AuthAction::LeaseRevoke(2),
+        AuthAction::Range(&range("a", "\0")),
+    ] {
         assert_eq!(told(&view, action), "+++++++");
     }
 }
@@ -277,8 +283,8 @@ fn a_caller_is_old_only_when_its_own_user_changed() {
     let mut view = view();
     let (reader, owner, root) = (caller(&view, "reader"), caller(&view, "owner"), caller(&view, ROOT));
     let reads = range("c", "");
-    let read = |view: &AuthView, caller: &Caller| view.authorize(Some(caller), Act::Range(&reads), &leases());
-    let granted = |view: &AuthView, caller: &Caller| view.authorize(Some(caller), Act::LeaseGrant, &leases());
+    let read = |view: &AuthView, caller: &Caller| view.authorize(Some(caller), AuthAction::Range(&reads), &leases());
+    let granted = |view: &AuthView, caller: &Caller| view.authorize(Some(caller), AuthAction::LeaseGrant, &leases());
     let old = Err(AuthError::AuthOldRevision);
 
     // Others come, go and change.
@@ -296,7 +302,7 @@ fn a_caller_is_old_only_when_its_own_user_changed() {
     change(&mut view, Operation::AuthUserRevokeRole(revoke));
     assert_eq!((read(&view, &reader), granted(&view, &reader)), (old, Ok(())));
     assert_eq!(
-        view.authorize(Some(&caller(&view, "reader")), Act::Range(&reads), &leases()),
+        view.authorize(Some(&caller(&view, "reader")), AuthAction::Range(&reads), &leases()),
         Err(AuthError::PermissionDenied)
     );
     let owner = caller(&view, "owner");
@@ -306,8 +312,8 @@ fn a_caller_is_old_only_when_its_own_user_changed() {
     // Another password, and a user of the same name, end everything that went before.
     let password = AuthUserChangePasswordRequest { name: ROOT.to_owned(), ..AuthUserChangePasswordRequest::default() };
     change(&mut view, Operation::AuthUserChangePassword(password));
-    assert_eq!(view.authorize(Some(&root), Act::AuthChange, &leases()), old);
-    assert_eq!(view.authorize(Some(&caller(&view, ROOT)), Act::AuthChange, &leases()), Ok(()));
+    assert_eq!(view.authorize(Some(&root), AuthAction::AuthChange, &leases()), old);
+    assert_eq!(view.authorize(Some(&caller(&view, ROOT)), AuthAction::AuthChange, &leases()), Ok(()));
     let owner = caller(&view, "owner");
     change(&mut view, Operation::AuthUserDelete(AuthUserDeleteRequest { name: "owner".to_owned() }));
     assert_eq!((read(&view, &owner), granted(&view, &owner)), (old, old));
@@ -326,7 +332,7 @@ fn a_caller_is_old_only_when_its_own_user_changed() {
 fn a_caller_without_a_revision_is_none() {
     let view = view();
     let caller = Caller { auth_revision: 0, ..caller(&view, ROOT) };
-    for action in [Act::Compact, Act::LeaseGrant, Act::Put(&put("c", 0, false))] {
+    for action in [AuthAction::Compact, AuthAction::LeaseGrant, AuthAction::Put(&put("c", 0, false))] {
         assert_eq!(view.authorize(Some(&caller), action, &leases()), Err(AuthError::UserEmpty));
     }
 }
@@ -395,15 +401,15 @@ fn a_transaction_is_let_through_when_each_of_its_parts_would_be() {
         let request = draw_txn(&mut random, 3, &mut leaves);
         let alone = |leaf: &Request| {
             let action = match leaf {
-                Request::RequestRange(range) => Act::Range(range),
-                Request::RequestPut(put) => Act::Put(put),
-                Request::RequestDeleteRange(delete) => Act::DeleteRange(delete),
+                Request::RequestRange(range) => AuthAction::Range(range),
+                Request::RequestPut(put) => AuthAction::Put(put),
+                Request::RequestDeleteRange(delete) => AuthAction::DeleteRange(delete),
                 Request::RequestTxn(_) => unreachable!("leaves only"),
             };
             view.authorize(Some(&owner), action, &leases).is_ok()
         };
         let expected = leaves.iter().all(alone);
-        let answered = view.authorize(Some(&owner), Act::Txn(&request), &leases).is_ok();
+        let answered = view.authorize(Some(&owner), AuthAction::Txn(&request), &leases).is_ok();
         assert_eq!(answered, expected, "seed {seed}: {request:?}");
         *if answered { &mut through } else { &mut refused } += 1;
     }
@@ -418,7 +424,7 @@ fn no_depth_of_nesting_is_too_deep() {
     }
     let view = view();
     let owner = caller(&view, "owner");
-    assert_eq!(view.authorize(Some(&owner), Act::Txn(&request), &leases()), Err(AuthError::PermissionDenied));
+    assert_eq!(view.authorize(Some(&owner), AuthAction::Txn(&request), &leases()), Err(AuthError::PermissionDenied));
     // Its own drop would recurse.
     std::mem::forget(request);
 }

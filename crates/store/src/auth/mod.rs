@@ -4,7 +4,7 @@
 //! Authentication is not part of this module: the server checks tokens, passwords and certificates, and passes in the
 //! name of the user.
 
-mod act;
+mod action;
 mod authorize;
 mod change;
 mod role;
@@ -18,7 +18,7 @@ mod authorize_tests;
 mod view_tests;
 
 pub use crate::error::auth::AuthError;
-pub use act::Act;
+pub use action::AuthAction;
 pub use authorize::cluster_caller;
 pub(crate) use change::Changed;
 pub use role::Role;

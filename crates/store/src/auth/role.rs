@@ -23,13 +23,13 @@ impl Role {
         authpb::Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission: self.permissions.clone() }
     }
 
-    /// Returns the granted permissions in key order. They are irrelevant for the role root: see [`Self::shown`].
+    /// Returns the granted permissions in key order. They are irrelevant for the role root: see [`Self::effective_permissions`].
     pub fn permissions(&self) -> &[authpb::Permission] {
         &self.permissions
     }
 
     /// Returns the permissions that RoleGet reports. The role root permits everything, whatever was granted to it.
-    pub fn shown(&self, name: &str) -> Vec<authpb::Permission> {
+    pub fn effective_permissions(&self, name: &str) -> Vec<authpb::Permission> {
         if name == ROOT {
             let all = Bytes::from_static(&[0]);
             return vec![authpb::Permission { perm_type: Type::Readwrite as i32, key: Bytes::new(), range_end: all }];

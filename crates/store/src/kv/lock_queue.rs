@@ -2,7 +2,7 @@
 //!
 //! A client joins a queue by putting a key with a lease below the queue's name. The client with the oldest key is the *owner*:
 //! it holds the lock, or leads. A member's lock and election services use this module, and so does `quorate ctl`, which keeps
-//! its position when a member fails. Each of them provides its own way to reach the store ([`Access`]). Invariants: a client
+//! its position when a member fails. Each of them provides its own way to reach the store ([`StoreAccess`]). Invariants: a client
 //! whose key is gone is never the owner. Clients become the owner in the order in which their keys were created. A compaction
 //! never makes a wait fail.
 
@@ -20,21 +20,21 @@ use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use std::collections::VecDeque;
 
 /// A way to read and watch the store.
-pub trait Access: Send {
+pub trait StoreAccess: Send {
     /// The error if the store is unreachable or refuses a request.
     type Error: Send;
-    /// See [`Self::follow`].
-    type Changes: Changes<Error = Self::Error>;
+    /// See [`Self::watch_keys`].
+    type EventStream: EventStream<Error = Self::Error>;
 
     /// Reads a range at the newest revision.
     fn read(&mut self, request: RangeRequest) -> impl Future<Output = Result<RangeResponse, Self::Error>> + Send;
 
     /// Starts a watch.
-    fn follow(&mut self, request: WatchCreateRequest) -> Self::Changes;
+    fn watch_keys(&mut self, request: WatchCreateRequest) -> Self::EventStream;
 }
 
 /// The events of a watch.
-pub trait Changes: Send {
+pub trait EventStream: Send {
     /// The error that ends the watch.
     type Error;
 
@@ -89,7 +89,7 @@ impl Queue {
 }
 
 /// Returns a comparison that holds if the key was created at `revision`. For revision 0, it holds if the key does not exist.
-pub fn made_at(key: &Bytes, revision: i64) -> Compare {
+pub fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Create as i32,
@@ -135,26 +135,26 @@ pub fn is_deletion(event: &Event) -> bool {
 
 /// A key and its create revision, which together identify a client's entry in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct QueueEntry {
     /// The key.
     pub key: Bytes,
     /// The key's create revision.
     pub revision: i64,
 }
 
-impl Place {
+impl QueueEntry {
     /// Returns a transaction that creates the key with a lease. If the key exists, the transaction only reads it, whatever its
     /// lease is.
-    pub fn take(key: &Bytes, value: Bytes, lease: i64) -> TxnRequest {
+    pub fn create(key: &Bytes, value: Bytes, lease: i64) -> TxnRequest {
         TxnRequest {
-            compare: vec![made_at(key, 0)],
+            compare: vec![created_at(key, 0)],
             success: vec![put(key, value, lease)],
             failure: vec![range(get(key))],
         }
     }
 
     /// Reads the response to that transaction. Returns the entry, and the key-value if the key already existed.
-    pub fn taken(key: Bytes, response: &TxnResponse) -> (Self, Option<&KeyValue>) {
+    pub fn from_response(key: Bytes, response: &TxnResponse) -> (Self, Option<&KeyValue>) {
         let known = if response.succeeded { None } else { found(response, 0).first() };
         let revision = known.map_or(revision(response.header.as_ref()), |known| known.create_revision);
         (Self { key, revision }, known)
@@ -164,7 +164,7 @@ impl Place {
     pub fn leave(&self) -> TxnRequest {
         let delete = DeleteRangeRequest { key: self.key.clone(), ..Default::default() };
         TxnRequest {
-            compare: vec![made_at(&self.key, self.revision)],
+            compare: vec![created_at(&self.key, self.revision)],
             success: vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }],
             failure: Vec::new(),
         }
@@ -178,7 +178,7 @@ impl Place {
         let none_is_older = Compare {
             result: CompareResult::Greater as i32,
             range_end: prefix_end(&queue.prefix).into(),
-            ..made_at(&queue.prefix, self.revision - 1)
+            ..created_at(&queue.prefix, self.revision - 1)
         };
         let leave = RequestOp { request: Some(Request::RequestTxn(self.leave())) };
         TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure: vec![leave] }
@@ -189,12 +189,16 @@ impl Place {
     ///
     /// # Errors
     /// Returns any error from reading or watching the store.
-    pub async fn await_turn<A: Access>(&self, queue: &Queue, store: &mut A) -> Result<Option<RangeResponse>, A::Error> {
+    pub async fn await_turn<A: StoreAccess>(
+        &self,
+        queue: &Queue,
+        store: &mut A,
+    ) -> Result<Option<RangeResponse>, A::Error> {
         loop {
             let reply = store.read(queue.before(self.revision)).await?;
             let Some(older) = reply.kvs.first() else { break };
             let key = older.key.clone();
-            let mut changes = store.follow(watch_after(key, Bytes::new(), revision(reply.header.as_ref())));
+            let mut changes = store.watch_keys(watch_after(key, Bytes::new(), revision(reply.header.as_ref())));
             while let Some((_, events)) = changes.next().await? {
                 if events.iter().any(is_deletion) {
                     break;
@@ -211,14 +215,15 @@ impl Place {
     ///
     /// # Errors
     /// Returns any error from reading or watching the store.
-    pub async fn await_end<A: Access>(&self, store: &mut A) -> Result<(), A::Error> {
+    pub async fn await_deletion<A: StoreAccess>(&self, store: &mut A) -> Result<(), A::Error> {
         loop {
             let own = store.read(get(&self.key)).await?;
             if own.kvs.first().is_none_or(|own| own.create_revision != self.revision) {
                 return Ok(());
             }
 
-            let mut changes = store.follow(watch_after(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
+            let mut changes =
+                store.watch_keys(watch_after(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
             while let Some((_, events)) = changes.next().await? {
                 if events.iter().any(is_deletion) {
                     return Ok(());
@@ -234,10 +239,10 @@ fn watch_after(key: Bytes, range_end: Bytes, seen_revision: i64) -> WatchCreateR
 }
 
 /// Reports the owner of a queue (the leader of an election), and every value that the owner proclaims.
-pub struct Observer<A: Access> {
+pub struct Observer<A: StoreAccess> {
     store: A,
     queue: Queue,
-    phase: Phase<A::Changes>,
+    phase: Phase<A::EventStream>,
     /// Updates that were read but not yet returned. They come from at most one batch of events.
     pending: VecDeque<(ResponseHeader, KeyValue)>,
     /// The key and the modification revision of the newest update.
@@ -253,7 +258,7 @@ enum Phase<C> {
     Follow(C),
 }
 
-impl<A: Access> Observer<A> {
+impl<A: StoreAccess> Observer<A> {
     /// Creates an observer whose first update is the current owner.
     pub fn new(store: A, queue: Queue) -> Self {
         Self { store, queue, phase: Phase::Find, pending: VecDeque::new(), newest: (Bytes::new(), 0) }
@@ -306,19 +311,19 @@ impl<A: Access> Observer<A> {
         }
     }
 
-    async fn find(&mut self) -> Result<Phase<A::Changes>, A::Error> {
+    async fn find(&mut self) -> Result<Phase<A::EventStream>, A::Error> {
         let oldest = self.queue.oldest();
         let (key, range_end) = (oldest.key.clone(), oldest.range_end.clone());
         let reply = self.store.read(oldest).await?;
         let header = reply.header.unwrap_or_default();
         Ok(match reply.kvs.into_iter().next() {
             Some(first) => self.follow(header, header.revision, first),
-            None => Phase::Await(self.store.follow(watch_after(key, range_end, header.revision))),
+            None => Phase::Await(self.store.watch_keys(watch_after(key, range_end, header.revision))),
         })
     }
 
-    fn follow(&mut self, header: ResponseHeader, seen_revision: i64, first: KeyValue) -> Phase<A::Changes> {
-        let changes = self.store.follow(watch_after(first.key.clone(), Bytes::new(), seen_revision));
+    fn follow(&mut self, header: ResponseHeader, seen_revision: i64, first: KeyValue) -> Phase<A::EventStream> {
+        let changes = self.store.watch_keys(watch_after(first.key.clone(), Bytes::new(), seen_revision));
         self.push_update(header, first);
         Phase::Follow(changes)
     }

@@ -30,9 +30,9 @@ const SHARES: u64 = 8;
 /// The alarm type that a member raises when its store has reached the quota. Clients see it as NOSPACE.
 ///
 /// While this alarm is active, members refuse writes that grow the store, but admit maintenance writes (see
-/// [`crate::reader::upkeep`]). A real NOSPACE alarm refuses every put, as in etcd. Releases up to 0.1.0 know only
+/// [`crate::reader::space`]). A real NOSPACE alarm refuses every put, as in etcd. Releases up to 0.1.0 know only
 /// NOSPACE, and refuse nothing for this alarm.
-pub const SHORTAGE: i32 = 0x101;
+pub const QUOTA_ALARM: i32 = 0x101;
 
 /// The reserve for maintenance writes comes on top of the quota, and is `1 / RESERVE_PART` of it. A small quota instead gets
 /// `1 / SMALL_RESERVE_PART`, up to `SMALL_RESERVE_BYTES_MAX`.
@@ -103,7 +103,7 @@ pub struct Quota {
 
 impl Quota {
     /// Returns the quota as etcd reports it, where -1 means no limit.
-    pub fn shown(self) -> i64 {
+    pub fn reported_bytes(self) -> i64 {
         if self.bytes == 0 { -1 } else { i64::try_from(self.bytes).unwrap_or(i64::MAX) }
     }
 
@@ -115,12 +115,12 @@ impl Quota {
     }
 
     /// Returns whether operators should be warned at this size.
-    pub fn is_warned(self, live_bytes: u64) -> bool {
+    pub fn should_warn(self, live_bytes: u64) -> bool {
         self.exceeds_percent(live_bytes, WARNING_PERCENT)
     }
 
     /// Returns whether the store is small enough for its alarm to be cleared.
-    pub fn has_room(self, live_bytes: u64) -> bool {
+    pub fn has_headroom(self, live_bytes: u64) -> bool {
         !self.exceeds_percent(live_bytes, PRESSURE_PERCENT)
     }
 
@@ -143,7 +143,7 @@ impl Quota {
     /// rises linearly. This back-pressure slows clients down before they reach the limit, and gives compaction time to
     /// free space.
     pub fn delay_ms(self, live_bytes: u64) -> u64 {
-        if self.has_room(live_bytes) {
+        if self.has_headroom(live_bytes) {
             return 0;
         }
         let begin = (u128::from(self.bytes) * PRESSURE_PERCENT / 100) as u64;
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn warning_delay_and_refusal_start_at_their_thresholds() {
         let quota = Quota { bytes: 1_000 };
-        assert!(!quota.is_warned(800) && quota.is_warned(801));
-        assert!(quota.has_room(900) && !quota.has_room(901));
+        assert!(!quota.should_warn(800) && quota.should_warn(801));
+        assert!(quota.has_headroom(900) && !quota.has_headroom(901));
         assert!(quota.fits(900, 99) && !quota.fits(900, 100) && !quota.fits(u64::MAX, 1));
         assert_eq!([0, 900, 901, 950, 1_000, 5_000].map(|live| quota.delay_ms(live)), [0, 0, 1, 50, 100, 100]);
     }
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn without_a_quota_everything_fits() {
         let quota = Quota { bytes: 0 };
-        assert!(quota.fits(u64::MAX, u64::MAX) && quota.has_room(u64::MAX) && !quota.is_warned(u64::MAX));
+        assert!(quota.fits(u64::MAX, u64::MAX) && quota.has_headroom(u64::MAX) && !quota.should_warn(u64::MAX));
         assert_eq!(quota.delay_ms(u64::MAX), 0);
         assert_eq!(Quota { bytes: 1 }.delay_ms(1), 100, "no quota is too small to divide by");
         assert_eq!(Quota { bytes: u64::MAX }.delay_ms(u64::MAX), 100);

@@ -18,7 +18,7 @@ pub fn after(stamp_s: i64) -> i64 {
 
 /// Why no revision is known for a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnknownTime {
     /// It is before the oldest known time, if there is one.
     Before(Option<i64>),
     /// The marks between these two known times were thinned out.
@@ -88,13 +88,13 @@ impl Times {
     }
 
     /// The revision that was the newest at a time.
-    pub(crate) fn revision_at(&self, unix_s: i64) -> Result<i64, Unknown> {
+    pub(crate) fn revision_at(&self, unix_s: i64) -> Result<i64, UnknownTime> {
         let Some(position) = newest_at(self.0.iter().map(|mark| mark.unix_s), unix_s) else {
-            return Err(Unknown::Before(self.0.first().map(|mark| after(mark.unix_s))));
+            return Err(UnknownTime::Before(self.0.first().map(|mark| after(mark.unix_s))));
         };
         match self.0[position..] {
             [mark, next, ..] if mark.thinned_unix_s != 0 && mark.thinned_unix_s < unix_s => {
-                Err(Unknown::Between(mark.thinned_unix_s, after(next.unix_s)))
+                Err(UnknownTime::Between(mark.thinned_unix_s, after(next.unix_s)))
             }
             _ => Ok(self.0[position].revision),
         }
@@ -120,13 +120,13 @@ mod tests {
 
     #[test]
     fn a_time_leads_to_the_revision_of_then() {
-        assert_eq!(noted([]).revision_at(100), Err(Unknown::Before(None)));
+        assert_eq!(noted([]).revision_at(100), Err(UnknownTime::Before(None)));
         let mut times = noted([(5, 100), (5, 101), (9, 110), (12, 105), (12, 120)]);
         assert_eq!([101, 110, 111, 120, 1_000].map(|unix_s| times.revision_at(unix_s)), [5, 5, 9, 9, 12].map(Ok));
         assert_eq!([6, 9, 13].map(|revision| times.time_of(revision)), [Some(111), Some(111), None]);
 
         times.compact(9);
-        assert_eq!([110, 111].map(|unix_s| times.revision_at(unix_s)), [Err(Unknown::Before(Some(111))), Ok(9)]);
+        assert_eq!([110, 111].map(|unix_s| times.revision_at(unix_s)), [Err(UnknownTime::Before(Some(111))), Ok(9)]);
         times.compact(13);
         assert_eq!(times, Times::default());
     }
@@ -154,7 +154,7 @@ mod tests {
         for revision in (1..=newest).step_by(997) {
             match times.revision_at(revision * 100 + 50) {
                 Ok(found) => assert_eq!(found, revision),
-                Err(Unknown::Between(earlier, later)) => {
+                Err(UnknownTime::Between(earlier, later)) => {
                     assert!(times.revision_at(earlier).unwrap() < revision);
                     assert!(times.revision_at(later).unwrap() > revision);
                     unknown += 1;

@@ -15,8 +15,8 @@ use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::hash::{HashJob, Purpose};
 use crate::mvcc::state::Core;
-use crate::storage::key_index::Spent;
-use crate::storage::revlog::{Location, RevLog, Shortage};
+use crate::storage::key_index::Garbage;
+use crate::storage::revlog::{Location, LowDiskSpace, RevLog};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -69,10 +69,10 @@ pub(crate) struct Compaction {
     rewrite: bool,
     /// Set if the latest step could not begin a rewrite because the disk was too full. The value says whether the
     /// shortage of space is temporary.
-    pub(crate) shortage: Option<Shortage>,
+    pub(crate) low_disk_space: Option<LowDiskSpace>,
     /// The leaf nodes that pruning has removed from the key index's tree. Their memory is freed later, a little at a
     /// time, because freeing gigabytes at once can stall the machine.
-    pub(crate) spent: Spent,
+    pub(crate) garbage: Garbage,
 }
 
 impl Compaction {
@@ -105,7 +105,7 @@ impl Compaction {
 
     /// Returns whether more segments may be rewritten before the next sweep.
     pub(crate) fn is_freeing(&self) -> bool {
-        self.rewrite && self.shortage.is_none()
+        self.rewrite && self.low_disk_space.is_none()
     }
 
     /// Makes the next steps check for segments that need rewriting.
@@ -150,8 +150,8 @@ impl Compaction {
         // Without room for a rewrite the sweeps go on, since a segment with more dead records needs less room. The caller
         // runs `step` again after the next checkpoint or compression, which both free space.
         let may_rewrite = self.rewrite && self.stage.is_none();
-        self.shortage = if may_rewrite { log.shortage(compresses) } else { None };
-        if !may_rewrite || self.shortage.is_some() {
+        self.low_disk_space = if may_rewrite { log.low_disk_space(compresses) } else { None };
+        if !may_rewrite || self.low_disk_space.is_some() {
             return Ok(self.sweep(core, log, bytes_max));
         }
 
@@ -166,13 +166,13 @@ impl Compaction {
     /// Does one step of hashing or pruning. Returns false if no compaction waits.
     fn sweep(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> bool {
         let Some(job) = self.jobs.front() else { return false };
-        if self.stage.is_none() && self.spent.bytes() > 0 {
-            self.spent.give_back(bytes_max.max(1));
+        if self.stage.is_none() && self.garbage.bytes() > 0 {
+            self.garbage.free(bytes_max.max(1));
             return true;
         }
 
         self.stage = match self.stage.take().unwrap_or_else(|| Stage::Pruning(Pruning::default())) {
-            Stage::Pruning(pruning) => prune(core, log, &mut self.spent, job.revision, pruning, bytes_max)
+            Stage::Pruning(pruning) => prune(core, log, &mut self.garbage, job.revision, pruning, bytes_max)
                 .map(Stage::Pruning)
                 .or_else(|| begin_hashing(core, job).map(Stage::Hashing)),
             Stage::Hashing(run) => hash(core, log, job, run, bytes_max).map(Stage::Hashing),
@@ -209,7 +209,7 @@ fn hash(core: &Core, log: &RevLog, job: &Job, mut run: Box<HashJob>, bytes_max: 
 fn prune(
     core: &Core,
     log: &mut RevLog,
-    spent: &mut Spent,
+    garbage: &mut Garbage,
     revision: i64,
     mut pruning: Pruning,
     bytes_max: usize,
@@ -223,7 +223,7 @@ fn prune(
     if dead.is_empty() && !*is_at_end {
         let mut state = core.state.write();
         *after =
-            state.index.prune(after.as_deref(), keys_max, revision, &mut |location| dead.push_back(location), spent);
+            state.index.prune(after.as_deref(), keys_max, revision, &mut |location| dead.push_back(location), garbage);
         *is_at_end = after.is_none();
         core.counters.versions_compacted.fetch_add(dead.len() as u64, Relaxed);
     }

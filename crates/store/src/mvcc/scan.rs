@@ -60,7 +60,7 @@ pub struct RangeReply {
 
 /// The result of starting a range request. Only a cheap request is run at once, because the calling thread also serves
 /// other requests.
-pub enum Ranged {
+pub enum RangeStart {
     /// The range was short and is complete.
     Done(RangeReply),
     /// The range is long, and the caller should run it on another thread.
@@ -354,13 +354,13 @@ pub(crate) fn range_in(
 /// Serves a validated range request if it needs at most `SHORT_WORK_MAX` of work. Otherwise returns it as a
 /// `LongRange`, to be run on another thread. If the range is part of a transaction, `current` is the revision at which
 /// that transaction reads.
-pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<Ranged, Error> {
+pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<RangeStart, Error> {
     core.counters.ranges.fetch_add(1, Relaxed);
     match in_turns(core, request, current, SHORT_WORK_MAX) {
-        Ok(reply) => Ok(Ranged::Done(reply)),
+        Ok(reply) => Ok(RangeStart::Done(reply)),
         Err(Stop::Failed(error)) => Err(error),
         Err(Stop::Long | Stop::Overtaken) => {
-            Ok(Ranged::Long(LongRange { core: core.clone(), request: request.clone(), current }))
+            Ok(RangeStart::Long(LongRange { core: core.clone(), request: request.clone(), current }))
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct Scrub {
 
 /// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scrubbed {
+pub enum ScrubProgress {
     /// The step read and verified this many bytes, and more may remain.
     Bytes(u64),
     /// The scan is finished. Its last step read this many bytes.
@@ -59,7 +59,7 @@ impl Scrub {
 
     /// Reads and verifies about `bytes_max` more bytes. Fails if a record is damaged or unreadable. The store notes that
     /// ([`crate::reader::HealthReader::corrupt_reason`]), and the next step goes on with the next segment.
-    pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
+    pub fn step(&mut self, bytes_max: u64) -> Result<ScrubProgress, Error> {
         self.check_files(1);
 
         let mut bytes = 0;
@@ -68,20 +68,20 @@ impl Scrub {
                 Ok(Some(length)) => bytes += length as u64,
                 Ok(None) => {
                     self.check_files(usize::MAX);
-                    return Ok(Scrubbed::Ended(bytes));
+                    return Ok(ScrubProgress::Ended(bytes));
                 }
                 Err(error) => {
                     self.current = None;
                     let is_replaced = self.core.installs.load(Acquire) != self.installs;
                     return if is_replaced {
-                        Ok(Scrubbed::Ended(bytes))
+                        Ok(ScrubProgress::Ended(bytes))
                     } else {
                         Err(self.core.report_corruption(&error))
                     };
                 }
             }
         }
-        Ok(Scrubbed::Bytes(bytes))
+        Ok(ScrubProgress::Bytes(bytes))
     }
 
     /// Verifies the next record, and returns its length, or `None` after the last one.

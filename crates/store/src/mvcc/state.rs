@@ -59,7 +59,7 @@ pub(crate) fn read_work(version: &Version) -> u64 {
 pub(crate) struct Alarm {
     /// The member that the alarm is about; 0 stands for the whole cluster.
     pub(crate) member_id: u64,
-    /// An `AlarmType` or [`crate::meta::quota::SHORTAGE`]. `SHORTAGE` is Quorate's own alarm type for a store that has
+    /// An `AlarmType` or [`crate::meta::quota::QUOTA_ALARM`]. `QUOTA_ALARM` is Quorate's own alarm type for a store that has
     /// reached its quota.
     pub(crate) kind: i32,
 }
@@ -148,10 +148,10 @@ pub(crate) struct Core {
     pub(crate) auth: RwLock<Arc<AuthView>>,
     /// The auth revision and the "auth is enabled" flag, packed as `revision << 1 | enabled`. Every request needs both
     /// values, and this atomic provides them without a lock.
-    pub(crate) auth_mark: AtomicU64,
+    pub(crate) auth_generation: AtomicU64,
     /// A number that changes whenever `State::limits` changes, and is 0 while there are no limits. Readers use it to
     /// notice a change without taking the state's lock.
-    pub(crate) limits_mark: AtomicU64,
+    pub(crate) limits_generation: AtomicU64,
     /// The watchers of the v2 tree. `v2_hub` has its own lock. A thread that also needs the lock of `state` must take
     /// the lock of `state` first.
     pub(crate) v2_hub: v2::Hub,
@@ -205,9 +205,9 @@ pub(crate) struct Counters {
     pub(crate) live_bytes: AtomicU64,
     pub(crate) file_bytes: AtomicU64,
     pub(crate) pending_compressions: AtomicU64,
-    /// Whether any member's store has reached the quota, that is, whether a [`crate::meta::quota::SHORTAGE`] alarm is
+    /// Whether any member's store has reached the quota, that is, whether a [`crate::meta::quota::QUOTA_ALARM`] alarm is
     /// active.
-    pub(crate) is_short: AtomicBool,
+    pub(crate) has_quota_alarm: AtomicBool,
     /// Size of all users and roles, in bytes.
     pub(crate) auth_bytes: AtomicU64,
     /// Number of versions that compactions removed.
@@ -219,14 +219,14 @@ impl Core {
     pub(crate) fn set_auth(&self, auth: &Arc<AuthView>) {
         *self.auth.write() = auth.clone();
         self.counters.auth_bytes.store(auth.bytes(), Ordering::Relaxed);
-        self.auth_mark.store(auth_mark(auth), Ordering::Release);
+        self.auth_generation.store(auth_generation(auth), Ordering::Release);
     }
 
-    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The state's digest serves as
+    /// Tells readers that `state.limits` has changed, by giving `limits_generation` a new value. The state's digest serves as
     /// that value, because every change of the limits changes the digest. `| 1` ensures that the value is not 0, which
     /// is reserved for "no limits".
     pub(crate) fn publish_limits(&self, state: &State) {
-        self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
+        self.limits_generation.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
 
     /// Applies a change of users or roles, and publishes the result to the readers.
@@ -242,7 +242,7 @@ impl Core {
         let bytes = &self.counters.auth_bytes;
         let others = bytes.load(Ordering::Relaxed) - bytes_before;
         bytes.store(others + auth.bytes_named_by(operation), Ordering::Relaxed);
-        self.auth_mark.store(auth_mark(auth), Ordering::Release);
+        self.auth_generation.store(auth_generation(auth), Ordering::Release);
         changed
     }
 
@@ -258,8 +258,8 @@ impl Core {
     }
 }
 
-/// Returns the value of [`Core::auth_mark`] for these users and roles.
-pub(crate) fn auth_mark(auth: &AuthView) -> u64 {
+/// Returns the value of [`Core::auth_generation`] for these users and roles.
+pub(crate) fn auth_generation(auth: &AuthView) -> u64 {
     auth.revision() << 1 | u64::from(auth.enabled())
 }
 

@@ -1,6 +1,6 @@
 //! Read access to the users, roles and limits that decide what a client may do.
 
-use crate::auth::{Act, AuthError, AuthView};
+use crate::auth::{AuthAction, AuthError, AuthView};
 use crate::meta::lease::Leases;
 use crate::mvcc::state::Core;
 use quorate_proto::quoratepb::{Caller, LimitStatus};
@@ -21,21 +21,21 @@ impl AccessReader<'_> {
 
     /// Returns whether auth is enabled. Takes no lock.
     pub fn auth_enabled(&self) -> bool {
-        self.core.auth_mark.load(Acquire) & 1 == 1
+        self.core.auth_generation.load(Acquire) & 1 == 1
     }
 
     /// Returns a number that changes whenever users, roles or permissions change. Takes no lock.
-    pub fn auth_mark(&self) -> u64 {
-        self.core.auth_mark.load(Acquire)
+    pub fn auth_generation(&self) -> u64 {
+        self.core.auth_generation.load(Acquire)
     }
 
     /// Returns the auth revision. Takes no lock.
     pub fn auth_revision(&self) -> u64 {
-        self.core.auth_mark.load(Acquire) >> 1
+        self.core.auth_generation.load(Acquire) >> 1
     }
 
     /// Checks that the applied state permits the caller to perform `action`. Takes no lock while auth is disabled.
-    pub fn authorize(&self, caller: Option<&Caller>, action: Act<'_>) -> Result<(), AuthError> {
+    pub fn authorize(&self, caller: Option<&Caller>, action: AuthAction<'_>) -> Result<(), AuthError> {
         if !self.auth_enabled() {
             return Ok(());
         }
@@ -52,7 +52,7 @@ impl AccessReader<'_> {
     }
 
     /// Returns a number that changes whenever the limits change, and is 0 while there are none. Takes no lock.
-    pub fn limits_mark(&self) -> u64 {
-        self.core.limits_mark.load(Acquire)
+    pub fn limits_generation(&self) -> u64 {
+        self.core.limits_generation.load(Acquire)
     }
 }

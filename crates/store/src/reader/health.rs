@@ -1,6 +1,6 @@
 //! Read access to the alarms and the known damage of the store.
 
-use super::upkeep;
+use super::space;
 use crate::mvcc::scrub::Scrub;
 use crate::mvcc::state::Core;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -13,9 +13,9 @@ pub struct HealthReader<'a> {
 }
 
 impl HealthReader<'_> {
-    /// Returns the active alarms as clients see them: Quorate's own quota alarm, `SHORTAGE`, appears as NOSPACE.
+    /// Returns the active alarms as clients see them: Quorate's own quota alarm, `QUOTA_ALARM`, appears as NOSPACE.
     pub fn alarms(&self) -> Vec<AlarmMember> {
-        upkeep::shown(self.core.state.read().alarm_members())
+        space::client_alarms(self.core.state.read().alarm_members())
     }
 
     /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.

@@ -1,6 +1,6 @@
 //! Read access to the wall-clock times of revisions.
 
-use crate::meta::times::Unknown;
+use crate::meta::times::UnknownTime;
 use crate::mvcc::state::Core;
 
 /// Reads the wall-clock times of revisions. Each call sees the newest applied state.
@@ -16,7 +16,7 @@ impl TimeReader<'_> {
     }
 
     /// Returns the revision that was current at a time, given in seconds since 1970.
-    pub fn revision_at(&self, unix_s: i64) -> Result<i64, Unknown> {
+    pub fn revision_at(&self, unix_s: i64) -> Result<i64, UnknownTime> {
         self.core.state.read().times.revision_at(unix_s)
     }
 

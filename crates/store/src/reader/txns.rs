@@ -6,16 +6,16 @@
 //! compacted meanwhile, the caller must restart the transaction.
 
 use super::{RangeReply, StoreReader};
-use crate::apply::reply::{OperationAnswer, TxnAnswer};
+use crate::apply::reply::{OperationReply, TxnReply};
 use crate::apply::txn::{BranchChooser, Failure, Step, answer_each, check, choose_ranges};
 use crate::error::Error;
-use crate::mvcc::scan::{self, LongRange, RESTARTS_MAX, Ranged};
+use crate::mvcc::scan::{self, LongRange, RESTARTS_MAX, RangeStart};
 use crate::mvcc::state::{Core, Source, TURN_WORK, key_work};
 use quorate_proto::etcdserverpb::TxnRequest;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A read-only transaction in progress.
-pub struct TxnReading<'a> {
+pub struct ReadOnlyTxn<'a> {
     revision: i64,
     choosing: BranchChooser<'a>,
     /// The operations of the branches that the comparisons chose; `None` until all comparisons are evaluated.
@@ -29,23 +29,23 @@ pub struct TxnReading<'a> {
     work: u64,
 }
 
-/// The result of [`TxnReading::turn`], which runs a read-only transaction for a short time.
-pub enum Turn {
-    /// The transaction is not finished, so the caller must call [`TxnReading::turn`] again.
-    GoesOn,
+/// The result of [`ReadOnlyTxn::turn`], which runs a read-only transaction for a short time.
+pub enum TxnProgress {
+    /// The transaction is not finished, so the caller must call [`ReadOnlyTxn::turn`] again.
+    Pending,
     /// The transaction's next range request needs too much CPU time to run here. The caller must run it, and pass the
-    /// reply to [`TxnReading::found`].
-    Needs(LongRange),
+    /// reply to [`ReadOnlyTxn::found`].
+    NeedsRange(LongRange),
     /// The transaction is complete.
-    Done(TxnAnswer),
+    Done(TxnReply),
     /// The transaction's revision was compacted, so the caller must restart the transaction.
-    Overtaken,
+    Compacted,
 }
 
 impl StoreReader {
     /// Starts a read-only transaction at the newest applied revision.
-    pub fn begin_txn<'a>(&self, request: &'a TxnRequest) -> TxnReading<'a> {
-        TxnReading::new(request, self.revision())
+    pub fn begin_txn<'a>(&self, request: &'a TxnRequest) -> ReadOnlyTxn<'a> {
+        ReadOnlyTxn::new(request, self.revision())
     }
 
     /// Returns whether the branches that a transaction would take in the applied state contain no writes. Always
@@ -56,7 +56,7 @@ impl StoreReader {
 
     /// Evaluates a transaction's comparisons, and starts it as a read-only transaction if the chosen branches contain
     /// no writes. Returns `None` if the transaction must go through the Raft log instead.
-    pub fn begin_txn_unless_it_writes<'a>(&self, request: &'a TxnRequest) -> Option<TxnReading<'a>> {
+    pub fn begin_txn_unless_it_writes<'a>(&self, request: &'a TxnRequest) -> Option<ReadOnlyTxn<'a>> {
         let revision = self.revision();
         let steps = choose_ranges(&self.core, revision, request)?;
         let state = Some(self.core.state.read()).filter(|state| revision >= state.compact_revision)?;
@@ -64,23 +64,23 @@ impl StoreReader {
         // If a step would fail, return `None`. The transaction then goes through the Raft log, and the client gets the
         // error from the apply loop.
         check(&state, &steps).ok()?;
-        Some(TxnReading { steps: Some(steps), ..TxnReading::new(request, revision) })
+        Some(ReadOnlyTxn { steps: Some(steps), ..ReadOnlyTxn::new(request, revision) })
     }
 
     /// Runs a read-only transaction to its end on this thread. Restarts it a limited number of times if its revision is
     /// compacted.
-    pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnAnswer, Error> {
+    pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnReply, Error> {
         for _ in 0..RESTARTS_MAX {
             let mut reading = self.begin_txn(request);
             loop {
                 match reading.turn(self)? {
-                    Turn::GoesOn => {}
-                    Turn::Needs(long) => match long.run()? {
+                    TxnProgress::Pending => {}
+                    TxnProgress::NeedsRange(long) => match long.run()? {
                         Some(reply) => reading.found(reply),
                         None => break,
                     },
-                    Turn::Done(answer) => return Ok(answer),
-                    Turn::Overtaken => break,
+                    TxnProgress::Done(answer) => return Ok(answer),
+                    TxnProgress::Compacted => break,
                 }
             }
         }
@@ -88,7 +88,7 @@ impl StoreReader {
     }
 }
 
-impl<'a> TxnReading<'a> {
+impl<'a> ReadOnlyTxn<'a> {
     fn new(request: &'a TxnRequest, revision: i64) -> Self {
         let choosing = BranchChooser::new(request);
         Self { revision, choosing, steps: None, passed: 0, found: Vec::new(), held_bytes: 0, work: 0 }
@@ -112,8 +112,8 @@ impl<'a> TxnReading<'a> {
 
     /// Continues the transaction for one turn: about 0.25 ms of comparisons or range requests. A turn can take longer,
     /// because it does not pause inside a range request. If one range request needs more than about 2 ms, this method
-    /// returns it to the caller as [`Turn::Needs`].
-    pub fn turn(&mut self, reader: &StoreReader) -> Result<Turn, Error> {
+    /// returns it to the caller as [`TxnProgress::NeedsRange`].
+    pub fn turn(&mut self, reader: &StoreReader) -> Result<TxnProgress, Error> {
         // Evaluate the comparisons, which may take several turns.
         if self.steps.is_none() {
             let mut work_left = TURN_WORK;
@@ -122,10 +122,10 @@ impl<'a> TxnReading<'a> {
 
             let state = reader.core.state.read();
             if self.revision < state.compact_revision {
-                return Ok(Turn::Overtaken);
+                return Ok(TxnProgress::Compacted);
             }
             let Some(steps) = chosen.map_err(|failure| client_error(&reader.core, failure))? else {
-                return Ok(Turn::GoesOn);
+                return Ok(TxnProgress::Pending);
             };
             check(&state, &steps)?;
             self.steps = Some(steps);
@@ -137,16 +137,16 @@ impl<'a> TxnReading<'a> {
             self.passed += 1;
             let Step::Range(range) = step else { continue };
             let reply = match scan::begin(&reader.core, range, Some(self.revision))? {
-                Ranged::Done(reply) => reply,
-                Ranged::Long(long) => {
+                RangeStart::Done(reply) => reply,
+                RangeStart::Long(long) => {
                     self.work += scan::SHORT_WORK_MAX;
-                    return Ok(Turn::Needs(long));
+                    return Ok(TxnProgress::NeedsRange(long));
                 }
             };
             self.work += reply.work + key_work(&range.key);
             self.found(reply);
             if self.work >= turn_end {
-                return Ok(Turn::GoesOn);
+                return Ok(TxnProgress::Pending);
             }
         }
 
@@ -156,9 +156,9 @@ impl<'a> TxnReading<'a> {
         let mut found = std::mem::take(&mut self.found).into_iter();
         let answer = answer_each(&mut steps.iter(), &mut |step| {
             let reply = if matches!(step, Step::Range(_)) { found.next() } else { None };
-            Ok::<_, Error>(reply.map_or(OperationAnswer::Nothing, OperationAnswer::Range))
+            Ok::<_, Error>(reply.map_or(OperationReply::Nothing, OperationReply::Range))
         })?;
-        Ok(Turn::Done(TxnAnswer { revision: self.revision, ..answer }))
+        Ok(TxnProgress::Done(TxnReply { revision: self.revision, ..answer }))
     }
 }
 

@@ -43,8 +43,8 @@ impl V2Reader<'_> {
 
     /// Returns a value that changes whenever the users or roles of the v2 or v3 API change. A long-running v2 request,
     /// such as a watch, must then be authorized again.
-    pub fn rights_mark(&self) -> (u64, u64) {
-        (self.core.v2_hub.accounts_index(), self.core.auth_mark.load(Acquire))
+    pub fn permissions_generation(&self) -> (u64, u64) {
+        (self.core.v2_hub.accounts_index(), self.core.auth_generation.load(Acquire))
     }
 
     /// Returns the current index of the v2 API, a counter that every change to the v2 keys increments.

@@ -3,8 +3,8 @@
 use super::Store;
 use crate::error::DiskError;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::quota::SHORTAGE;
-use crate::storage::revlog::{Compressed, Compression, Shortage};
+use crate::meta::quota::QUOTA_ALARM;
+use crate::storage::revlog::{Compressed, Compression, LowDiskSpace};
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,8 +29,8 @@ impl Store {
 
     /// Returns `Some` if [`Self::maintain`] has postponed the rewriting of segment files because the disk is too full.
     /// The value says whether the lack of space is temporary.
-    pub fn shortage(&self) -> Option<Shortage> {
-        self.compaction.shortage
+    pub fn low_disk_space(&self) -> Option<LowDiskSpace> {
+        self.compaction.low_disk_space
     }
 
     /// Returns a task that compresses the next sealed segment (one that is no longer appended to). Returns `None` if no
@@ -69,14 +69,14 @@ impl Store {
             || (self.may_compress() && self.log.has_unsynced_segments())
     }
 
-    /// Returns the bytes of memory that compacted versions still occupy. [`Self::give_back`] or the next sweep frees it.
-    pub fn spent_bytes(&self) -> usize {
-        self.compaction.spent.bytes()
+    /// Returns the bytes of memory that compacted versions still occupy. [`Self::free_garbage`] or the next sweep frees it.
+    pub fn garbage_bytes(&self) -> usize {
+        self.compaction.garbage.bytes()
     }
 
-    /// Frees about `bytes` of the memory that [`Self::spent_bytes`] reports.
-    pub fn give_back(&mut self, bytes: usize) {
-        self.compaction.spent.give_back(bytes);
+    /// Frees about `bytes` of the memory that [`Self::garbage_bytes`] reports.
+    pub fn free_garbage(&mut self, bytes: usize) {
+        self.compaction.garbage.free(bytes);
     }
 
     /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
@@ -84,7 +84,7 @@ impl Store {
     ///
     /// The old files are deleted after the next checkpoint. If the member crashes before that checkpoint, it restarts
     /// with the old, damaged files.
-    pub fn renew(&mut self) {
+    pub fn rewrite_damaged_segments(&mut self) {
         self.compaction.request_rewrite();
     }
 
@@ -117,9 +117,9 @@ impl Store {
         let counters = &self.core.counters;
         // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
         // both as disk bytes and as live bytes.
-        let (beside_log, is_short) = {
+        let (beside_log, has_quota_alarm) = {
             let state = self.core.state.read();
-            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == SHORTAGE))
+            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == QUOTA_ALARM))
         };
         let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
 
@@ -129,7 +129,7 @@ impl Store {
             .store(self.log.disk_bytes() - self.log.saved_bytes() + self.index_file_bytes + beside_log, Relaxed);
         let pending = if self.may_compress() { self.log.pending_compressions() } else { 0 };
         counters.pending_compressions.store(pending as u64, Relaxed);
-        counters.is_short.store(is_short, Relaxed);
+        counters.has_quota_alarm.store(has_quota_alarm, Relaxed);
         counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
     }
 }

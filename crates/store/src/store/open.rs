@@ -13,7 +13,7 @@ use crate::meta::members::Membership;
 use crate::meta::times::Times;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::compaction_hashes::CompactionHashes;
-use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
+use crate::mvcc::state::{Alarm, Core, Counters, State, auth_generation};
 use crate::storage::disk::Disk;
 use crate::storage::health::Health;
 use crate::storage::index_file;
@@ -104,7 +104,7 @@ impl Store {
             applied_term: AtomicU64::new(state.applied_term),
             revision: AtomicI64::new(revision),
             feature_level: AtomicU32::new(state.feature_level.0),
-            auth_mark: AtomicU64::new(auth_mark(&state.auth)),
+            auth_generation: AtomicU64::new(auth_generation(&state.auth)),
             auth: RwLock::new(state.auth.clone()),
             state: RwLock::new(state),
             counters: Counters::default(),
@@ -112,7 +112,7 @@ impl Store {
             installs: AtomicU64::new(0),
             compaction_hashes: Mutex::new(CompactionHashes::default()),
             pruned_revision: AtomicI64::new(compact_revision),
-            limits_mark: AtomicU64::new(0),
+            limits_generation: AtomicU64::new(0),
             v2_hub: v2::Hub::default(),
             v2_stats: v2::Stats::default(),
         });
@@ -142,7 +142,7 @@ impl Store {
         if let Some(error) = corruption {
             store.quarantine(&error.to_string());
         }
-        store.reader().repair().doubt();
+        store.reader().repair().damage_reason();
         if is_new {
             // Save the initial members now, so that a restart finds them even if no entry has been applied yet.
             store.checkpoint()?;

@@ -41,11 +41,11 @@ const KEYS_PER_TURN: usize = 4_096;
 
 /// The result of examining the suspect segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Examined {
+pub enum DamageReport {
     /// All live records are readable.
-    Whole,
+    Intact,
     /// This many records are damaged and must be fetched from other members.
-    Wanted(usize),
+    Damaged(usize),
     /// Too many records are damaged to be fetched one by one, or a whole file comes from another store.
     TooMany,
 }
@@ -77,7 +77,7 @@ impl StoreReader {
 impl Repair<'_> {
     /// Finds the damaged live records in the segments that had a read error. Reads from disk, and walks the whole index
     /// in batches.
-    pub fn examine(&self) -> Examined {
+    pub fn examine(&self) -> DamageReport {
         let installs = self.reader.core.installs.load(Acquire);
         let suspects: Vec<_> = self.reader.core.state.read().view.suspects().cloned().collect();
         let found = self.find_corrupt(&suspects);
@@ -85,9 +85,9 @@ impl Repair<'_> {
         let mut known = self.reader.core.health.wanted.lock();
         if self.reader.core.installs.load(Acquire) != installs {
             // A snapshot has replaced the store that was examined.
-            return Examined::Whole;
+            return DamageReport::Intact;
         }
-        let Some(mut wanted) = found else { return Examined::TooMany };
+        let Some(mut wanted) = found else { return DamageReport::TooMany };
         for (revision, record) in &mut wanted {
             record.unconfirmed_copy = known.remove(revision).and_then(|before| before.unconfirmed_copy);
         }
@@ -100,8 +100,8 @@ impl Repair<'_> {
         drop(known);
 
         match self.conclude_repair() {
-            0 => Examined::Whole,
-            left => Examined::Wanted(left),
+            0 => DamageReport::Intact,
+            left => DamageReport::Damaged(left),
         }
     }
 
@@ -160,7 +160,7 @@ impl Repair<'_> {
 
     /// Returns the reason why the store is known to be damaged, if it is. This includes damage found while the raw
     /// files were read for another member or for a backup.
-    pub fn doubt(&self) -> Option<String> {
+    pub fn damage_reason(&self) -> Option<String> {
         if self.reader.core.health.is_sound() {
             let state = self.reader.core.state.read();
             let suspect = state.view.suspects().next()?;
@@ -193,7 +193,7 @@ impl Repair<'_> {
     }
 
     /// Returns this member's copies of the records that another member requests. Reads from disk.
-    pub fn lend(&self, request: &RecordsRequest) -> RecordsReply {
+    pub fn serve_records(&self, request: &RecordsRequest) -> RecordsReply {
         let mut reply = RecordsReply { format_version: FORMAT_VERSION, records: Vec::new() };
         let view = self.reader.core.state.read().view.clone();
         let mut bytes = 0;
@@ -217,7 +217,7 @@ impl Repair<'_> {
     }
 
     /// Repairs records with another member's reply. Readers see the repaired records at once, and the writer later moves
-    /// them into a new file ([`crate::store::Store::renew`]).
+    /// them into a new file ([`crate::store::Store::rewrite_damaged_segments`]).
     pub fn repair_records(&self, reply: RecordsReply) -> Repaired {
         let mut repaired = Repaired::default();
         for record in reply.records.iter().filter(|_| reply.format_version == FORMAT_VERSION) {

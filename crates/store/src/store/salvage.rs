@@ -9,7 +9,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-pub use replay::{Doubt, Gap, Losses, Replay};
+pub use replay::{Gap, Losses, Replay, UncertainTail};
 
 use super::logged_values::{LoggedValues, placeholder};
 use super::record_repair::versions_in;

@@ -97,7 +97,7 @@ pub struct Watcher {
 
 /// The result of polling a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum WatchPoll {
     /// An event.
     Event(Arc<Event>),
     /// No event is queued. Wait for the [`Wake`] callback.
@@ -108,15 +108,15 @@ pub enum Taken {
 
 impl Watcher {
     /// The next event.
-    pub fn take(&self) -> Taken {
+    pub fn take(&self) -> WatchPoll {
         let mut waiting = self.slot.waiting.lock();
         match waiting.events.pop_front() {
             Some(event) => {
                 waiting.bytes -= event.bytes();
-                Taken::Event(event)
+                WatchPoll::Event(event)
             }
-            None if waiting.is_ended => Taken::End,
-            None => Taken::Nothing,
+            None if waiting.is_ended => WatchPoll::End,
+            None => WatchPoll::Nothing,
         }
     }
 }

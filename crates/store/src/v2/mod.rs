@@ -20,7 +20,7 @@ mod tree;
 
 pub use event::{Action, Event, Image};
 pub use fault::{Code, Fault};
-pub use hub::{STREAM_BYTES_MAX, STREAM_EVENTS_MAX, SWEEP_BYTES, Taken, WATCHERS_MAX, Wake, WatchSpec, Watcher};
+pub use hub::{STREAM_BYTES_MAX, STREAM_EVENTS_MAX, SWEEP_BYTES, WATCHERS_MAX, Wake, WatchPoll, WatchSpec, Watcher};
 pub use path::{DEPTH_MAX, clean, clean_url, is_clean};
 pub use replay::Replay;
 pub use stats::StatsCounts;

@@ -225,7 +225,7 @@ impl Client {
                 let watcher = self.watchers.remove(&watch_id).expect("a watcher that is there");
                 assert!(watcher.told + 1 < compact_revision, "it needed nothing that is compacted");
             }
-            Delivery::Broken { .. } => panic!("nothing is broken"),
+            Delivery::Unreadable { .. } => panic!("nothing is broken"),
         }
     }
 }
@@ -365,8 +365,8 @@ fn watchers_that_resume_one_after_the_other_share_a_large_deletion() {
         stream.next_with_large(usize::MAX).0.remove(0)
     };
 
-    let alone = resume(0).holding().bytes();
+    let alone = resume(0).memory_use().bytes();
     let unread = Vec::from_iter((0..10).map(resume));
-    let together: usize = unread.iter().map(|large| large.holding().bytes()).sum();
+    let together: usize = unread.iter().map(|large| large.memory_use().bytes()).sum();
     assert!(together < 2 * alone, "{together} bytes, and {alone} for one watcher");
 }

@@ -62,13 +62,13 @@ pub struct Portion {
 }
 
 /// Tells what a [`LargeEvents`] holds, without keeping any of it.
-pub struct Holding {
+pub struct MemoryUse {
     events: Weak<Records>,
     /// The files that it keeps open.
     pub files: KeptFiles,
 }
 
-impl Holding {
+impl MemoryUse {
     /// Returns this watcher's part of the memory of its events. The part grows when other watchers are done with them.
     pub fn bytes(&self) -> usize {
         let part = |event: &Arc<EventRecord>| {
@@ -152,8 +152,8 @@ impl LargeEvents {
     }
 
     /// Returns what the measured events hold.
-    pub fn holding(&self) -> Holding {
-        Holding { events: Arc::downgrade(&self.events), files: KeptFiles::of(&self.views) }
+    pub fn memory_use(&self) -> MemoryUse {
+        MemoryUse { events: Arc::downgrade(&self.events), files: KeptFiles::of(&self.views) }
     }
 
     /// Returns the next events that stay below `bytes_max`, but at least one. Returns `None` when all are sent.

@@ -37,7 +37,7 @@ use crate::kv::range::KeyRange;
 use crate::mvcc::state::Core;
 use bytes::Bytes;
 use history_cache::HistoryCache;
-pub use large::{Holding, LargeEvents, Portion};
+pub use large::{LargeEvents, MemoryUse, Portion};
 use parking_lot::Mutex;
 use registry::Registry;
 use std::sync::{Arc, Weak};
@@ -141,7 +141,7 @@ pub enum Delivery {
         compact_revision: i64,
     },
     /// The watcher ended: the history it needs cannot be read.
-    Broken {
+    Unreadable {
         /// The watcher.
         watch_id: i64,
     },

@@ -184,7 +184,7 @@ impl WatchStream {
                         has_everything = false;
                         // A watcher that has ended is no longer registered, but its client does not know that yet.
                         self.hub.stop_at(Address { stream: self.id, watch_id }, first.main, &error);
-                        deliveries.extend(taken.end.map(|_| Delivery::Broken { watch_id }));
+                        deliveries.extend(taken.end.map(|_| Delivery::Unreadable { watch_id }));
                         continue;
                     }
                 }
@@ -192,7 +192,7 @@ impl WatchStream {
             deliveries.extend(taken.progress.map(|revision| Delivery::WatcherProgress { watch_id, revision }));
             deliveries.extend(taken.end.map(|end| match end {
                 End::Compacted(compact_revision) => Delivery::Compacted { watch_id, compact_revision },
-                End::Unreadable => Delivery::Broken { watch_id },
+                End::Unreadable => Delivery::Unreadable { watch_id },
             }));
         }
 

@@ -21,7 +21,7 @@ fn compactions_that_come_faster_than_a_sweep_free_disk_and_memory() {
     let mut member = Member::with(&log, 16 << 10);
     for turn in 0..3_000 {
         churn(&mut member, turn);
-        let (disk_bytes, spent_bytes) = (member.disk.total_bytes(), member.store.spent_bytes());
+        let (disk_bytes, spent_bytes) = (member.disk.total_bytes(), member.store.garbage_bytes());
         assert!(
             disk_bytes < 500_000 && spent_bytes < 100_000,
             "turn {turn}: {disk_bytes} on disk, {spent_bytes} in memory"

@@ -3,8 +3,8 @@
 use crate::member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::RecordsRequest;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::storage::persist::{Known, offer, verify};
-use quorate_store::store::record_repair::Examined;
+use quorate_store::storage::persist::{ReceiverInventory, offer, verify};
+use quorate_store::store::record_repair::DamageReport;
 use quorate_testing::SeededRandom;
 use std::ops::Range;
 
@@ -173,11 +173,12 @@ fn a_flipped_bit_costs_at_most_one_record_and_another_member_repairs_it() {
         member.disk.flip_bit(path, byte, byte as u8 % 8);
         if !member.scrub() {
             let reader = member.store.reader();
-            assert_eq!(reader.repair().examine(), Examined::Wanted(1), "byte {byte}");
-            let reply = lender.store.reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() });
+            assert_eq!(reader.repair().examine(), DamageReport::Damaged(1), "byte {byte}");
+            let reply =
+                lender.store.reader().repair().serve_records(&RecordsRequest { records: reader.repair().wanted() });
             assert_eq!(reader.repair().repair_records(reply).left, 0, "byte {byte}");
 
-            member.store.renew();
+            member.store.rewrite_damaged_segments();
             member.maintain().unwrap();
             member.compress().unwrap();
             repairs += 1;
@@ -250,9 +251,9 @@ fn snapshots_share_segments_whichever_side_has_compressed_them() {
         let (sender, mut receiver) = (member(&log, sender_compresses), member(&log[..300], receiver_compresses));
         let overtaken = receiver.store.begin_compression(None).map(|task| task.run());
 
-        let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
+        let (snapshot, mut known) = (sender.store.snapshot(), ReceiverInventory::default());
         let mut sink = receiver.store.receive().unwrap();
-        sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+        sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
         let mut source = snapshot.source().unwrap().without(known.finish());
         while let Some(piece) = source.next().unwrap() {
             sink.write(&piece).unwrap();
@@ -314,7 +315,7 @@ fn a_file_that_is_unreadable_only_for_a_moment_is_whole_again() {
     assert!(member.store.reader().health().corrupt_reason().is_some());
 
     flip_directories(&member);
-    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), DamageReport::Intact);
     member.assert_same(&sound, "readable again");
 }
 
@@ -347,15 +348,15 @@ fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
     let mut member = sound.copy().unwrap();
     [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(&path, byte, 0));
     assert!(!member.scrub());
-    assert!(matches!(member.store.reader().repair().examine(), Examined::Wanted(_)));
+    assert!(matches!(member.store.reader().repair().examine(), DamageReport::Damaged(_)));
 
     for member in [&mut member, &mut sound] {
         (0..150).for_each(|number| member.apply(put(format!("key/{number:03}"), "new", 0)).unwrap());
         member.apply(compact(member.store.reader().revision())).unwrap();
         member.maintain().unwrap();
     }
-    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
-    member.store.renew();
+    assert_eq!(member.store.reader().repair().examine(), DamageReport::Intact);
+    member.store.rewrite_damaged_segments();
     member.maintain().unwrap();
 
     assert!(member.disk.contents(&path).is_none());

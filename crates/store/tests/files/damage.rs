@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
-use quorate_store::store::record_repair::Examined;
+use quorate_store::store::record_repair::DamageReport;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ fn a_broken_record_that_is_dead_costs_nothing() {
 
     let mut member = damaged.copy().unwrap();
     assert_eq!(member.store.point_in_time().records().unwrap().map(Result::unwrap).count(), 101);
-    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), DamageReport::Intact);
     member.maintain().unwrap();
     assert!(member.copy().unwrap().scrub());
 }

@@ -12,8 +12,8 @@ use member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::DiskError;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::revlog::Shortage;
-use quorate_store::store::record_repair::Examined;
+use quorate_store::storage::revlog::LowDiskSpace;
+use quorate_store::store::record_repair::DamageReport;
 use quorate_testing::{MemoryDisk, SeededRandom};
 
 /// The parts of all background work come in a random order, and the power fails at a random operation of the disk.
@@ -104,16 +104,16 @@ fn files_that_do_not_fit_hold_back_no_others() {
     member.follow(&log).unwrap();
     settle(&mut member);
     assert!(compressed.len() >= 3 && compressed.iter().all(|path| member.disk.contents(path).is_none()));
-    assert!(member.disk.total_bytes() < 100 << 10 && member.store.shortage().is_none());
+    assert!(member.disk.total_bytes() < 100 << 10 && member.store.low_disk_space().is_none());
 
     // Now only compressed files are left to rewrite.
     log.extend((0..200).filter(|number| number % 20 < 5).map(|number| put(format!("kept/{number}"), "short", 0)));
     log.push(compact(log.len() as i64 - 1));
     member.follow(&log).unwrap();
-    for (free_bytes, shortage) in [(10 << 10, Some(Shortage::Lasting)), (SEGMENT_BYTES.into(), None)] {
+    for (free_bytes, shortage) in [(10 << 10, Some(LowDiskSpace::Persistent)), (SEGMENT_BYTES.into(), None)] {
         member.disk.report_free_bytes(free_bytes);
         settle(&mut member);
-        assert_eq!(member.store.shortage(), shortage);
+        assert_eq!(member.store.low_disk_space(), shortage);
     }
     member.assert_same(&Member::with(&log, 1 << 20), "rewritten");
 }
@@ -130,7 +130,7 @@ fn a_plain_file_is_not_rewritten_into_too_little_space() {
     member.disk.report_free_bytes(40 << 10);
     member.store.defragment();
     settle(&mut member);
-    assert_eq!(member.store.shortage(), Some(Shortage::Lasting));
+    assert_eq!(member.store.low_disk_space(), Some(LowDiskSpace::Persistent));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
 
     let restarted = own.copy().unwrap();
     assert!(!restarted.scrub() && other.scrub());
-    assert_eq!(restarted.store.reader().repair().examine(), Examined::TooMany);
+    assert_eq!(restarted.store.reader().repair().examine(), DamageReport::TooMany);
     assert!(restarted.keys_at(0).is_err());
     assert!(restarted.store.point_in_time().records().unwrap().any(|record| record.is_err()));
 }
@@ -174,7 +174,7 @@ fn a_store_is_not_called_whole_while_its_reads_fail() {
     let member = Member::with(&history(1, 60, 2_000), 16 << 10);
     member.disk.halt_after_reads(0);
     assert!(member.keys_at(0).is_err());
-    assert!(matches!(member.store.reader().repair().examine(), Examined::Wanted(_)));
+    assert!(matches!(member.store.reader().repair().examine(), DamageReport::Damaged(_)));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_scrub_restores_a_footer_that_was_cut_off() {
     let contents = member.disk.contents(path).unwrap();
     member.disk.open(path).unwrap().set_len(contents.len() as u64 - 20).unwrap();
 
-    assert!(member.scrub() && member.store.reader().repair().doubt().is_none());
+    assert!(member.scrub() && member.store.reader().repair().damage_reason().is_none());
     assert!(member.disk.contents(path) == Some(contents));
 }
 

@@ -9,8 +9,8 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet, RecordsRequest};
 use quorate_store::error::{DiskError, Error};
-use quorate_store::mvcc::scrub::Scrubbed;
-use quorate_store::storage::persist::{Known, offer};
+use quorate_store::mvcc::scrub::ScrubProgress;
+use quorate_store::storage::persist::{ReceiverInventory, offer};
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::salvage::{Losses, Salvage};
@@ -87,9 +87,9 @@ impl Member {
 
     /// Installs a snapshot of another store, and takes from its own files what they have of it.
     pub(crate) fn replace_by(&mut self, sender: &Self) {
-        let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
+        let (snapshot, mut known) = (sender.store.snapshot(), ReceiverInventory::default());
         let mut sink = self.store.receive().unwrap();
-        sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+        sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
 
         let mut source = snapshot.source().unwrap().without(known.finish());
         while let Some(piece) = source.next().unwrap() {
@@ -104,16 +104,16 @@ impl Member {
         for _ in 0..2 {
             reader.repair().examine();
             reader.repair().repair_records(
-                lender.store.reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() }),
+                lender.store.reader().repair().serve_records(&RecordsRequest { records: reader.repair().wanted() }),
             );
         }
-        self.store.renew();
+        self.store.rewrite_damaged_segments();
         self.maintain().unwrap();
     }
 
     /// Returns whether all records are intact.
     pub(crate) fn scrub(&self) -> bool {
-        self.store.reader().health().scrub().step(u64::MAX).is_ok_and(|end| matches!(end, Scrubbed::Ended(_)))
+        self.store.reader().health().scrub().step(u64::MAX).is_ok_and(|end| matches!(end, ScrubProgress::Ended(_)))
     }
 
     pub(crate) fn keys_at(&self, revision: i64) -> Result<Vec<KeyValue>, Error> {

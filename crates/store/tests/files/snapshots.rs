@@ -4,7 +4,7 @@
 use crate::member::{Member, compact, history, put, text};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{FeatureLevelSet, RecordsRequest};
-use quorate_store::storage::persist::{Known, offer, verify};
+use quorate_store::storage::persist::{ReceiverInventory, offer, verify};
 use quorate_store::store::BuiltSnapshot;
 use quorate_testing::SeededRandom;
 
@@ -31,8 +31,8 @@ fn settled(log: &[Operation]) -> Member {
 
 /// Installs a snapshot as a member does, and returns the stream.
 fn transfer(snapshot: &BuiltSnapshot, receiver: &mut Member) -> Vec<u8> {
-    let (mut sink, mut known) = (receiver.store.receive().unwrap(), Known::default());
-    sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    let (mut sink, mut known) = (receiver.store.receive().unwrap(), ReceiverInventory::default());
+    sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
 
     let (mut source, mut stream) = (snapshot.source().unwrap().without(known.finish()), Vec::new());
     while let Some(piece) = source.next().unwrap() {
@@ -133,7 +133,8 @@ fn no_damage_of_a_compressed_file_reaches_the_receiver() {
             // The repaired record is only in memory until the segment is rewritten.
             let reader = sender.store.reader();
             reader.repair().examine();
-            let reply = sound.store.reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() });
+            let reply =
+                sound.store.reader().repair().serve_records(&RecordsRequest { records: reader.repair().wanted() });
             reader.repair().repair_records(reply);
 
             let mut source = sender.store.snapshot().source().unwrap();

@@ -10,9 +10,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::apply::reply::{AnswerFields, TxnAnswer};
+use quorate_store::apply::reply::{ReplyFields, TxnReply};
 use quorate_store::error::Error;
-use quorate_store::reader::Turn;
+use quorate_store::reader::TxnProgress;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
@@ -38,7 +38,7 @@ impl Member {
         outcome.replies.pop().expect("an answer").1.expect("it can be done").body
     }
 
-    fn txn(&mut self, request: TxnRequest) -> TxnAnswer {
+    fn txn(&mut self, request: TxnRequest) -> TxnReply {
         let ReplyBody::Txn(answered) = self.apply(Operation::Txn(request)) else { panic!("another answer") };
         *answered
     }
@@ -91,7 +91,7 @@ fn operations(random: &mut SeededRandom, levels: u64, unwritten: &mut Vec<u64>) 
     operations
 }
 
-fn sent(mut fields: AnswerFields, random: &mut SeededRandom) -> Vec<u8> {
+fn sent(mut fields: ReplyFields, random: &mut SeededRandom) -> Vec<u8> {
     let (announced, mut sent) = (fields.encoded_bytes(), Vec::new());
     loop {
         let mut piece = Vec::new();
@@ -147,10 +147,10 @@ fn a_large_transaction_is_read_in_turns_as_of_one_revision() {
     let answered = loop {
         turns += 1;
         match reading.turn(&reader).unwrap() {
-            Turn::Done(answered) => break answered,
-            Turn::Overtaken => panic!("nothing was compacted"),
-            Turn::Needs(long) => reading.found(long.run().unwrap().expect("nothing was compacted")),
-            Turn::GoesOn => {
+            TxnProgress::Done(answered) => break answered,
+            TxnProgress::Compacted => panic!("nothing was compacted"),
+            TxnProgress::NeedsRange(long) => reading.found(long.run().unwrap().expect("nothing was compacted")),
+            TxnProgress::Pending => {
                 member.apply(Operation::Put(PutRequest { key: key(turns), ..PutRequest::default() }));
                 member.apply(Operation::DeleteRange(DeleteRangeRequest {
                     key: key(9_999 - turns),
@@ -168,10 +168,10 @@ fn compaction_that_overtakes_a_reading_is_told() {
     let (mut member, request) = large();
     let reader = member.store.reader();
     let mut reading = reader.begin_txn(&request);
-    assert!(matches!(reading.turn(&reader), Ok(Turn::GoesOn)));
+    assert!(matches!(reading.turn(&reader), Ok(TxnProgress::Pending)));
     member.apply(Operation::Put(PutRequest { key: key(1), ..PutRequest::default() }));
     member.apply(Operation::Compact(CompactionRequest { revision: reader.revision(), physical: false }));
-    assert!(matches!(reading.turn(&reader), Ok(Turn::Overtaken)));
+    assert!(matches!(reading.turn(&reader), Ok(TxnProgress::Compacted)));
     assert!(matches!(reader.read_txn(&request), Ok(answered) if answered.succeeded));
     // A revision below zero is the newest to a range, and compacted to a transaction, as in etcd.
     for revision in [5, -5] {

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
-use quorate_store::auth::{Act, AuthError};
+use quorate_store::auth::{AuthAction, AuthError};
 use quorate_store::error::Error;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
@@ -315,14 +315,14 @@ fn compare_permissions(store: &Store, model: &Model, random: &mut SeededRandom, 
         let expected = |wanted| model.is_root(user) || inside().all(|inside| model.permits(user, wanted, &inside));
         let read = RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
         let write = DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
-        let answered = |act: Act<'_>| match reader.access().authorize(Some(&caller), act) {
+        let answered = |action: AuthAction<'_>| match reader.access().authorize(Some(&caller), action) {
             Ok(()) => true,
             Err(AuthError::PermissionDenied) => false,
             Err(other) => panic!("seed {seed}: {other}"),
         };
-        assert_eq!(answered(Act::Range(&read)), expected(0), "seed {seed}: {user} reads {read:?} of {model:?}");
+        assert_eq!(answered(AuthAction::Range(&read)), expected(0), "seed {seed}: {user} reads {read:?} of {model:?}");
         assert_eq!(
-            answered(Act::DeleteRange(&write)),
+            answered(AuthAction::DeleteRange(&write)),
             expected(1),
             "seed {seed}: {user} writes {write:?} of {model:?}"
         );

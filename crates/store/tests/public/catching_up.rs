@@ -263,7 +263,7 @@ fn watchers_that_come_one_after_the_other_share_a_large_event() {
         member.read_history();
         client.stream.next_with_large(CHUNK_BYTES).0
     }));
-    let held: usize = stalled.iter().flatten().map(|events| events.holding().bytes()).sum();
+    let held: usize = stalled.iter().flatten().map(|events| events.memory_use().bytes()).sum();
     assert!((200_000..250_000).contains(&held), "{held} bytes");
 }
 

@@ -12,7 +12,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_store::apply::cost::{Cost, WORK_MAX, allowance, needs_allowance};
 use quorate_store::error::Error;
-use quorate_store::mvcc::scan::Ranged;
+use quorate_store::mvcc::scan::RangeStart;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::MemoryDisk;
@@ -159,9 +159,9 @@ fn an_allowance_is_judged_alike_before_and_after_compaction_is_done() {
 #[test]
 fn a_sort_of_large_values_is_left_to_another_thread() {
     let reader = Member::with_keys(10, VALUE_BYTES).store.reader();
-    assert!(matches!(reader.begin_range(&everything()), Ok(Ranged::Done(_))));
+    assert!(matches!(reader.begin_range(&everything()), Ok(RangeStart::Done(_))));
 
-    let Ok(Ranged::Long(long)) = reader.begin_range(&by_value()) else { panic!("ten megabytes are sorted") };
+    let Ok(RangeStart::Long(long)) = reader.begin_range(&by_value()) else { panic!("ten megabytes are sorted") };
     assert!(long.holds_contents());
     assert_eq!(long.run().unwrap().expect("nothing was compacted").count, 10);
 }

@@ -18,7 +18,7 @@ use quorate_store::apply::outcome::{Reply, ReplyBody};
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::kv::revision::Revision;
-use quorate_store::reader::Turn;
+use quorate_store::reader::TxnProgress;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
@@ -124,7 +124,7 @@ impl Watcher {
                 }
                 Delivery::Compacted { .. } => self.ended = true,
                 Delivery::Progress { .. } | Delivery::WatcherProgress { .. } => {}
-                Delivery::Broken { .. } => panic!("broken"),
+                Delivery::Unreadable { .. } => panic!("broken"),
             }
         }
     }
@@ -352,8 +352,10 @@ impl Bench {
         assert_eq!(reader.txn_only_reads(&request), !writes);
         let read =
             reader.begin_txn_unless_it_writes(&request).map(|mut reading| match reading.turn(&reader).unwrap() {
-                Turn::Done(answered) => answered.into_response().unwrap(),
-                Turn::GoesOn | Turn::Needs(_) | Turn::Overtaken => panic!("a small transaction is read in one turn"),
+                TxnProgress::Done(answered) => answered.into_response().unwrap(),
+                TxnProgress::Pending | TxnProgress::NeedsRange(_) | TxnProgress::Compacted => {
+                    panic!("a small transaction is read in one turn")
+                }
             });
         assert_eq!(read.is_some(), !writes);
         let reply = self.apply(Operation::Txn(request)).unwrap();

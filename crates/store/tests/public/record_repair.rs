@@ -12,10 +12,10 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, RecordsReply, RecordsRequest};
 use quorate_store::error::DiskError;
 use quorate_store::kv::range::{KeyRange, RangeEnd};
-use quorate_store::mvcc::scrub::Scrubbed;
-use quorate_store::storage::persist::{Known, offer};
+use quorate_store::mvcc::scrub::ScrubProgress;
+use quorate_store::storage::persist::{ReceiverInventory, offer};
 use quorate_store::storage::revlog::RevLogConfig;
-use quorate_store::store::record_repair::{Examined, Repaired};
+use quorate_store::store::record_repair::{DamageReport, Repaired};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
@@ -143,19 +143,21 @@ impl Members {
             if round % 10 == 9 {
                 // The others have compacted what is missing: this one is about to.
                 while self.stores[0].maintain(500).unwrap() {}
-                if reader.repair().examine() == Examined::Whole {
-                    self.stores[0].renew();
+                if reader.repair().examine() == DamageReport::Intact {
+                    self.stores[0].rewrite_damaged_segments();
                     return sum;
                 }
             }
             let lender = 1 + round % 2;
-            let reply =
-                self.stores[lender].reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() });
+            let reply = self.stores[lender]
+                .reader()
+                .repair()
+                .serve_records(&RecordsRequest { records: reader.repair().wanted() });
             let repaired = reader.repair().repair_records(reply);
             sum.records += repaired.records;
             sum.bytes += repaired.bytes;
             if repaired.left == 0 {
-                self.stores[0].renew();
+                self.stores[0].rewrite_damaged_segments();
                 return sum;
             }
         }
@@ -167,8 +169,8 @@ fn scrub(store: &Store) -> bool {
     let mut scrub = store.reader().health().scrub();
     loop {
         match scrub.step(1 << 20) {
-            Ok(Scrubbed::Bytes(_)) => {}
-            Ok(Scrubbed::Ended(_)) => return true,
+            Ok(ScrubProgress::Bytes(_)) => {}
+            Ok(ScrubProgress::Ended(_)) => return true,
             Err(_) => return false,
         }
     }
@@ -191,13 +193,13 @@ fn what_rots_is_given_back_record_by_record() {
         // Whoever reads finds something or nothing; the scrub finds everything that a segment's records hold.
         while !scrub(&members.stores[0]) {
             match members.stores[0].reader().repair().examine() {
-                Examined::Wanted(_) => {
+                DamageReport::Damaged(_) => {
                     let repaired = members.repair_records();
                     assert!(repaired.records <= bits, "seed {seed}");
                     fetched += repaired.bytes;
                 }
-                Examined::Whole => members.stores[0].renew(),
-                Examined::TooMany => panic!("seed {seed}"),
+                DamageReport::Intact => members.stores[0].rewrite_damaged_segments(),
+                DamageReport::TooMany => panic!("seed {seed}"),
             }
             // What else has rotted is found by the next pass.
             if scrub(&members.stores[0]) {
@@ -234,11 +236,11 @@ fn one_broken() -> (Members, RecordsReply) {
     contents[place + 1] = b'7';
     members.disk.overwrite(&path, &contents);
     assert!(!scrub(&members.stores[0]));
-    assert_eq!(members.stores[0].reader().repair().examine(), Examined::Wanted(1));
+    assert_eq!(members.stores[0].reader().repair().examine(), DamageReport::Damaged(1));
     let reply = members.stores[1]
         .reader()
         .repair()
-        .lend(&RecordsRequest { records: members.stores[0].reader().repair().wanted() });
+        .serve_records(&RecordsRequest { records: members.stores[0].reader().repair().wanted() });
     assert_eq!(reply.records.len(), 1);
     (members, reply)
 }
@@ -359,9 +361,9 @@ fn a_read_that_fails_within_a_command_is_never_its_outcome() {
 /// Sends one store's snapshot to another that tells what it has; answers the bytes on the way, and those that were there.
 fn send(from: &mut Store, to: &mut Store) -> (usize, u64) {
     let mut sink = to.receive().unwrap();
-    let mut known = Known::default();
+    let mut known = ReceiverInventory::default();
     let snapshot = from.snapshot();
-    sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
     let mut source = snapshot.source().unwrap().without(known.finish());
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {
@@ -398,11 +400,14 @@ fn nobody_is_sent_a_broken_record_and_the_next_snapshot_is_whole() {
         };
         assert!(matches!(error, DiskError::Corrupt { .. }), "seed {seed}: {error}");
         found += 1;
-        assert!(members.stores[0].reader().repair().doubt().is_some(), "seed {seed}: nobody would look for the damage");
-        if let Examined::Wanted(_) = members.stores[0].reader().repair().examine() {
+        assert!(
+            members.stores[0].reader().repair().damage_reason().is_some(),
+            "seed {seed}: nobody would look for the damage"
+        );
+        if let DamageReport::Damaged(_) = members.stores[0].reader().repair().examine() {
             members.repair_records();
         }
-        members.stores[0].renew();
+        members.stores[0].rewrite_damaged_segments();
         renew_files(&mut members.stores[0]);
         let pieces = stream_of(&members.stores[0]).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         let mut sink = members.stores[1].receive().unwrap();
@@ -468,7 +473,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
     for operations in 0..60 {
         let (mut members, reply) = one_broken();
         assert_eq!(members.stores[0].reader().repair().repair_records(reply).left, 0);
-        members.stores[0].renew();
+        members.stores[0].rewrite_damaged_segments();
         members.disk.halt_after(operations);
         let ended = (0..20).find_map(|_| members.stores[0].maintain(100).err());
         let ended = ended.or_else(|| members.stores[0].checkpoint().err());
@@ -476,7 +481,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
         members.disk.crash(operations);
         members.stores.insert(0, open(&members.disk, SEGMENT_BYTES));
         let reader = members.stores[0].reader();
-        if reader.repair().examine() == Examined::Wanted(1) {
+        if reader.repair().examine() == DamageReport::Damaged(1) {
             // The segment that may grow is read at the start, and was still the broken one.
             assert!(ended.is_some(), "after {operations} operations");
             continue;
@@ -547,7 +552,7 @@ fn a_watcher_is_told_its_end_although_its_last_events_cannot_be_read() {
     let limits = StreamLimits { watchers_max: 2, queue_bytes_max: 1 << 20 };
     let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
     stream.create(with_previous_values(3)).unwrap();
-    assert_eq!(stream.next(1 << 20), [Delivery::Broken { watch_id: 0 }]);
+    assert_eq!(stream.next(1 << 20), [Delivery::Unreadable { watch_id: 0 }]);
 }
 
 #[test]
@@ -560,5 +565,5 @@ fn progress_is_reported_to_the_watchers_beside_one_that_ends_at_a_broken_record(
 
     members.apply(vec![put(1, 5)]);
     assert_eq!(stream.request_progress(), None);
-    assert_eq!(stream.next(1 << 20), [Delivery::Broken { watch_id: 0 }, Delivery::Progress { revision: 6 }]);
+    assert_eq!(stream.next(1 << 20), [Delivery::Unreadable { watch_id: 0 }, Delivery::Progress { revision: 6 }]);
 }

@@ -15,7 +15,7 @@ use quorate_proto::quoratepb::{Command, CommandBatch, ConfState, V2Change, V2Exp
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
-use quorate_store::v2::{Event, Fault, Image, KEYS, Taken, WatchSpec, Watcher, clean};
+use quorate_store::v2::{Event, Fault, Image, KEYS, WatchPoll, WatchSpec, Watcher, clean};
 use quorate_testing::MemoryDisk;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -192,9 +192,9 @@ impl Machine {
                 let mut text = if woken.swap(false, Ordering::SeqCst) { "woken\n" } else { "" }.to_owned();
                 loop {
                     match watcher.take() {
-                        Taken::Event(found) => text += &(event(&found) + "\n"),
-                        Taken::Nothing => return text + "waits",
-                        Taken::End => return text + "ended",
+                        WatchPoll::Event(found) => text += &(event(&found) + "\n"),
+                        WatchPoll::Nothing => return text + "waits",
+                        WatchPoll::End => return text + "ended",
                     }
                 }
             }
@@ -303,14 +303,16 @@ fn slow_and_many_watchers_are_bounded() {
     assert_eq!(reader.v2().stats().watchers, 10_001);
     machine.run("many 1");
     assert_eq!(reader.v2().stats().watchers, 1);
-    assert!(many.iter().all(|watcher| matches!(watcher.take(), Taken::Event(_)) && watcher.take() == Taken::End));
+    assert!(
+        many.iter().all(|watcher| matches!(watcher.take(), WatchPoll::Event(_)) && watcher.take() == WatchPoll::End)
+    );
     machine.run("many 200");
     assert_eq!(reader.v2().stats().watchers, 0);
     let mut taken = 0;
-    while let Taken::Event(_) = slow.take() {
+    while let WatchPoll::Event(_) = slow.take() {
         taken += 1;
     }
-    assert_eq!((taken, slow.take()), (quorate_store::v2::STREAM_EVENTS_MAX, Taken::End));
+    assert_eq!((taken, slow.take()), (quorate_store::v2::STREAM_EVENTS_MAX, WatchPoll::End));
 }
 
 /// Each watcher stays below its own bound, and together they would hold everything that is written.
@@ -330,12 +332,12 @@ fn watchers_that_take_nothing_share_a_bound() {
     for number in 0..3 * per_sweep {
         unread.push(watch(&format!("/{number}")));
         machine.run(&format!("put /{number} value={value}"));
-        assert_eq!(matches!(reading.take(), Taken::Event(_)), number == 0);
+        assert_eq!(matches!(reading.take(), WatchPoll::Event(_)), number == 0);
     }
 
-    let kept: Vec<bool> = unread.iter().map(|watcher| watcher.take() != Taken::End).collect();
+    let kept: Vec<bool> = unread.iter().map(|watcher| watcher.take() != WatchPoll::End).collect();
     assert!(kept[..per_sweep].iter().all(|kept| !kept) && kept[2 * per_sweep..].iter().all(|kept| *kept), "{kept:?}");
-    assert_eq!((idle.take(), reading.take()), (Taken::Nothing, Taken::Nothing));
+    assert_eq!((idle.take(), reading.take()), (WatchPoll::Nothing, WatchPoll::Nothing));
 }
 
 /// A path of 30,000 names once ended every member that showed or dropped it: the stack was too small.

@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::Caller;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::auth::{Act, AuthError, AuthView};
+use quorate_store::auth::{AuthAction, AuthError, AuthView};
 use quorate_store::reader::StoreReader;
 use std::fmt::Write as _;
 
@@ -91,26 +91,25 @@ pub(crate) fn operation(words: &mut Words<'_>) -> Option<Operation> {
 /// What a caller is shown of users and roles.
 pub(crate) fn show(reader: &StoreReader, caller: Option<&Caller>, mut words: Words<'_>) -> String {
     let view = reader.access().auth();
-    let authorize = |act: Act<'_>| reader.access().authorize(caller, act);
+    let authorize = |action: AuthAction<'_>| reader.access().authorize(caller, action);
     let shown = match words.word() {
         "auth" => {
             assert_eq!(words.word(), "status");
             let is_on = if view.enabled() { "on" } else { "off" };
-            authorize(Act::Call(Method::AuthStatus)).map(|()| format!("{is_on}, auth revision {}\n", view.revision()))
+            authorize(AuthAction::Call(Method::AuthStatus))
+                .map(|()| format!("{is_on}, auth revision {}\n", view.revision()))
         }
-        "users" => {
-            authorize(Act::Call(Method::UserList)).map(|()| view.users().map(|(name, _)| format!("{name}\n")).collect())
-        }
-        "roles" => {
-            authorize(Act::Call(Method::RoleList)).map(|()| view.roles().map(|(name, _)| format!("{name}\n")).collect())
-        }
+        "users" => authorize(AuthAction::Call(Method::UserList))
+            .map(|()| view.users().map(|(name, _)| format!("{name}\n")).collect()),
+        "roles" => authorize(AuthAction::Call(Method::RoleList))
+            .map(|()| view.roles().map(|(name, _)| format!("{name}\n")).collect()),
         noun => {
             assert_eq!(words.word(), "show");
             let name = words.word();
             if noun == "user" {
-                authorize(Act::UserGet(name)).and_then(|()| show_user(&view, name))
+                authorize(AuthAction::UserGet(name)).and_then(|()| show_user(&view, name))
             } else {
-                authorize(Act::RoleGet(name)).and_then(|()| show_role(&view, name))
+                authorize(AuthAction::RoleGet(name)).and_then(|()| show_role(&view, name))
             }
         }
     };
@@ -125,7 +124,7 @@ fn show_user(view: &AuthView, name: &str) -> Result<String, AuthError> {
 fn show_role(view: &AuthView, name: &str) -> Result<String, AuthError> {
     let role = view.role(name).ok_or(AuthError::RoleNotFound)?;
     let mut text = String::new();
-    for permission in role.shown(name) {
+    for permission in role.effective_permissions(name) {
         let kind = Type::try_from(permission.perm_type).expect("a known type").as_str_name().to_lowercase();
         let _ = write!(text, "{kind} {}", notation::shown(&permission.key));
         if !permission.range_end.is_empty() {

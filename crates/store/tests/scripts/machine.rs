@@ -18,7 +18,7 @@ use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch, LeaseExpire, LeaseRenew};
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
-use quorate_store::auth::{Act, AuthError};
+use quorate_store::auth::{AuthAction, AuthError};
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::reader::StoreReader;
@@ -112,7 +112,7 @@ impl Machine {
             "get" => {
                 let request = notation::range(&mut words);
                 let read = |reader: &StoreReader| reader.range(&request);
-                match reader.read_as(caller.as_ref(), Act::Range(&request), read).unwrap_or_else(refused) {
+                match reader.read_as(caller.as_ref(), AuthAction::Range(&request), read).unwrap_or_else(refused) {
                     Ok(reply) => notation::range_lines(&RangeResponse {
                         header: Some(ResponseHeader { revision: reply.revision, ..ResponseHeader::default() }),
                         count: reply.count,
@@ -125,7 +125,7 @@ impl Machine {
             "txn" => {
                 let request = notation::txn(&mut words);
                 let read = |reader: &StoreReader| reader.read_txn(&request);
-                match reader.read_as(caller.as_ref(), Act::Txn(&request), read).unwrap_or_else(refused) {
+                match reader.read_as(caller.as_ref(), AuthAction::Txn(&request), read).unwrap_or_else(refused) {
                     Ok(answered) => notation::txn_lines(&answered.into_response().unwrap()),
                     Err(error) => failed(&error),
                 }
@@ -142,7 +142,7 @@ impl Machine {
                 format!("{}\n", lease.renewals)
             }
             "alarms" => alarm_lines(&self.store().reader().health().alarms()),
-            "hash" => match reader.access().authorize(caller.as_ref(), Act::Call(Method::HashKv)) {
+            "hash" => match reader.access().authorize(caller.as_ref(), AuthAction::Call(Method::HashKv)) {
                 Ok(()) => self.hash(words.peek().map_or(0, |word| words.parse(word))),
                 Err(error) => failed(&error.into()),
             },
@@ -237,7 +237,7 @@ impl Machine {
     fn leases(&mut self, caller: Option<&Caller>) -> String {
         let reader = self.store().reader();
         let mut text = String::new();
-        let leases = match reader.read_as(caller, Act::LeaseLeases, |reader| reader.leases().list()) {
+        let leases = match reader.read_as(caller, AuthAction::LeaseLeases, |reader| reader.leases().list()) {
             Ok(leases) => leases,
             Err(error) => return failed(&error.into()),
         };
@@ -357,7 +357,7 @@ impl Machine {
                 match verb {
                     "watch" => {
                         let (key, range_end) = notation::keys(words.peek().unwrap_or_default());
-                        let act = Act::Watch { key: &key, range_end: &range_end };
+                        let act = AuthAction::Watch { key: &key, range_end: &range_end };
                         let reader = place.store.as_ref().expect("the store is open").reader();
                         match reader.access().authorize(caller.as_ref(), act) {
                             Ok(()) => created(stream.create(spec(words))),
@@ -526,7 +526,7 @@ fn delivery_text(delivery: Delivery) -> String {
         Delivery::Compacted { watch_id, compact_revision } => {
             writeln!(text, "{watch_id}: cancelled, compacted {compact_revision}")
         }
-        Delivery::Broken { watch_id } => writeln!(text, "{watch_id}: cancelled, broken"),
+        Delivery::Unreadable { watch_id } => writeln!(text, "{watch_id}: cancelled, broken"),
     };
     text
 }

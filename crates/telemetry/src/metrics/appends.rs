@@ -46,7 +46,7 @@ impl RateMeter {
 
 /// The statistics of `/v2/stats/self` that are updated by periodic sampling.
 #[derive(Debug)]
-pub struct OwnView {
+pub struct SelfStats {
     /// When the member started.
     pub started: SystemTime,
     /// The last known leader, or 0 if there has been none.
@@ -58,7 +58,7 @@ pub struct OwnView {
     received: RateMeter,
 }
 
-impl Default for OwnView {
+impl Default for SelfStats {
     fn default() -> Self {
         let started = SystemTime::now();
         let (sent, received) = Default::default();
@@ -66,7 +66,7 @@ impl Default for OwnView {
     }
 }
 
-impl OwnView {
+impl SelfStats {
     /// Takes a sample. `leader` is 0 while there is none.
     pub fn sample(&mut self, leader: u64, sent: &Appends, received: &Appends) {
         if leader != 0 && leader != self.leader {
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_last_leader_stays_while_there_is_none() {
-        let (mut view, none) = (OwnView::default(), Appends::default());
+        let (mut view, none) = (SelfStats::default(), Appends::default());
         view.sample(7, &none, &none);
         let since = view.leader_since;
         view.sample(0, &none, &none);

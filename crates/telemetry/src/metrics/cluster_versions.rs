@@ -16,7 +16,7 @@ pub struct ClusterVersions {
 impl ClusterVersions {
     /// Records the current version, which is a non-empty `major.minor`. Returns all known versions, and for each whether it
     /// is current.
-    pub fn see(&self, current: &str) -> Vec<(String, bool)> {
+    pub fn record(&self, current: &str) -> Vec<(String, bool)> {
         let mut seen = self.seen.lock();
         if seen.len() < VERSIONS_MAX {
             seen.insert(current.to_owned());
@@ -32,8 +32,8 @@ mod tests {
     #[test]
     fn the_current_version_is_marked() {
         let versions = ClusterVersions::default();
-        assert_eq!(versions.see("3.7"), [("3.7".to_owned(), true)]);
-        assert_eq!(versions.see("3.6"), [("3.6".to_owned(), true), ("3.7".to_owned(), false)]);
-        assert_eq!(versions.see("3.7"), [("3.6".to_owned(), false), ("3.7".to_owned(), true)]);
+        assert_eq!(versions.record("3.7"), [("3.7".to_owned(), true)]);
+        assert_eq!(versions.record("3.6"), [("3.6".to_owned(), true), ("3.7".to_owned(), false)]);
+        assert_eq!(versions.record("3.7"), [("3.6".to_owned(), false), ("3.7".to_owned(), true)]);
     }
 }

@@ -4,8 +4,8 @@
 
 use super::{Histogram, Metrics};
 use parking_lot::Mutex;
-use quorate_net::beat;
 use quorate_net::grpc::status::Code;
+use quorate_net::ticker;
 use quorate_store::reader::StoreReader;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -94,7 +94,7 @@ fn percentile_99(before: &[(f64, u64)], after: &[(f64, u64)]) -> Option<f64> {
 }
 
 /// Adds a row every ten seconds for as long as the member runs, and updates the free space of the data directory's disk.
-pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, directory: PathBuf) {
+pub async fn run_sampler(metrics: Arc<Metrics>, reader: StoreReader, directory: PathBuf) {
     let mut before = Totals::of(&metrics);
     loop {
         // Use a blocking thread, so that a hanging disk does not stall other tasks.
@@ -105,7 +105,7 @@ pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, directory: PathBuf
         if let Ok(Ok(bytes)) = free.await {
             metrics.counts.disk_free_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
-        beat::next(INTERVAL).await;
+        ticker::tick(INTERVAL).await;
         let after = Totals::of(&metrics);
         let per_second = |before: u64, after: u64| (after - before) as f64 / INTERVAL.as_secs_f64();
         metrics.history.add([

@@ -14,7 +14,7 @@ pub mod history;
 mod peers;
 mod promotions;
 
-pub use appends::{Appends, OwnView, Rate};
+pub use appends::{Appends, Rate, SelfStats};
 pub use counts::{Counts, DiskTimes, RepairCounters, ScrubCounters, SpanCounters};
 pub use histogram::Histogram;
 pub use peers::{PeerCounters, RoundTrips, Transfers};
@@ -178,7 +178,7 @@ pub struct Metrics {
     /// From other members.
     pub appends_received: Appends,
     /// It is sampled twice a second.
-    pub own_view: Mutex<OwnView>,
+    pub self_stats: Mutex<SelfStats>,
     /// Writes and syncs of the log's files.
     pub wal_times: Arc<DiskTimes>,
     /// Checkpoints of the store written durably, seconds.
@@ -256,7 +256,7 @@ impl Metrics {
             counts: Counts::default(),
             appends_sent: Appends::default(),
             appends_received: Appends::default(),
-            own_view: Mutex::default(),
+            self_stats: Mutex::default(),
             wal_times: Arc::default(),
             backend_commit_seconds: seconds(),
             apply_times: (0..OperationCounts::KINDS).map(apply_times).collect(),
@@ -318,8 +318,8 @@ impl Metrics {
     }
 
     /// Samples the leader and the rates of append messages for `/v2/stats/self`.
-    pub fn look(&self, leader: u64) {
-        self.own_view.lock().sample(leader, &self.appends_sent, &self.appends_received);
+    pub fn sample_self_stats(&self, leader: u64) {
+        self.self_stats.lock().sample(leader, &self.appends_sent, &self.appends_received);
     }
 
     /// The counters of a member; resolve once per connection.

@@ -10,7 +10,7 @@ mod otlp;
 mod stages;
 
 pub use export::run;
-pub use stages::{FollowedCommand, FollowedCommands, READ_BARRIER, Stages, stage};
+pub use stages::{READ_BARRIER, Stages, TracedCommand, TracedCommands, stage};
 
 use crate::metrics::Metrics;
 use quorate_net::grpc::status::Code;

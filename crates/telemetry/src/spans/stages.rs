@@ -113,14 +113,14 @@ struct CommandTimes {
 
 /// Commands of sampled calls, by their ids.
 #[derive(Debug, Default)]
-pub struct FollowedCommands {
+pub struct TracedCommands {
     count: AtomicUsize,
     times: Mutex<HashMap<u64, CommandTimes>>,
 }
 
-impl FollowedCommands {
+impl TracedCommands {
     /// Follows a command from here on, if its call is sampled.
-    pub fn follow(self: &Arc<Self>, id: u64) -> Option<Box<FollowedCommand>> {
+    pub fn follow(self: &Arc<Self>, id: u64) -> Option<Box<TracedCommand>> {
         let stages = CURRENT.try_with(Arc::clone).ok()?;
         let submitted = now_nanoseconds();
         let mut times = self.times.lock();
@@ -130,7 +130,7 @@ impl FollowedCommands {
         times.insert(id, CommandTimes { submitted, taken: 0, applying: 0, applied: 0 });
         self.count.store(times.len(), Ordering::Release);
         drop(times);
-        Some(Box::new(FollowedCommand { commands: self.clone(), stages, id }))
+        Some(Box::new(TracedCommand { commands: self.clone(), stages, id }))
     }
 
     /// Records that the node has taken these commands from its mailbox.
@@ -162,13 +162,13 @@ impl FollowedCommands {
 }
 
 /// A command that is followed until this is dropped: when its caller has the outcome, or gives up.
-pub struct FollowedCommand {
-    commands: Arc<FollowedCommands>,
+pub struct TracedCommand {
+    commands: Arc<TracedCommands>,
     stages: Arc<Stages>,
     id: u64,
 }
 
-impl Drop for FollowedCommand {
+impl Drop for TracedCommand {
     fn drop(&mut self) {
         let now = now_nanoseconds();
         let mut all = self.commands.times.lock();
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_command_shows_where_its_time_went() {
-        let commands = Arc::new(FollowedCommands::default());
+        let commands = Arc::new(TracedCommands::default());
         let stages = Arc::new(Stages::default());
         block_on(stages.clone().run(Some("put"), async {
             let followed = commands.follow(7).expect("sampled");
@@ -228,13 +228,13 @@ mod tests {
 
     #[test]
     fn a_call_that_is_not_sampled_is_not_followed() {
-        let commands = Arc::new(FollowedCommands::default());
+        let commands = Arc::new(TracedCommands::default());
         assert!(commands.follow(1).is_none() && stage("x").is_none());
     }
 
     #[test]
     fn what_was_not_reached_is_not_shown() {
-        let commands = Arc::new(FollowedCommands::default());
+        let commands = Arc::new(TracedCommands::default());
         let stages = Arc::new(Stages::default());
         block_on(stages.clone().run(Some("put"), async {
             drop(commands.follow(1));
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn both_tables_are_bounded() {
-        let commands = Arc::new(FollowedCommands::default());
+        let commands = Arc::new(TracedCommands::default());
         let stages = Arc::new(Stages::default());
         block_on(stages.clone().run(None, async {
             let followed: Vec<_> = (0..COMMANDS_MAX as u64 + 5).filter_map(|id| commands.follow(id)).collect();

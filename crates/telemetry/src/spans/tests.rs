@@ -10,7 +10,7 @@ use prost::Message;
 use quorate_net::connection;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -119,8 +119,8 @@ async fn collect(listener: TcpListener, requests: mpsc::UnboundedSender<(String,
                 Response::new(ReplyBody::Message(Bytes::from_static(&[0; 5])))
             }
         };
-        let (settings, loads) = (ConnectionSettings::default(), Loads::new());
-        tokio::spawn(connection::serve(settings, loads, stream, answer, stopped.clone()));
+        let (settings, memory_pool) = (ConnectionSettings::default(), MemoryPool::new());
+        tokio::spawn(connection::serve(settings, memory_pool, stream, answer, stopped.clone()));
     }
 }
 

@@ -161,7 +161,7 @@ fn synced_bytes_and_names_survive_every_loss() {
         file.sync().unwrap();
         handle.sync_dir("a/b").unwrap();
         file.write_at(&[9; 3000], 2100).unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         let file = disk.handle().open("a/b/f").unwrap();
         let read = read_exact_at(&*file, 100, 2000).unwrap();
         assert!(read[..1900].iter().all(|byte| *byte == 7), "seed {seed}");
@@ -179,7 +179,7 @@ fn unsynced_sectors_are_kept_lost_and_torn() {
         file.sync().unwrap();
         handle.sync_dir("").unwrap();
         file.write_at(&[2; 4096], 0).unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         let bytes = disk.contents("f").unwrap();
         assert_eq!(bytes.len(), 4096);
         for sector in bytes.chunks(SECTOR_BYTES) {
@@ -204,7 +204,7 @@ fn unsynced_names_may_vanish_and_removals_may_come_undone() {
         handle.sync_dir("").unwrap();
         handle.create("new").unwrap();
         handle.remove("old").unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         created += usize::from(disk.contents("new").is_some());
         removed += usize::from(disk.contents("old").is_none());
     }
@@ -224,7 +224,7 @@ fn a_rename_leaves_the_old_or_the_new_target_never_neither() {
         }
         handle.sync_dir("").unwrap();
         handle.rename("aside", "target").unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         let target = disk.contents("target").unwrap();
         assert!(target == [1; 10] || target == [2; 10], "seed {seed}");
         assert_eq!(disk.contents("aside").is_some(), target == [1; 10], "seed {seed}");
@@ -237,7 +237,7 @@ fn the_end_of_the_process_alone_loses_nothing_and_kills_its_handles() {
     let handle = disk.handle();
     let file = handle.create("f").unwrap();
     file.write_at(b"hello", 0).unwrap();
-    disk.end_life(Loss::Nothing);
+    disk.end_process(Loss::Nothing);
     assert!(file.write_at(b"late", 0).is_err());
     assert!(handle.open("f").is_err());
     assert_eq!(disk.contents("f").unwrap(), b"hello");
@@ -245,8 +245,8 @@ fn the_end_of_the_process_alone_loses_nothing_and_kills_its_handles() {
     let gone = (0..100).any(|seed| {
         let disk = MemoryDisk::seeded(seed);
         disk.handle().create("f").unwrap().write_at(b"hello", 0).unwrap();
-        disk.end_life(Loss::Nothing);
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Nothing);
+        disk.end_process(Loss::Unsynced);
         disk.contents("f").is_none()
     });
     assert!(gone);
@@ -262,7 +262,7 @@ fn a_planned_failure_fails_everything_after_it_until_the_next_life() {
     assert!(file.sync().is_err());
     assert!(file.write_at(b"two", 0).is_err());
     assert!(file.read_at(&mut [0; 1], 0).is_err());
-    disk.end_life(Loss::Nothing);
+    disk.end_process(Loss::Nothing);
     assert!(disk.handle().open("f").is_ok());
 }
 
@@ -276,7 +276,7 @@ fn a_shrunken_file_may_come_back_longer() {
         file.sync().unwrap();
         handle.sync_dir("").unwrap();
         file.set_len(10).unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         disk.contents("f").unwrap() == vec![5; 2048]
     });
     assert!(longer);
@@ -295,14 +295,14 @@ fn a_failed_sync_leaves_sectors_that_only_look_clean() {
         file.write_at(&[2; SECTOR_BYTES], 0).unwrap();
         disk.halt_after(0);
         file.sync().unwrap_err();
-        disk.end_life(Loss::Nothing);
+        disk.end_process(Loss::Nothing);
         let file = disk.handle().open("f").unwrap();
         assert_eq!(read_exact_at(&*file, 0, SECTOR_BYTES).unwrap(), [2; SECTOR_BYTES]);
         if seed % 2 == 0 {
             file.write_at(&[2], 0).unwrap();
         }
         file.sync().unwrap();
-        disk.end_life(Loss::Unsynced);
+        disk.end_process(Loss::Unsynced);
         match (seed % 2, disk.contents("f").unwrap()[1]) {
             (0, 2) => rewritten += 1,
             (0, _) => panic!("seed {seed}: what was written again is gone"),

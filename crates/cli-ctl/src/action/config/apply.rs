@@ -20,7 +20,7 @@ use crate::action::change::{Change, transaction};
 use crate::action::pages::{range_of, with_slash};
 use crate::action::server_error;
 use crate::client::Client;
-use crate::invocation::{Invocation, OWN_PROGRAM};
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::output;
 use quorate_cli_common::print::write_out;
@@ -141,7 +141,7 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
     report += &progress.summary(&connection, &prefix);
     match output::write(report.as_bytes()) {
         Err(error) if outcome.is_ok() && error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::failed(format!("{}. The source was applied", output::fault(&error))))
+            Err(Failure::failed(format!("{}. The source was applied", output::write_error_text(&error))))
         }
         _ => outcome,
     }
@@ -353,7 +353,10 @@ impl WriteProgress {
         } else {
             format!("{word} {to}{connection}")
         };
-        format!("Changed {} in {revisions}. To undo it:\n  {OWN_PROGRAM} rollback {words}\n", counted(self.keys, "key"))
+        format!(
+            "Changed {} in {revisions}. To undo it:\n  {QUORATE_PROGRAM} rollback {words}\n",
+            counted(self.keys, "key")
+        )
     }
 }
 

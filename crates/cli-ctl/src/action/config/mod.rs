@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use bytes::Bytes;
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::pages::Pages;
@@ -24,7 +24,7 @@ use crate::client::Client;
 use quorate_cli_common::failure::Failure;
 
 /// The most bytes of the settings in a source or below a prefix.
-const BYTES_MAX: usize = saved::BYTES_MAX;
+const BYTES_MAX: usize = user_file::BYTES_MAX;
 /// The bytes that each setting counts beside its name and value.
 const SETTING_BYTES: usize = 64;
 

@@ -15,7 +15,7 @@ use crate::action::debounce::Debounce;
 use crate::action::pages::with_slash;
 use crate::action::watch_cache::WatchCache;
 use crate::invocation::Invocation;
-use quorate_cli_common::child::{self, ChildFault, Stop};
+use quorate_cli_common::child::{self, ChildError, Stop};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::notice;
@@ -89,7 +89,7 @@ impl Supervisor {
                         is_exiting.set(true);
                         Stop::Terminate
                     }
-                    Stop::Quit | Stop::Foreign(_) => stop,
+                    Stop::Quit | Stop::Forward(_) => stop,
                 },
             }
         };
@@ -174,6 +174,6 @@ impl Supervisor {
     }
 }
 
-fn child_failure(error: ChildFault) -> Failure {
+fn child_failure(error: ChildError) -> Failure {
     Failure::new(error.code, error.message)
 }

@@ -70,7 +70,7 @@ async fn keys(client: &mut Client) -> Result<u64, CallError> {
 async fn compact_revision(client: &mut Client, copied: i64, newest: i64) -> Result<i64, CallError> {
     let mut is_compacted = async |revision| match client.ask(one_key(revision)).await {
         Ok(_) => Ok(false),
-        Err(error) if error.is_of_compaction() => Ok(true),
+        Err(error) if error.is_compacted() => Ok(true),
         Err(error) => Err(error),
     };
     let (mut compacted, mut available) = (copied.max(1), newest);

@@ -78,7 +78,7 @@ impl Check {
             }
             Self::Command(line) => {
                 let last_line = LastLine::default();
-                let Err(reason) = child::run_line(line, &[], Some(&last_line), timeout, stop).await else {
+                let Err(reason) = child::run_shell_command(line, &[], Some(&last_line), timeout, stop).await else {
                     return Ok(());
                 };
 

@@ -23,7 +23,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::event::EventType;
-use quorate_store::kv::lock_queue::{Place, made_at, put};
+use quorate_store::kv::lock_queue::{QueueEntry, created_at, put};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -324,9 +324,9 @@ fn put_unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
     let is_own = pb::Compare {
         target: CompareTarget::Value as i32,
         target_union: Some(TargetUnion::Value(value.clone())),
-        ..made_at(key, 0)
+        ..created_at(key, 0)
     };
-    let create = pb::RequestOp { request: Some(Request::RequestTxn(Place::take(key, value.clone(), lease))) };
+    let create = pb::RequestOp { request: Some(Request::RequestTxn(QueueEntry::create(key, value.clone(), lease))) };
     pb::TxnRequest { compare: vec![is_own], success: vec![put(key, value, lease)], failure: vec![create] }
 }
 

@@ -102,7 +102,7 @@ pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
     // The settings may ask for a password, which Ctrl-C must still be able to end.
     let settings = invocation.settings()?;
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.
-    let (mut interrupt, hangup) = Interrupt::listen_beside_hangup()?;
+    let (mut interrupt, hangup) = Interrupt::listen_with_separate_hangup()?;
     tokio::spawn(async move {
         interrupt.wait().await;
         shutdown.send_replace(true);
@@ -242,7 +242,7 @@ impl Commands {
     async fn check(&self, rendered: &Path) -> Result<(), String> {
         let Some(line) = &self.check else { return Ok(()) };
         let variables = [("RENDERED", word::argument(rendered.as_os_str()))];
-        let checked = child::run_line(line, &variables, None, self.timeout, self.wait_for_shutdown()).await;
+        let checked = child::run_shell_command(line, &variables, None, self.timeout, self.wait_for_shutdown()).await;
         checked.map_err(|reason| format!("--check refuses the new content, and the old one stays: {reason}"))
     }
 
@@ -252,7 +252,7 @@ impl Commands {
         }
 
         if let Some(line) = &self.reload {
-            let reloaded = child::run_line(line, &[], None, self.timeout, self.wait_for_shutdown()).await;
+            let reloaded = child::run_shell_command(line, &[], None, self.timeout, self.wait_for_shutdown()).await;
             reloaded.map_err(|reason| format!("the new content is in place, but --reload failed: {reason}"))?;
         }
         staging.end_change()

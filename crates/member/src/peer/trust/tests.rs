@@ -3,9 +3,9 @@
 use super::*;
 use crate::peer::dial::Attestation;
 use crate::peer::keyring::Keyring;
-use quorate_net::socket::{Remote, Socket};
+use quorate_net::socket::{RemoteAddr, Socket};
 use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
-use quorate_net::tls::{Endpoint, Protocol, TlsDialer, TlsSettings};
+use quorate_net::tls::{ListenerKind, Protocol, TlsDialer, TlsSettings};
 use quorate_testing::MemoryDisk;
 use tokio::net::UnixStream;
 
@@ -26,24 +26,24 @@ fn port(directory: &Directory, name: &str, own: &Leaf, trusted: &str) -> TlsSett
 fn trust(token: &str, peer: &TlsSettings, client: &TlsSettings) -> Trust {
     Trust {
         token: Token::new(token),
-        peer_tls: Some(Arc::new(TlsAcceptor::new(Endpoint::Peer, peer).unwrap())),
-        client_tls: Some(Arc::new(TlsAcceptor::new(Endpoint::Client, client).unwrap())),
+        peer_tls: Some(Arc::new(TlsAcceptor::new(ListenerKind::Peer, peer).unwrap())),
+        client_tls: Some(Arc::new(TlsAcceptor::new(ListenerKind::Client, client).unwrap())),
         given_urls: Vec::new(),
         verifies_peers: true,
         has_open_listener: false,
-        references: Attestations::default(),
+        attestations: Attestations::default(),
     }
 }
 
 fn caller(trust: &Trust, leaf: &Leaf) -> Caller {
     let directory = Directory::new("caller");
-    let settings = TlsSettings { trusts_everybody: true, ..port(&directory, "caller", leaf, "") };
+    let settings = TlsSettings { insecure_skip_verify: true, ..port(&directory, "caller", leaf, "") };
     let dialer = TlsDialer::new(&settings, Protocol::Http1).unwrap();
 
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let (near, far) = UnixStream::pair().unwrap();
         let accepting =
-            trust.peer_tls.as_ref().unwrap().accept(Socket::Unix(far), Remote::Ip(([127, 0, 0, 1], 1).into()));
+            trust.peer_tls.as_ref().unwrap().accept(Socket::Unix(far), RemoteAddr::Ip(([127, 0, 0, 1], 1).into()));
         let (accepted, _connected) = tokio::join!(accepting, dialer.connect(Socket::Unix(near), "m1.test"));
         trust.caller(&accepted.expect("TLS lets it in").stream)
     })
@@ -63,8 +63,8 @@ fn rights(trust: &Trust, caller: &Caller, token: &str) -> String {
         ("look", Claim::Public),
         ("speak", Claim::Member(sender)),
         ("reverse", Claim::Reverse(sender)),
-        ("rejoin", Claim::Place { sender: &listed, proof: &listed_proof }),
-        ("join", Claim::Place { sender: &unlisted, proof: &unlisted_proof }),
+        ("rejoin", Claim::Join { sender: &listed, proof: &listed_proof }),
+        ("join", Claim::Join { sender: &unlisted, proof: &unlisted_proof }),
         ("exist", Claim::Existence(&plain)),
     ];
     let permitted = claims.iter().filter(|(_, claim)| trust.permit(caller, *claim, &[member(LISTED)]).is_ok());
@@ -83,7 +83,7 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
     let own = authority.sign(&Wanted::new("m1", &["m1.test"]));
     let both = port(&directory, "both", &own, &authority.pem());
     let secret = trust("secret", &both, &both);
-    assert_eq!(secret.exposure(), Some(Exposure::SharedAuthority));
+    assert_eq!(secret.exposure(), Some(Exposure::SharedCa));
 
     for (wanted, token, expected) in [
         (for_clients_only(&[]), "guess", "look"),
@@ -101,7 +101,7 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
 
     // Another member's table is newer.
     let newcomer = caller(&secret, &authority.sign(&Wanted::new("m4", &["app.test"])));
-    secret.references.lock().insert(2, Attestation { certificate: None, urls: vec![UNLISTED.to_owned()] });
+    secret.attestations.lock().insert(2, Attestation { certificate: None, urls: vec![UNLISTED.to_owned()] });
     assert_eq!(rights(&secret, &newcomer, "guess"), "look speak reverse");
     assert_eq!(secret.permit(&newcomer, Claim::Existence(&[UNLISTED.to_owned()]), &[]), Ok(()));
 
@@ -196,7 +196,7 @@ fn without_certificates_only_joining_needs_the_token() {
     assert_eq!(rights(&trust, &Caller::Unchecked, "secret"), "look speak reverse rejoin join exist");
 
     let proof = trust.token.prove(&member(LISTED));
-    let replayed = Claim::Place { sender: &member(UNLISTED), proof: &proof };
+    let replayed = Claim::Join { sender: &member(UNLISTED), proof: &proof };
     assert_eq!(trust.permit(&Caller::Unchecked, replayed, &[]), Err(NO_TOKEN));
 }
 
@@ -209,7 +209,7 @@ impl Trust {
             given_urls: Vec::new(),
             verifies_peers: false,
             has_open_listener: true,
-            references: Attestations::default(),
+            attestations: Attestations::default(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::connection::http1;
 use crate::fuzz_mutate::Mutator;
-use crate::load::Loads;
+use crate::memory::MemoryPool;
 use futures::StreamExt;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
@@ -66,7 +66,7 @@ async fn heard(wire: &[u8]) -> Vec<u8> {
     let (_stop, stopping) = watch::channel(false);
     let serve = async {
         // Why it ended is in what the client heard.
-        let _ = http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await;
+        let _ = http1::serve(stream, answer, &MemoryPool::new().unattributed(), stopping).await;
     };
     let mut heard = Vec::new();
     let (read, ()) = tokio::join!(client.read_to_end(&mut heard), serve);
@@ -88,7 +88,9 @@ async fn an_idle_connection_ends_with_the_server() {
         let stream = Rewound { first: Bytes::new(), stream: server };
         let answer = |_: Request<Incoming>| ready(Response::new(ReplyBody::Empty));
         let serving =
-            tokio::spawn(async move { http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await });
+            tokio::spawn(
+                async move { http1::serve(stream, answer, &MemoryPool::new().unattributed(), stopping).await },
+            );
         let mut heard = Vec::new();
         while heard.windows(4).filter(|end| end == b"\r\n\r\n").count() < requests {
             assert!(client.read_buf(&mut heard).await.expect("memory fails nobody") > 0);
@@ -115,7 +117,9 @@ async fn a_request_may_come_in_pieces() {
             };
             let (stop, stopping) = watch::channel(false);
             let serving =
-                tokio::spawn(async move { http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await });
+                tokio::spawn(
+                    async move { http1::serve(stream, answer, &MemoryPool::new().unattributed(), stopping).await },
+                );
             client.write_all(&request.as_bytes()[..cut]).await.expect("the server listens");
             // This thread's other task sees it.
             tokio::task::yield_now().await;

@@ -23,8 +23,8 @@ use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::request::{MessageReader, decode};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened, Priority, Resource};
-use quorate_net::turns;
+use quorate_net::memory::{ConnectionHandle, MemoryPermit, Priority, Resource};
+use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -51,7 +51,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Serves a watch stream until the client leaves or the proxy stops.
 pub(super) fn watch(
     proxy: Arc<Proxy>,
-    connection: Opened,
+    connection: ConnectionHandle,
     metadata: HeaderMap,
     reader: MessageReader<Incoming>,
     stopping: watch::Receiver<bool>,
@@ -116,9 +116,9 @@ impl ResponseStream {
 
     async fn next(&mut self) -> Option<Result<Chunk, Status>> {
         if let Some(mut rest) = self.rest.take() {
-            turns::next(&self.outbox.connection).await;
+            scheduler::acquire_slot(&self.outbox.connection).await;
             let bytes = rest.split_to(CHUNK_BYTES.min(rest.len()));
-            turns::made(bytes.len() as u64);
+            scheduler::record_work(bytes.len() as u64);
             self.rest = Some(rest).filter(|rest| !rest.is_empty());
             return Some(Ok(Chunk { bytes, messages: u64::from(self.rest.is_none()) }));
         }
@@ -194,7 +194,7 @@ struct ClientStream {
 impl ClientStream {
     /// Forgets watchers that the cluster ended.
     fn forget_ended(&mut self) {
-        turns::made(WATCHER_WORK * self.watchers.len() as u64);
+        scheduler::record_work(WATCHER_WORK * self.watchers.len() as u64);
         self.watchers.retain(|_, handle| !handle.has_ended());
         self.watchers_after_sweep = self.watchers.len();
     }
@@ -207,9 +207,9 @@ impl ClientStream {
         let outbox = self.outbox.clone();
         let reading = async {
             while let Some(message) = poll_fn(|cx| reader.poll_message(cx)).await {
-                turns::next(&outbox.connection).await;
+                scheduler::acquire_slot(&outbox.connection).await;
                 let request = message.and_then(|bytes| {
-                    turns::made(WATCHER_WORK + bytes.len() as u64);
+                    scheduler::record_work(WATCHER_WORK + bytes.len() as u64);
                     decode(bytes, Method::Watch.shape(), 1)
                 });
                 match request {
@@ -231,8 +231,8 @@ impl ClientStream {
         }
 
         for handle in std::mem::take(&mut self.watchers).into_values() {
-            turns::next(&outbox.connection).await;
-            turns::made((SOURCE_END_WORK + handle.params.bytes()) as u64);
+            scheduler::acquire_slot(&outbox.connection).await;
+            scheduler::record_work((SOURCE_END_WORK + handle.params.bytes()) as u64);
             drop(handle.stop);
             self.proxy.shared_watches.leave(&handle.params, handle.serial);
         }
@@ -334,7 +334,7 @@ impl ClientStream {
         }
         *self.pending.lock() = PendingProgress::new(self.watchers.keys().copied());
         for handle in self.watchers.values() {
-            turns::made(handle.params.bytes() as u64);
+            scheduler::record_work(handle.params.bytes() as u64);
             handle.progress_requested.notify_one();
             self.proxy.shared_watches.request_progress(&handle.params);
         }

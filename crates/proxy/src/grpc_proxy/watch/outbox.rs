@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::put_frame_head;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{MemoryPermit, Opened};
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::WatchResponse;
 use std::collections::VecDeque;
@@ -72,16 +72,16 @@ struct State {
 }
 
 impl State {
-    fn update_charge(&mut self, connection: &Opened) {
+    fn update_charge(&mut self, connection: &ConnectionHandle) {
         self.permit = None;
-        self.permit = connection.waits(self.own_bytes);
+        self.permit = connection.charge_response(self.own_bytes);
     }
 }
 
 /// The bounded queue of one client's watch stream.
 pub(super) struct Outbox {
     /// The client that is charged for the queue's memory.
-    pub(super) connection: Opened,
+    pub(super) connection: ConnectionHandle,
     state: Mutex<State>,
     /// Notified when a message is queued or the outbox closes.
     filled: Notify,
@@ -91,7 +91,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(connection: Opened) -> Self {
+    pub(super) fn new(connection: ConnectionHandle) -> Self {
         Self {
             connection,
             state: Mutex::default(),
@@ -218,7 +218,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_outbox_blocks_the_sender() {
-        let outbox = Arc::new(Outbox::new(quorate_net::load::Loads::new().unattributed()));
+        let outbox = Arc::new(Outbox::new(quorate_net::memory::MemoryPool::new().unattributed()));
         assert_eq!(outbox.try_put(response(0, BYTES_MAX)), Ok(()));
         assert_eq!(outbox.try_put(response(1, 1)), Err(response(1, 1)), "too many bytes");
         let putting = tokio::spawn({
@@ -239,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn queued_messages_precede_the_failure() {
-        let outbox = Outbox::new(quorate_net::load::Loads::new().unattributed());
+        let outbox = Outbox::new(quorate_net::memory::MemoryPool::new().unattributed());
         outbox.try_put(response(1, 1)).expect("room");
         let status = Status::new(Code::Unavailable, "gone");
         outbox.close(Some(status.clone()));

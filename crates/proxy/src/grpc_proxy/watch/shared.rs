@@ -9,7 +9,7 @@ use super::progress::Progress;
 use super::source::{EncodedResponse, RELAY_BYTES, Source, SourceEvent, WatchParams, event_revision, header_of};
 use crate::grpc_proxy::Proxy;
 use parking_lot::Mutex;
-use quorate_net::turns;
+use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use std::collections::{BTreeMap, HashMap};
@@ -201,18 +201,18 @@ async fn serve_dedicated(
             Ok(SourceEvent::Nothing) => None,
             // The member would send a whole window ahead, so the watch disconnects while it waits for memory.
             Ok(SourceEvent::Large { first })
-                if reservation.is_none() && !outbox.connection.has_room_for_answer(RELAY_BYTES) =>
+                if reservation.is_none() && !outbox.connection.can_buffer_response(RELAY_BYTES) =>
             {
                 source.disconnect_before(first);
                 reservation = tokio::select! {
                     _ = stop.wait_for(|stop| *stop) => return,
                     () = outbox.closed() => return,
-                    reservation = outbox.connection.reserve_answer(RELAY_BYTES) => reservation,
+                    reservation = outbox.connection.reserve_response(RELAY_BYTES) => reservation,
                 };
                 continue;
             }
             Ok(SourceEvent::Large { .. }) => {
-                reservation = reservation.or_else(|| outbox.connection.waits(RELAY_BYTES));
+                reservation = reservation.or_else(|| outbox.connection.charge_response(RELAY_BYTES));
                 let (chunks, relayed) = mpsc::channel(1);
                 relay = Some(chunks);
                 Some(Outgoing::Relayed(id, relayed))
@@ -286,7 +286,7 @@ async fn serve_dedicated(
 
 /// Serves all watchers of a shared watch until none is left.
 async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify>) {
-    let unattributed = proxy.loads.unattributed();
+    let unattributed = proxy.memory_pool.unattributed();
     let mut watchers = 1;
     loop {
         let received = tokio::select! {
@@ -303,10 +303,10 @@ async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify
             received = source.receive(watchers) => received,
         };
 
-        turns::next(&unattributed).await;
+        scheduler::acquire_slot(&unattributed).await;
         let mut watches = proxy.shared_watches.by_params.lock();
         let Some(shared) = watches.get_mut(&source.params) else { return };
-        turns::made(WATCHER_WORK * shared.watchers.len() as u64);
+        scheduler::record_work(WATCHER_WORK * shared.watchers.len() as u64);
         let has_grown = std::mem::replace(&mut watchers, shared.watchers.len()) < watchers;
 
         match received {
@@ -421,13 +421,13 @@ fn broadcast_progress(shared: &SharedWatch, encoded: &EncodedResponse, was_reque
 mod tests {
     use super::*;
     use futures::FutureExt;
-    use quorate_net::load::Loads;
+    use quorate_net::memory::MemoryPool;
     use quorate_proto::etcdserverpb::WatchResponse;
 
     #[tokio::test]
     async fn progress_is_never_older_than_what_a_watcher_has_had() {
         for (delivered, was_requested) in [(9, false), (10, true), (11, false), (11, true)] {
-            let outbox = Arc::new(Outbox::new(Loads::new().unattributed()));
+            let outbox = Arc::new(Outbox::new(MemoryPool::new().unattributed()));
             let watcher = Watcher {
                 next_revision: delivered + 1,
                 ..Watcher::new(1, 1, outbox.clone(), watch::channel(false).1, Arc::default())

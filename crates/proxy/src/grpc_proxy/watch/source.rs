@@ -19,8 +19,8 @@ use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened, Priority, Resource};
-use quorate_net::turns;
+use quorate_net::memory::{ConnectionHandle, MemoryPermit, Priority, Resource};
+use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -126,7 +126,7 @@ enum NextResponse {
 
 impl UpstreamCall {
     /// Reads until `bytes` have arrived, and charges them to `client`.
-    async fn fill(&mut self, bytes: usize, client: &Opened) -> Result<(), Status> {
+    async fn fill(&mut self, bytes: usize, client: &ConnectionHandle) -> Result<(), Status> {
         while self.buffer.len() < bytes {
             if let Some(status) = &self.failure {
                 return Err(status.clone());
@@ -137,12 +137,12 @@ impl UpstreamCall {
                 None => self.failure = Some(Status::new(Code::Unavailable, "the server ended the watch")),
             }
             self.permit = None;
-            self.permit = client.waits(self.buffer.capacity().max(bytes));
+            self.permit = client.charge_response(self.buffer.capacity().max(bytes));
         }
         Ok(())
     }
 
-    async fn next_length(&mut self, client: &Opened) -> Result<usize, Status> {
+    async fn next_length(&mut self, client: &ConnectionHandle) -> Result<usize, Status> {
         if self.buffer.len() < FRAME_HEAD_BYTES {
             // A quiet watch keeps no buffer.
             (self.buffer, self.permit) = (BytesMut::from(&self.buffer[..]), None);
@@ -152,7 +152,7 @@ impl UpstreamCall {
     }
 
     /// Reads the revision of the next response's first event, without consuming the response.
-    async fn peek(&mut self, client: &Opened) -> Result<NextResponse, Status> {
+    async fn peek(&mut self, client: &ConnectionHandle) -> Result<NextResponse, Status> {
         let length = self.next_length(client).await?;
         loop {
             let mut passthrough = Passthrough::new(length, &[]);
@@ -168,11 +168,11 @@ impl UpstreamCall {
     }
 
     /// Consumes the next response, unless it is a fragment or too large to buffer for this number of `watchers`.
-    async fn next(&mut self, watchers: usize, client: &Opened) -> Result<NextResponse, Status> {
+    async fn next(&mut self, watchers: usize, client: &ConnectionHandle) -> Result<NextResponse, Status> {
         let end = FRAME_HEAD_BYTES + self.next_length(client).await?;
         let bytes_max = match watchers {
-            ..=1 if client.has_room_for_answer(end) => BUFFERED_BYTES_PER_WATCHER,
-            ..=1 => turns::LARGE_BYTES as usize,
+            ..=1 if client.can_buffer_response(end) => BUFFERED_BYTES_PER_WATCHER,
+            ..=1 => scheduler::LARGE_BYTES as usize,
             _ => (watchers * BUFFERED_BYTES_PER_WATCHER).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
         };
         if end > bytes_max {
@@ -180,8 +180,8 @@ impl UpstreamCall {
         }
         self.fill(end, client).await?;
 
-        turns::made(end as u64);
-        let body = client.keep_answer(Bytes::copy_from_slice(&self.buffer[FRAME_HEAD_BYTES..end]));
+        scheduler::record_work(end as u64);
+        let body = client.track_response(Bytes::copy_from_slice(&self.buffer[FRAME_HEAD_BYTES..end]));
         let response = WatchResponse::decode(body.clone()).map_err(|_| malformed_response())?;
         if response.fragment {
             return self.peek(client).await;
@@ -206,7 +206,7 @@ pub(super) struct Source {
     connection: Option<UpstreamCall>,
     backoff: Duration,
     /// The client that is charged for this watch's memory.
-    client: Opened,
+    client: ConnectionHandle,
     _permit: Option<MemoryPermit>,
 }
 
@@ -215,7 +215,7 @@ impl Source {
     /// allow another watcher.
     pub(super) fn create(
         proxy: Arc<Proxy>,
-        client: &Opened,
+        client: &ConnectionHandle,
         params: Arc<WatchParams>,
         start_revision: i64,
     ) -> Option<Self> {
@@ -225,7 +225,12 @@ impl Source {
 
     /// Continues an existing watcher. This is never refused, because it is needed exactly when unread responses fill the
     /// budget.
-    pub(super) fn resume(proxy: Arc<Proxy>, client: &Opened, params: Arc<WatchParams>, start_revision: i64) -> Self {
+    pub(super) fn resume(
+        proxy: Arc<Proxy>,
+        client: &ConnectionHandle,
+        params: Arc<WatchParams>,
+        start_revision: i64,
+    ) -> Self {
         let permit = client.count(Resource::Watchers, Self::bytes(&params));
         Self { is_created: true, ..Self::new(proxy, client, params, start_revision, permit) }
     }
@@ -236,7 +241,7 @@ impl Source {
 
     fn new(
         proxy: Arc<Proxy>,
-        client: &Opened,
+        client: &ConnectionHandle,
         params: Arc<WatchParams>,
         start_revision: i64,
         _permit: Option<MemoryPermit>,
@@ -313,10 +318,10 @@ impl Source {
             connection.buffer.advance(FRAME_HEAD_BYTES);
             let (mut passthrough, mut out) = (Passthrough::new(length, namespace), response_head(id, length));
             loop {
-                turns::next(&self.client).await;
+                scheduler::acquire_slot(&self.client).await;
                 out.reserve_exact(connection.buffer.len());
                 passthrough.forward(&mut connection.buffer, &mut out).ok_or_else(malformed_response)?;
-                turns::made(out.len() as u64);
+                scheduler::record_work(out.len() as u64);
 
                 let chunk =
                     Chunk { bytes: std::mem::take(&mut out).into(), messages: u64::from(passthrough.is_complete()) };
@@ -343,7 +348,7 @@ impl Source {
     }
 
     /// Makes `client` pay for what this watch holds from now on.
-    pub(super) fn charge_to(self, client: &Opened) -> Self {
+    pub(super) fn charge_to(self, client: &ConnectionHandle) -> Self {
         Self { client: client.clone(), ..self }
     }
 
@@ -355,7 +360,7 @@ impl Source {
         if let Some(connection) = &mut self.connection
             && connection.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
-            let _window = self.client.waits(WATCH_WINDOW_BYTES as usize);
+            let _window = self.client.charge_response(WATCH_WINDOW_BYTES as usize);
             return std::future::pending().await;
         }
         std::future::pending().await

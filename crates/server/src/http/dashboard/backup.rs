@@ -43,7 +43,7 @@ async fn status(server: &ServerState, origin: Origin, token: Option<HeaderValue>
     let metadata: HeaderMap = token.map(|token| (AUTHORIZATION, token)).into_iter().collect();
     let body = Full::new(framed(&BackupRequest::default()));
 
-    let reply = match quorate_api_v3::call(&server.gate, origin, Method::Backup, &metadata, body).await? {
+    let reply = match quorate_api_v3::call(&server.api, origin, Method::Backup, &metadata, body).await? {
         Reply::Message(message) => BackupResponse::decode(&message[FRAME_HEAD_BYTES..]).ok(),
         Reply::Stream(_) => None,
     };

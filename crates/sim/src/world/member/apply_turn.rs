@@ -7,7 +7,7 @@ use super::{MAINTAIN_BYTES, Process, StopReason, StoreWork, requests};
 use crate::history::{Observed, Outcome};
 use crate::plant::Plant;
 use quorate_consensus::api::{CommittedEntry, Input, Payload, SnapshotPoint};
-use quorate_consensus::apply::{News, Step, Task};
+use quorate_consensus::apply::{ApplyEvent, Step, Task};
 use quorate_proto::quoratepb::{Command, LeaseExpire, command::Operation};
 use quorate_store::apply::outcome::{LeaseChange, Reply};
 use quorate_store::error::{DiskError, Error};
@@ -42,7 +42,7 @@ impl World {
     }
 
     pub(super) fn queue_maintain(&mut self, member: usize) {
-        self.queue_apply_task(member, Task::InTurn(StoreWork::Maintain));
+        self.queue_apply_task(member, Task::Ordered(StoreWork::Maintain));
     }
 
     pub(in crate::world) fn apply_done(&mut self, member: usize) {
@@ -51,12 +51,12 @@ impl World {
         let task = process.apply_task.take().expect("a turn ends what it began");
         // The server checks for maintenance after every task. This task makes damaged segments ready to be rewritten.
         if matches!(task, Task::RecordsRepaired) {
-            process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
+            process.apply_queue.push_back(Task::Ordered(StoreWork::Maintain));
         }
         let step = match task {
-            Task::InTurn(work) if overtakes && process.apply_loop.is_stalled() => {
+            Task::Ordered(work) if overtakes && process.apply_loop.is_stalled() => {
                 self.planted += 1;
-                Some(Step::Own(work))
+                Some(Step::Custom(work))
             }
             task => process.apply_loop.admit(task),
         };
@@ -70,12 +70,12 @@ impl World {
                 Ok(())
             }
             Some(Step::Install(point)) => self.write_checkpoint(member).and_then(|()| self.install(member, point)),
-            Some(Step::Own(StoreWork::Checkpoint)) => self.begin_checkpoint(member),
-            Some(Step::Own(StoreWork::Maintain)) => self.maintain(member),
+            Some(Step::Custom(StoreWork::Checkpoint)) => self.begin_checkpoint(member),
+            Some(Step::Custom(StoreWork::Maintain)) => self.maintain(member),
         };
         match result {
             Err(error @ DiskError::Corrupt { .. })
-                if self.can_repair(member) && self.process(member).apply_loop.has_others() =>
+                if self.can_repair(member) && self.process(member).apply_loop.has_other_members() =>
             {
                 self.report_corrupt_store(member, &error.to_string());
                 self.kick_apply(member);
@@ -87,11 +87,11 @@ impl World {
                 let due = self.scenario.checkpoint_bytes;
                 let process = self.process(member);
                 if process.apply_loop.store.bytes_since_checkpoint() > due
-                    && (process.apply_loop.is_at_rest() || overtakes)
+                    && (process.apply_loop.can_modify_store() || overtakes)
                     && !process.checkpoint_queued
                 {
                     process.checkpoint_queued = true;
-                    process.apply_queue.push_back(Task::InTurn(StoreWork::Checkpoint));
+                    process.apply_queue.push_back(Task::Ordered(StoreWork::Checkpoint));
                 }
                 self.kick_apply(member);
                 self.poll_streams(member);
@@ -102,35 +102,35 @@ impl World {
 
     /// Delivers the results of the apply loop's last task.
     pub(in crate::world) fn deliver_apply_events(&mut self, member: usize) {
-        for news in self.process(member).apply_loop.take_news() {
+        for news in self.process(member).apply_loop.take_events() {
             match news {
-                News::Node(input) => {
-                    self.counts.rounds += u64::from(matches!(*input, Input::DigestAsked { .. }));
-                    self.tell(member, *input);
+                ApplyEvent::Node(input) => {
+                    self.counts.rounds += u64::from(matches!(*input, Input::DigestRequested { .. }));
+                    self.send_to_node(member, *input);
                 }
-                News::Stalled(_) => self.examine_corruption(member),
-                News::RecordsRepaired { records, left, .. } => {
+                ApplyEvent::Stalled(_) => self.examine_corruption(member),
+                ApplyEvent::RecordsRepaired { records, left, .. } => {
                     self.counts.records_repaired += records;
                     self.trace.record(self.now_us, "repaired", &[member as u64 + 1, records, left as u64]);
                     if records > 0 || left == 0 {
                         self.compacted(member);
                     }
                 }
-                News::Quarantined(reason) => {
+                ApplyEvent::Quarantined(reason) => {
                     self.process(member).checkpoint_queued = false;
                     self.trace.record(self.now_us, "quarantined", &[member as u64 + 1]);
                     self.trace.print(self.now_us, || {
                         format!("member {} puts its store into quarantine: {reason}", member + 1)
                     });
                 }
-                News::Replaced(index) => {
+                ApplyEvent::Replaced(index) => {
                     self.counts.repairs += 1;
                     self.trace.record(self.now_us, "repaired", &[member as u64 + 1, index]);
                 }
-                News::Differs(named) => self.check_reported_divergence(named),
-                News::Unrepaired(_) => {}
-                News::NoRepairSource => return self.stop_process(member, StopReason::Irreparable),
-                News::TooMuchHeld => unreachable!("a run is small"),
+                ApplyEvent::DigestMismatch(named) => self.check_reported_divergence(named),
+                ApplyEvent::Unrepaired(_) => {}
+                ApplyEvent::NoRepairSource => return self.stop_process(member, StopReason::Irreparable),
+                ApplyEvent::BacklogOverflow => unreachable!("a run is small"),
             }
         }
     }
@@ -164,13 +164,13 @@ impl World {
         }
         self.expire_early(member, &leases);
         let process = self.process(member);
-        if let Some(index) = process.apply_loop.take_reached() {
-            self.tell(member, Input::Applied { index, leases });
+        if let Some(index) = process.apply_loop.take_applied_index() {
+            self.send_to_node(member, Input::Applied { index, leases });
         }
         let process = self.process(member);
-        match process.apply_loop.doubt().map(|reason| DiskError::corrupt("store", 0, reason)) {
+        match process.apply_loop.problem().map(|reason| DiskError::corrupt("store", 0, reason)) {
             Some(error) if !self.can_repair(member) => return Err(error),
-            _ => self.process(member).apply_loop.conclude(),
+            _ => self.process(member).apply_loop.handle_problem(),
         }
         self.deliver_apply_events(member);
         Ok(())
@@ -234,7 +234,7 @@ impl World {
                 let term = self.process(member).status.term;
                 let expire = LeaseExpire { id: *id, term, renewals: *renewals, unix_s: 0 };
                 self.planted += 1;
-                self.tell(
+                self.send_to_node(
                     member,
                     Input::Propose(vec![Command {
                         id: 0,
@@ -247,7 +247,7 @@ impl World {
     }
 
     fn observe_state(&mut self, member: usize) {
-        if self.has_diverged(member) || !self.process(member).apply_loop.is_at_rest() {
+        if self.has_diverged(member) || !self.process(member).apply_loop.can_modify_store() {
             return;
         }
         let stats = self.process(member).reader.stats();
@@ -268,7 +268,7 @@ impl World {
         process.built = Some(built);
         let index = point.index;
         self.trace.record(self.now_us, "snapshot built", &[member as u64 + 1, index]);
-        self.tell(member, Input::SnapshotBuilt(Some(point)));
+        self.send_to_node(member, Input::SnapshotBuilt(Some(point)));
     }
 
     fn install(&mut self, member: usize, point: SnapshotPoint) -> Result<(), DiskError> {
@@ -310,21 +310,21 @@ impl World {
         process.checkpoint_queued = false;
         let index = process.apply_loop.store.end_checkpoint(writing.write())?;
         // Files may have become superfluous.
-        process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
+        process.apply_queue.push_back(Task::Ordered(StoreWork::Maintain));
         self.counts.checkpoints += 1;
         self.trace.record(self.now_us, "checkpoint", &[member as u64 + 1, index]);
-        self.tell(member, Input::Checkpointed { index });
+        self.send_to_node(member, Input::Checkpointed { index });
         Ok(())
     }
 
     fn maintain(&mut self, member: usize) -> Result<(), DiskError> {
         let store = &mut self.process(member).apply_loop.store;
         let more = store.maintain(MAINTAIN_BYTES)?;
-        store.give_back(MAINTAIN_BYTES);
+        store.free_garbage(MAINTAIN_BYTES);
         let more = self.compress(member) || more;
         self.trace.record(self.now_us, "maintain", &[member as u64 + 1, u64::from(more)]);
         if more {
-            self.process(member).apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
+            self.process(member).apply_queue.push_back(Task::Ordered(StoreWork::Maintain));
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl World {
             if deaf {
                 self.planted += 1;
             } else {
-                self.tell(member, Input::Persisted { number });
+                self.send_to_node(member, Input::Persisted { number });
             }
         }
         self.kick_disk(member);

@@ -19,7 +19,7 @@ impl World {
         let tick_us = self.scenario.tick_ms as i64 * 1000;
         let tick_us = (tick_us - tick_us * drift_ppm / 1_000_000) as u64;
         self.schedule_after(tick_us, Event::Tick { member, generation });
-        self.tell(member, Input::Tick);
+        self.send_to_node(member, Input::Tick);
         self.raise_level(member);
         if self.options.members {
             self.announce_address(member);
@@ -42,12 +42,12 @@ impl World {
         if is_due && process.reader.cluster().feature_level() < FeatureLevel::NEWEST {
             let operation =
                 Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0, timeline: 1 }));
-            self.tell(member, Input::Propose(vec![Command { id: 0, operation, ..Command::default() }]));
+            self.send_to_node(member, Input::Propose(vec![Command { id: 0, operation, ..Command::default() }]));
         }
     }
 
     /// Puts an input into the node's inbox.
-    pub(in crate::world) fn tell(&mut self, member: usize, input: Input) {
+    pub(in crate::world) fn send_to_node(&mut self, member: usize, input: Input) {
         self.process(member).inbox.push(input);
         self.wake_node(member);
     }
@@ -124,7 +124,7 @@ impl World {
                 let number = persist.number;
                 self.process(member).disk_queue.push_back(DiskJob::Persist(persist));
                 if self.options.plant == Some(Plant::AcknowledgeBeforeSync) {
-                    self.tell(member, Input::Persisted { number });
+                    self.send_to_node(member, Input::Persisted { number });
                 }
             }
             Effect::TruncateLog { up_to } => self.process(member).disk_queue.push_back(DiskJob::Truncate(up_to)),
@@ -188,7 +188,7 @@ impl World {
                     }
                 }
             }
-            Effect::Yielding { .. } => self.counts.yields += 1,
+            Effect::TransferringLeadership { .. } => self.counts.yields += 1,
             Effect::Status(status) => {
                 let process = self.process(member);
                 if status.leader != process.status.leader && status.leader == member as u64 + 1 {
@@ -222,7 +222,7 @@ impl World {
             return;
         }
         let message = wire::peer_message(message).expect("what was encoded can be decoded");
-        self.tell(to, Input::Peer { from: from as u64 + 1, message });
+        self.send_to_node(to, Input::Peer { from: from as u64 + 1, message });
     }
 
     pub(in crate::world) fn peer_lost(&mut self, member: usize, peer: usize) {
@@ -231,6 +231,6 @@ impl World {
         }
         let refused = self.machines[peer].process.is_none();
         self.trace.record(self.now_us, "peer lost", &[member as u64 + 1, peer as u64 + 1, u64::from(refused)]);
-        self.tell(member, Input::PeerLost { peer: peer as u64 + 1, refused });
+        self.send_to_node(member, Input::PeerLost { peer: peer as u64 + 1, refused });
     }
 }

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::compare::TargetUnion::CreateRevision;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeResponse, PutResponse, RangeRequest};
 use quorate_proto::quoratepb::{Command, LeaseReply, LeaseRequest, RaftMessage, command::Operation};
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::auth::Act;
+use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::lease::Leases;
@@ -37,14 +37,14 @@ impl World {
         let command = Command { id, operation: Some(operation), caller, allowance: None, author };
         if self.options.plant == Some(Plant::ProposeTwice) && self.random.below(50) == 0 {
             self.planted += 1;
-            self.tell(member, Input::Propose(vec![command.clone()]));
+            self.send_to_node(member, Input::Propose(vec![command.clone()]));
         }
         if self.options.plant == Some(Plant::FalseRefusal) && self.random.below(50) == 0 {
             self.planted += 1;
             self.process(member).waiters.remove(&id);
             self.reply(call, Outcome::Refused);
         }
-        self.tell(member, Input::Propose(vec![command]));
+        self.send_to_node(member, Input::Propose(vec![command]));
         id
     }
 
@@ -54,7 +54,7 @@ impl World {
         let waiting = process.waiters.iter().find(|(_, awaited)| **awaited == call);
         if let Some(id) = waiting.map(|(id, _)| *id) {
             process.waiters.remove(&id);
-            self.tell(member, Input::GivenUp(vec![id]));
+            self.send_to_node(member, Input::Abandoned(vec![id]));
         }
     }
 
@@ -64,14 +64,14 @@ impl World {
         let ticket = process.next_ticket;
         process.next_ticket += 1;
         process.reads.insert(ticket, (call, request));
-        let is_newest = process.status.is_newest;
+        let is_up_to_date = process.status.is_up_to_date;
         if self.options.plant == Some(Plant::StaleRead) {
             self.planted += 1;
             self.serve_read(member, ticket);
-        } else if is_newest {
+        } else if is_up_to_date {
             self.serve_read(member, ticket);
         } else {
-            self.tell(member, Input::Read { ticket });
+            self.send_to_node(member, Input::Read { ticket });
         }
     }
 
@@ -90,7 +90,7 @@ impl World {
             let remaining_ms = self.process(member).reader.leases().ttl(id).map(|ttl_s| ttl_s as u64 * 1000);
             return self.reply_to_lease_request(member, LeaseReply { ticket, remaining_ms });
         }
-        self.tell(member, Input::AskLeases(vec![LeaseRequest { ticket, id, renews }]));
+        self.send_to_node(member, Input::LeaseRequests(vec![LeaseRequest { ticket, id, renews }]));
     }
 
     pub(super) fn reply_to_lease_request(&mut self, member: usize, LeaseReply { ticket, remaining_ms }: LeaseReply) {
@@ -117,9 +117,9 @@ impl World {
         let reply = match process.accounts_at_start.as_ref() {
             // The planted bug uses the users and roles from the start of the process.
             Some(accounts) => accounts
-                .authorize(caller.as_ref(), Act::Range(request), &Leases::default())
+                .authorize(caller.as_ref(), AuthAction::Range(request), &Leases::default())
                 .map(|()| process.reader.range(request)),
-            None => process.reader.read_as(caller.as_ref(), Act::Range(request), |reader| reader.range(request)),
+            None => process.reader.read_as(caller.as_ref(), AuthAction::Range(request), |reader| reader.range(request)),
         };
         let outcome = reply.map_err(Error::Auth).and_then(|reply| reply).and_then(|reply| {
             let (revision, count, more) = (reply.revision, reply.count, reply.more);
@@ -142,7 +142,7 @@ impl World {
     /// A snapshot arrived whole.
     pub(in crate::world) fn snapshot_arrived(&mut self, member: usize, received: Received, message: RaftMessage) {
         self.process(member).arrived = Some(received);
-        self.tell(member, Input::SnapshotArrived { message });
+        self.send_to_node(member, Input::SnapshotArrived { message });
     }
 }
 

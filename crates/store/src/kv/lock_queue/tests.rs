@@ -52,9 +52,9 @@ impl Keys {
     }
 }
 
-impl Access for Keys {
+impl StoreAccess for Keys {
     type Error = Infallible;
-    type Changes = Cursor;
+    type EventStream = Cursor;
 
     async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Infallible> {
         let history = self.0.lock();
@@ -71,7 +71,7 @@ impl Access for Keys {
         Ok(RangeResponse { header: Some(header), kvs, ..Default::default() })
     }
 
-    fn follow(&mut self, request: WatchCreateRequest) -> Cursor {
+    fn watch_keys(&mut self, request: WatchCreateRequest) -> Cursor {
         Cursor { keys: self.clone(), next: request.start_revision, request }
     }
 }
@@ -82,7 +82,7 @@ struct Cursor {
     next: i64,
 }
 
-impl Changes for Cursor {
+impl EventStream for Cursor {
     type Error = Infallible;
 
     async fn next(&mut self) -> Result<Option<(ResponseHeader, Vec<Event>)>, Infallible> {
@@ -128,7 +128,7 @@ fn keys_are_named_as_etcd_names_them() {
 fn a_turn_comes_when_all_older_keys_are_gone_and_only_to_who_still_stands() {
     let (queue, mut store) = (Queue::new(b"q"), Keys::new());
     let keys = [9, 5, 1].map(|lease| queue.key(lease));
-    let places = keys.clone().map(|key| Place { revision: store.put(&key, ""), key });
+    let places = keys.clone().map(|key| QueueEntry { revision: store.put(&key, ""), key });
     let watched = store.clone();
     store.put(&Bytes::from("q0"), "beside the queue");
     let [first, second, third] = &places;

@@ -7,10 +7,10 @@
 //! live keys in it.
 
 mod export;
+mod garbage;
 mod history;
 mod keys;
 mod leaf;
-mod spent;
 mod table;
 mod tree;
 mod version;
@@ -19,8 +19,8 @@ mod version;
 mod tests;
 
 pub(crate) use export::{Export, Import};
+pub use garbage::Garbage;
 pub use history::Versions;
-pub use spent::Spent;
 pub use tree::KeyIndex;
 pub use version::Version;
 pub(crate) use version::substitute_footer;

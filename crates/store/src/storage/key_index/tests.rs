@@ -1,7 +1,7 @@
 //! Compares the index with a plain ordered map, and tests each rule of compaction.
 
 use super::history::History;
-use super::{Export, Import, KeyIndex, Spent, Version};
+use super::{Export, Garbage, Import, KeyIndex, Version};
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::storage::revlog::Location;
 use bytes::Bytes;
@@ -80,7 +80,7 @@ fn random_range(random: &mut SeededRandom) -> KeyRange {
 fn run_against_model(seed: u64, operations: usize) {
     let random = &mut SeededRandom::new(seed);
     let mut hostile = HostileContents::new(seed);
-    let (mut index, mut model, mut spent) = (KeyIndex::new(), Model::new(), Spent::default());
+    let (mut index, mut model, mut garbage) = (KeyIndex::new(), Model::new(), Garbage::default());
     let (mut main, mut sub) = (2, 0);
     for step in 0..operations {
         if random.one_in(3) {
@@ -143,7 +143,7 @@ fn run_against_model(seed: u64, operations: usize) {
                     let keys_max = random.below(500) as usize;
                     let from = after.clone();
                     let last =
-                        index.prune(from.as_deref(), keys_max, compact_revision, &mut |at| dead.push(at), &mut spent);
+                        index.prune(from.as_deref(), keys_max, compact_revision, &mut |at| dead.push(at), &mut garbage);
                     let looked_at: Vec<_> = model
                         .keys()
                         .filter(|key| from.as_ref().is_none_or(|from| *key > from))
@@ -187,7 +187,7 @@ fn index_equals_an_ordered_map_under_random_operations() {
 fn index_shrinks_to_nothing_when_every_key_is_deleted_and_compacted() {
     for seed in 0..3 {
         let random = &mut SeededRandom::new(seed);
-        let (mut index, mut spent) = (KeyIndex::new(), Spent::default());
+        let (mut index, mut garbage) = (KeyIndex::new(), Garbage::default());
         let mut keys: Vec<u64> = (0..20_000).collect();
         for position in (1..keys.len()).rev() {
             keys.swap(position, random.below(position as u64 + 1) as usize);
@@ -205,7 +205,7 @@ fn index_shrinks_to_nothing_when_every_key_is_deleted_and_compacted() {
         for part in [2, 1] {
             let compact_revision = first_deletion + keys.len() as i64 / part;
             loop {
-                after = index.prune(after.as_deref(), 777, compact_revision, &mut |_| dead += 1, &mut spent);
+                after = index.prune(after.as_deref(), 777, compact_revision, &mut |_| dead += 1, &mut garbage);
                 steps += 1;
                 index.check();
                 if after.is_none() {
@@ -214,12 +214,16 @@ fn index_shrinks_to_nothing_when_every_key_is_deleted_and_compacted() {
             }
         }
         assert_eq!((index.keys(), index.versions(), dead), (0, 0, 40_000), "seed {seed}");
-        assert!(spent.bytes() > 20_000 * size_of::<History>(), "each key had a history: {}", spent.bytes());
-        let before = spent.bytes();
-        spent.give_back(1 << 19);
-        assert!((before - (1 << 19) - (64 << 10)..=before - (1 << 19)).contains(&spent.bytes()), "{}", spent.bytes());
-        spent.give_back(usize::MAX);
-        assert_eq!(spent.bytes(), 0);
+        assert!(garbage.bytes() > 20_000 * size_of::<History>(), "each key had a history: {}", garbage.bytes());
+        let before = garbage.bytes();
+        garbage.free(1 << 19);
+        assert!(
+            (before - (1 << 19) - (64 << 10)..=before - (1 << 19)).contains(&garbage.bytes()),
+            "{}",
+            garbage.bytes()
+        );
+        garbage.free(usize::MAX);
+        assert_eq!(garbage.bytes(), 0);
         assert!(steps > 20_000 / 777, "each call looks at no more keys than it may");
         assert!(collect(&index, &KeyRange::all(), 10).is_empty());
     }
@@ -245,12 +249,12 @@ fn index_keeps_order_and_counts_for_rising_and_falling_keys() {
 
 /// Checks that exactly the `expected` versions of a key remain after a compaction.
 fn check_prune(versions: &[Version], compact_revision: i64, expected: &[Version]) {
-    let (mut index, mut spent) = (KeyIndex::new(), Spent::default());
+    let (mut index, mut garbage) = (KeyIndex::new(), Garbage::default());
     for &version in versions {
         index.append(b"key", version);
     }
     let mut dead = Vec::new();
-    assert_eq!(index.prune(None, 10, compact_revision, &mut |location| dead.push(location), &mut spent), None);
+    assert_eq!(index.prune(None, 10, compact_revision, &mut |location| dead.push(location), &mut garbage), None);
     assert_eq!(index.get(b"key").iter().collect::<Vec<_>>(), expected);
     assert_eq!(index.keys(), u64::from(!expected.is_empty()));
     assert_eq!(dead.len(), versions.len() - expected.len());
@@ -296,7 +300,7 @@ fn a_key_with_many_versions_is_compacted_again_and_again() {
     for seed in 0..20 {
         println!("seed {seed}");
         let random = &mut SeededRandom::new(seed);
-        let (mut index, mut spent, mut kept) = (KeyIndex::new(), Spent::default(), Vec::new());
+        let (mut index, mut garbage, mut kept) = (KeyIndex::new(), Garbage::default(), Vec::new());
         let (mut main, mut compacted) = (1, 0);
         for _ in 0..60 {
             for _ in 0..random.below(200) {
@@ -314,7 +318,7 @@ fn a_key_with_many_versions_is_compacted_again_and_again() {
                 .map(|version| version.location)
                 .collect();
             let mut dead = Vec::new();
-            index.prune(None, 10, compacted, &mut |location| dead.push(location), &mut spent);
+            index.prune(None, 10, compacted, &mut |location| dead.push(location), &mut garbage);
             assert_eq!(dead, gone);
             assert_eq!(index.get(b"key").iter().collect::<Vec<_>>(), kept);
             index.check();

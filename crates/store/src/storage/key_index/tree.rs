@@ -7,10 +7,10 @@
 //! - `separators[i]` is greater than every key in child `i`, and at most the first key in child `i + 1`.
 //! - `live[i]` is the number of live keys in child `i`.
 
+use super::garbage::Garbage;
 use super::history::Versions;
 use super::keys::{KeyList, reserve_gradually, shared_bytes};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
-use super::spent::Spent;
 use super::version::Version;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::revision::Revision;
@@ -151,20 +151,20 @@ impl KeyIndex {
     ///
     /// Each key keeps all versions above `compact_revision`. It also keeps its newest version at or below that
     /// revision, unless that version is a deletion below `compact_revision`. `dead` is called with the location of each
-    /// dropped version. Replaced leaves are added to `spent`, so that the caller can free their memory later.
+    /// dropped version. Replaced leaves are added to `garbage`, so that the caller can free their memory later.
     pub fn prune(
         &mut self,
         after: Option<&[u8]>,
         keys_max: usize,
         compact_revision: i64,
         dead: &mut dyn FnMut(Location),
-        spent: &mut Spent,
+        garbage: &mut Garbage,
     ) -> Option<Vec<u8>> {
         let mut pruning = Pruning {
             compact_revision,
             keys_left: keys_max.max(1),
             dead,
-            spent,
+            garbage,
             last: None,
             keys_removed: 0,
             versions_removed: 0,
@@ -300,7 +300,7 @@ struct Pruning<'a> {
     compact_revision: i64,
     keys_left: usize,
     dead: &'a mut dyn FnMut(Location),
-    spent: &'a mut Spent,
+    garbage: &'a mut Garbage,
     last: Option<Vec<u8>>,
     keys_removed: u64,
     versions_removed: u64,
@@ -564,7 +564,7 @@ impl Pruning<'_> {
         }
 
         if forgotten.iter().any(|&versions| versions > 0) {
-            self.spent.push(leaf.forget(&forgotten));
+            self.garbage.push(leaf.forget(&forgotten));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Cuts the power at every operation of a random workload. The store must then have exactly the state of the latest durable
 //! checkpoint, or of the one that was being written.
 
-use super::{Known, SnapshotSource, StoreDirectory, offer};
+use super::{ReceiverInventory, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
-use crate::storage::key_index::{KeyIndex, Spent, Version};
+use crate::storage::key_index::{Garbage, KeyIndex, Version};
 use crate::storage::revlog::{Location, RevLog, RevLogConfig, Syncing};
 use bytes::Bytes;
 use prost::Message;
@@ -55,7 +55,7 @@ fn open_log(disk: &Arc<dyn Disk>, directory: &str, checkpoint: &Checkpoint) -> R
         usize::MAX,
         checkpoint.compact_revision,
         &mut |location| log.mark_dead(location),
-        &mut Spent::default(),
+        &mut Garbage::default(),
     );
     Ok((log, index))
 }
@@ -159,7 +159,7 @@ impl MiniStore {
             usize::MAX,
             self.compact_revision,
             &mut |location| log.mark_dead(location),
-            &mut Spent::default(),
+            &mut Garbage::default(),
         );
     }
 
@@ -184,8 +184,8 @@ impl MiniStore {
         let mut source = SnapshotSource::new(&checkpoint, &self.log.view())?;
         let mut sink = self.store_dir.receive(self.log.view(), true)?;
         if self.applied.is_multiple_of(2) {
-            let mut known = Known::default();
-            sink.list_own(&offer(&checkpoint), &mut |piece| known.take(&piece).is_ok());
+            let mut known = ReceiverInventory::default();
+            sink.send_inventory(&offer(&checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
             source = source.without(known.finish());
         }
         while let Some(piece) = source.next()? {

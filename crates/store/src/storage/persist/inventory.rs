@@ -170,15 +170,15 @@ impl LocalInventory {
 
 /// The sender's side of the inventory: the digests of the data that the receiver has.
 #[derive(Default)]
-pub struct Known {
+pub struct ReceiverInventory {
     run_bytes: u32,
     /// Sorted by `finish`.
     digests: Vec<RunDigest>,
 }
 
-impl Known {
+impl ReceiverInventory {
     /// Adds the next chunk of the list that the receiver sends.
-    pub fn take(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
+    pub fn add_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
         let mut rest = chunk;
         if self.run_bytes == 0 {
             let corrupt = |what: String| DiskError::corrupt(STREAM, 0, what);

@@ -16,8 +16,8 @@ mod crash_tests;
 mod tests;
 
 pub use generations::StoreDirectory;
-pub use inventory::{Known, offer};
-pub use snapshot::{Arrived, BuiltSnapshot, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource};
+pub use inventory::{ReceiverInventory, offer};
+pub use snapshot::{ArrivedSegment, BuiltSnapshot, CHUNK_BYTES_MAX, Received, SnapshotSink, SnapshotSource};
 pub use verify::{StoreReport, verify};
 
 pub(crate) use generations::replace_checkpoint;

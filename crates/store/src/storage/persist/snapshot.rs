@@ -11,7 +11,7 @@
 //!   3 data, a chunk of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
 //! ```
 //!
-//! Version 2 leaves out the data that the receiver already has ([`super::Known`]). Its length is not known in advance, and is
+//! Version 2 leaves out the data that the receiver already has ([`super::ReceiverInventory`]). Its length is not known in advance, and is
 //! written as 0:
 //!
 //! ```text
@@ -30,7 +30,7 @@ mod sink;
 mod source;
 
 pub use built::BuiltSnapshot;
-pub use sink::{Arrived, Received, SnapshotSink};
+pub use sink::{ArrivedSegment, Received, SnapshotSink};
 pub use source::SnapshotSource;
 
 use crate::kv::encode::u32_at;
@@ -46,8 +46,8 @@ const COMPRESSED_FILES_VERSION: u32 = 3;
 const PREAMBLE_BYTES: usize = 20;
 const FRAME_HEAD_BYTES: usize = 9;
 /// The most bytes in one chunk of the stream.
-pub const PIECE_BYTES_MAX: usize = 256 << 10;
-const PAYLOAD_BYTES_MAX: usize = PIECE_BYTES_MAX - FRAME_HEAD_BYTES;
+pub const CHUNK_BYTES_MAX: usize = 256 << 10;
+const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES_MAX - FRAME_HEAD_BYTES;
 /// The most frames in one chunk. A short frame may stand for a whole run, which the receiver has to read and write.
 const FRAMES_PER_CHUNK_MAX: usize = 32;
 const SEGMENT_PAYLOAD_BYTES: usize = 13;

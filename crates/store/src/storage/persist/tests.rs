@@ -1,6 +1,6 @@
 //! Tests generations, checkpoints and the snapshot stream: data survives, and invalid input is refused without any change.
 
-use super::{Arrived, Known, Received, SnapshotSource, StoreDirectory, offer};
+use super::{ArrivedSegment, Received, ReceiverInventory, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
@@ -323,7 +323,7 @@ fn a_snapshot_travels_in_any_cut() {
 fn a_snapshot_is_whole_when_all_its_segments_are_settled() {
     let fixture = Fixture::new(2);
     // What is settled of the segments that came, and whether they were read meanwhile; `None`: the snapshot is not whole.
-    let check = |arrange: fn(&mut Vec<Arrived>), is_read: Option<bool>| {
+    let check = |arrange: fn(&mut Vec<ArrivedSegment>), is_read: Option<bool>| {
         let disk = MemoryDisk::new();
         let store_dir = open(&disk).unwrap().0;
         let mut sink = store_dir.receive(SegmentSet::none(), true).unwrap();
@@ -335,7 +335,7 @@ fn a_snapshot_is_whole_when_all_its_segments_are_settled() {
         }
         assert_eq!(arrived.len(), fixture.checkpoint.segments.len());
         arrange(&mut arrived);
-        arrived.into_iter().for_each(|segment| segment.settle().unwrap());
+        arrived.into_iter().for_each(|segment| segment.sync_and_verify().unwrap());
         let received = sink.finish().ok();
         assert_eq!(received.as_ref().map(|received| received.loading.is_some()), is_read);
         if let Some(loaded) = received.and_then(|received| received.loading).map(|loading| loading.finish(CONFIG)) {
@@ -362,8 +362,8 @@ fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) 
     let (store_dir, little, _, disk) = log_of(&mut std::iter::repeat_n(30, 8));
     let (_, log, checkpoint, _) = log_of(&mut value_bytes.into_iter());
     let mut sink = store_dir.receive(little.view(), true).unwrap();
-    let mut known = Known::default();
-    sink.list_own(&[], &mut |piece| known.take(&piece).is_ok());
+    let mut known = ReceiverInventory::default();
+    sink.send_inventory(&[], &mut |piece| known.add_chunk(&piece).is_ok());
     let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap().without(known.finish());
     let mut lengths = Vec::new();
     while let Some(piece) = source.next().unwrap() {
@@ -394,8 +394,8 @@ fn records_arrive_however_long_they_are() {
 /// Sends the store of one fixture to another that tells what it has: bytes on the way, bytes that were there, and what became of it.
 fn send_difference(from: &Fixture, to: &Fixture, is_sound: bool) -> (usize, u64, Received) {
     let mut sink = to.store_dir.receive(to.log.view(), is_sound).unwrap();
-    let mut known = Known::default();
-    sink.list_own(&offer(&from.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    let mut known = ReceiverInventory::default();
+    sink.send_inventory(&offer(&from.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
     let mut source = SnapshotSource::new(&from.checkpoint, &from.log.view()).unwrap().without(known.finish());
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {
@@ -749,7 +749,7 @@ fn what_a_start_has_found_after_a_kill_outlives_a_power_cut() {
                 break;
             }
 
-            own.disk.end_life(Loss::Nothing);
+            own.disk.end_process(Loss::Nothing);
             let found = open(&own.disk).unwrap().1;
             for seed in 0..8 {
                 let disk = own.disk.fork();

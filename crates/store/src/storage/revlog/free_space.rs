@@ -12,11 +12,11 @@ const AMPLE_SEGMENTS: u64 = 4;
 
 /// The reason why the next rewrite must wait for disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shortage {
+pub enum LowDiskSpace {
     /// The previous rewrite will free space once its sources are deleted and its output is compressed.
-    Passing,
+    Temporary,
     /// No segment that should be rewritten fits into the free space.
-    Lasting,
+    Persistent,
 }
 
 impl RevLog {
@@ -50,15 +50,15 @@ impl RevLog {
 
     /// Returns why the next rewrite must wait for space, if it must. `compresses` says whether the store compresses its
     /// segments.
-    pub(crate) fn shortage(&self, compresses: bool) -> Option<Shortage> {
+    pub(crate) fn low_disk_space(&self, compresses: bool) -> Option<LowDiskSpace> {
         if self.is_rewriting() || self.scarce_free_bytes().is_none() {
             return None;
         }
         if self.retired_bytes() > 0 || (compresses && self.will_compress()) {
-            return Some(Shortage::Passing);
+            return Some(LowDiskSpace::Temporary);
         }
 
         let can_begin = self.next_sources().is_some() || self.is_active_wasteful();
-        (!can_begin && self.has_wasteful_segment()).then_some(Shortage::Lasting)
+        (!can_begin && self.has_wasteful_segment()).then_some(LowDiskSpace::Persistent)
     }
 }

@@ -41,7 +41,7 @@ mod view;
 mod tests;
 
 pub use compressor::{Compressed, Compression};
-pub use free_space::Shortage;
+pub use free_space::LowDiskSpace;
 pub use log::{RevLog, RevLogConfig};
 pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};

@@ -38,7 +38,7 @@ pub struct Losses {
     /// The parts of files whose keys are unknown.
     pub gaps: Vec<Gap>,
     /// The writes of the log that may have had another outcome.
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<UncertainTail>,
     /// The number of corrupt records that are no loss, because they were rebuilt.
     pub rebuilt: u64,
 }
@@ -67,7 +67,7 @@ pub struct Gap {
 
 /// The part of the log from the first command on whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct UncertainTail {
     /// The first revision that may differ.
     pub revision: i64,
     /// The keys that these commands may have written.
@@ -150,9 +150,11 @@ impl Replay {
 
         // After a gap, even a plain deletion may find other keys than it did, and so take a revision or not.
         if reach.is_guessed || !self.losses.gaps.is_empty() {
-            self.losses.doubt.get_or_insert_with(|| Doubt { revision: state.revision + 1, keys: BTreeSet::new() });
+            self.losses
+                .doubt
+                .get_or_insert_with(|| UncertainTail { revision: state.revision + 1, keys: BTreeSet::new() });
         }
-        if let Some(Doubt { keys, .. }) = &mut self.losses.doubt {
+        if let Some(UncertainTail { keys, .. }) = &mut self.losses.doubt {
             reach.add_keys(state, keys);
         }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use quorate_go_compat::{quote, saved};
+use quorate_go_compat::{quote, user_file};
 
 use super::{Source, display_path, read_error_text};
 use crate::action::config::{Budget, warn};
@@ -66,7 +66,7 @@ impl Reader {
                 self.pending.push(below);
             }
         } else if real.is_file() {
-            let bytes = saved::read_bytes(real)?;
+            let bytes = user_file::read_bytes(real)?;
             self.budget.take(bytes.len()).map_err(io::Error::other)?;
             self.source.settings.insert(name, if self.trims { trimmed(bytes) } else { bytes }.into());
         } else {
@@ -83,7 +83,7 @@ fn is_hidden_or_backup(name: &[u8]) -> bool {
 
 /// Removes what an editor adds to a text. Other files stay as they are.
 fn trimmed(bytes: Vec<u8>) -> Vec<u8> {
-    match saved::text(&bytes) {
+    match user_file::text(&bytes) {
         Ok(text) if !text.contains('\0') => text.replace("\r\n", "\n").trim_end_matches('\n').into(),
         _ => bytes,
     }

@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::{escape, io_text, quote, saved, word};
+use quorate_go_compat::{escape, io_text, quote, user_file, word};
 
 use super::ConfigEntries;
 use crate::action::pages;
@@ -39,7 +39,7 @@ impl Source {
         let mut source = if name != "-" && path.is_dir() {
             directory::read(&path, values.is_set("trim"))?
         } else {
-            let bytes = if name == "-" { saved::read_stream(io::stdin()) } else { saved::read_bytes(&path) };
+            let bytes = if name == "-" { user_file::read_stream(io::stdin()) } else { user_file::read_bytes(&path) };
             let bytes = bytes.map_err(|error| read_error_text(&path, &error))?;
 
             let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
@@ -83,7 +83,8 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
 /// Reads a file with one parser: JSON's if its `extension` says so or it begins as JSON, else YAML's. A second attempt
 /// with YAML would turn the mistakes of a JSON file into settings.
 fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<ConfigEntries, ParseError> {
-    let text = saved::text(bytes).map_err(|error| ParseError::new(error.line, format!("{error}; save it as UTF-8")))?;
+    let text =
+        user_file::text(bytes).map_err(|error| ParseError::new(error.line, format!("{error}; save it as UTF-8")))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
     // UTF-16 without a byte order mark, and many binary files, are valid UTF-8.

@@ -15,7 +15,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Kwargs, Object, Serde, Value, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, context, escape_formatter};
 use quorate_dns::instance::{Instance, is_tag, label};
-use quorate_go_compat::saved;
+use quorate_go_compat::user_file;
 
 use super::Keys;
 use super::staging::failed;
@@ -56,7 +56,7 @@ pub(super) fn render(path: &Path, prefix: &str, keys: &Keys<'_>) -> Result<Strin
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    saved::read(path).map_err(|error| failed("read", path, &error))
+    user_file::read(path).map_err(|error| failed("read", path, &error))
 }
 
 fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {

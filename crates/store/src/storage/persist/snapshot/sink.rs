@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct SnapshotSink {
     disk: Arc<dyn Disk>,
     directory: String,
-    /// The bytes of an incomplete frame, at most `PIECE_BYTES_MAX`.
+    /// The bytes of an incomplete frame, at most `CHUNK_BYTES_MAX`.
     pending: Vec<u8>,
     /// The length and the checksum of the complete frames so far.
     consumed: u64,
@@ -47,7 +47,7 @@ pub struct SnapshotSink {
     reused: u64,
     compressed_files: usize,
     /// Complete segments that the caller has not yet taken for syncing and verification.
-    arrived: Vec<Arrived>,
+    arrived: Vec<ArrivedSegment>,
     verification: Arc<Verification>,
 }
 
@@ -128,10 +128,10 @@ impl SnapshotSink {
     }
 
     /// Reads this member's data, and passes its inventory to `send` in chunks, for the sender's
-    /// [`crate::storage::persist::Known`]. Stops early if `send` returns false. `offer` is the sender's
+    /// [`crate::storage::persist::ReceiverInventory`]. Stops early if `send` returns false. `offer` is the sender's
     /// [`crate::storage::persist::offer`], or empty if it made none. If the sender requests an inventory, call this before the
     /// first write.
-    pub fn list_own(&mut self, offer: &[u8], send: &mut dyn FnMut(Vec<u8>) -> bool) {
+    pub fn send_inventory(&mut self, offer: &[u8], send: &mut dyn FnMut(Vec<u8>) -> bool) {
         let destination = Destination { disk: &*self.disk, directory: &self.directory, is_sound: self.is_sound };
         let inventory = LocalInventory::read(&self.own, offer, &destination, send);
         self.shared_id_max = inventory.shared_id_max();
@@ -185,7 +185,7 @@ impl SnapshotSink {
     }
 
     /// Returns the segments that were completed since the last call. The caller syncs and verifies them while more arrive.
-    pub fn take_arrived(&mut self) -> Vec<Arrived> {
+    pub fn take_arrived(&mut self) -> Vec<ArrivedSegment> {
         mem::take(&mut self.arrived)
     }
 
@@ -195,7 +195,7 @@ impl SnapshotSink {
         match self.state {
             State::Complete { mut checkpoint } if self.pending.is_empty() => {
                 for segment in mem::take(&mut self.arrived) {
-                    segment.settle()?;
+                    segment.sync_and_verify()?;
                 }
                 let left = self.verification.left.load(Ordering::Acquire);
                 if left > 0 {
@@ -426,7 +426,7 @@ impl SnapshotSink {
 
     fn push_arrived(&mut self, position: usize, reference: SegmentRef, source: SegmentSource) {
         self.verification.left.fetch_add(1, Ordering::Relaxed);
-        self.arrived.push(Arrived {
+        self.arrived.push(ArrivedSegment {
             disk: self.disk.clone(),
             directory: self.directory.clone(),
             position,
@@ -456,7 +456,7 @@ impl SnapshotSink {
 
 /// A complete segment that, unless it is hard-linked, is not yet verified or durable. Any thread may sync and verify it.
 /// Installing the snapshot is fastest if this happens in the order of the segments.
-pub struct Arrived {
+pub struct ArrivedSegment {
     disk: Arc<dyn Disk>,
     directory: String,
     /// The segment's position in the checkpoint.
@@ -474,10 +474,10 @@ enum SegmentSource {
     Shared,
 }
 
-impl Arrived {
+impl ArrivedSegment {
     /// Syncs the segment, verifies its records, and rebuilds its footer if the sender left that out. Then adds the segment's
     /// records to the new key index.
-    pub fn settle(self) -> Result<(), DiskError> {
+    pub fn sync_and_verify(self) -> Result<(), DiskError> {
         match &self.source {
             SegmentSource::Written { file, has_footer: true } => {
                 let synced = file.sync();

@@ -1,15 +1,15 @@
 //! The sending end of a snapshot stream.
 
 use super::{
-    COMPRESSED_FILES_VERSION, DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES,
+    CHUNK_BYTES_MAX, COMPRESSED_FILES_VERSION, DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES,
     FRAMES_PER_CHUNK_MAX, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT,
-    KIND_SHARED, PAYLOAD_BYTES_MAX, PIECE_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of,
-    encode_frame, encode_preamble, encode_segment, framed_bytes, seal_frame,
+    KIND_SHARED, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of, encode_frame,
+    encode_preamble, encode_segment, framed_bytes, seal_frame,
 };
 use crate::error::DiskError;
 use crate::meta::feature_level::FeatureLevel;
 use crate::storage::checksum::joined;
-use crate::storage::persist::inventory::Known;
+use crate::storage::persist::inventory::ReceiverInventory;
 use crate::storage::revlog::{
     Blocks, HEADER_BYTES, RunDigest, Runs, Segment, SegmentSet, StoredFile, check_segment, copy_records, run_digest,
 };
@@ -35,14 +35,14 @@ pub struct SnapshotSource {
     segments: Vec<(SegmentRef, Arc<Segment>)>,
     next: Next,
     /// The receiver's inventory.
-    known: Option<Known>,
+    known: Option<ReceiverInventory>,
     /// The segment that is being compared with the inventory.
     comparison: Option<Comparison>,
     /// The compressed file that is being sent.
     stored: Option<StoredFile>,
     /// A frame that did not fit into the previous chunk, with its checksum.
     held: Option<(Vec<u8>, u32)>,
-    piece_checksum: u32,
+    chunk_checksum: u32,
 }
 
 /// The comparison of one segment with the receiver's inventory.
@@ -66,7 +66,7 @@ struct Comparison {
 
 impl Comparison {
     /// `end` is the offset at which the segment's records end.
-    fn new(segment: &Arc<Segment>, end: u64, known: &Known) -> Result<Self, DiskError> {
+    fn new(segment: &Arc<Segment>, end: u64, known: &ReceiverInventory) -> Result<Self, DiskError> {
         Ok(Self {
             runs: Runs::new(segment.clone(), end, known.run_bytes()),
             frame: Vec::new(),
@@ -87,7 +87,7 @@ impl Comparison {
     }
 
     /// Compares the beginning of the segment, and returns whether the receiver has none of it.
-    fn proves_new(mut self, known: &Known) -> Result<bool, DiskError> {
+    fn proves_new(mut self, known: &ReceiverInventory) -> Result<bool, DiskError> {
         while !self.is_known
             && !self.is_new()
             && let Some(run) = self.runs.next()?
@@ -98,7 +98,7 @@ impl Comparison {
     }
 
     /// Returns the digest of a run if the receiver has the run.
-    fn known_digest(&mut self, run: &[u8], known: &Known) -> Option<RunDigest> {
+    fn known_digest(&mut self, run: &[u8], known: &ReceiverInventory) -> Option<RunDigest> {
         if self.is_new() {
             return None;
         }
@@ -112,7 +112,7 @@ impl Comparison {
     /// Fills the frame with records without comparing them. A record that is too long for any frame goes into `unsent`.
     fn copy(&mut self) -> Result<(), DiskError> {
         let start = self.copied.unwrap_or_else(|| self.runs.position());
-        let capacity = PIECE_BYTES_MAX - self.frame.len();
+        let capacity = CHUNK_BYTES_MAX - self.frame.len();
         let mut position = copy_records(&self.segment, start, self.end, capacity, &mut self.frame)?;
         if position == start && position < self.end && self.frame.len() == FRAME_HEAD_BYTES {
             let mut blocks = Blocks::new(self.segment.clone(), start as u32, self.end);
@@ -126,13 +126,13 @@ impl Comparison {
 
     /// Returns the next frame, or `None` at the end of the segment. Data that the receiver lacks is packed into as few frames
     /// as possible, however short the runs are.
-    fn next(&mut self, known: &Known) -> Result<Option<Vec<u8>>, DiskError> {
+    fn next(&mut self, known: &ReceiverInventory) -> Result<Option<Vec<u8>>, DiskError> {
         loop {
             if self.frame.is_empty() {
-                self.frame.reserve_exact(PIECE_BYTES_MAX);
+                self.frame.reserve_exact(CHUNK_BYTES_MAX);
                 self.frame.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
             }
-            let capacity = PIECE_BYTES_MAX - self.frame.len();
+            let capacity = CHUNK_BYTES_MAX - self.frame.len();
             let is_begun = self.frame.len() > FRAME_HEAD_BYTES;
             // Data that does not fit starts the next frame, so only data longer than a frame is split.
             if self.unsent.len() <= capacity || !is_begun {
@@ -218,12 +218,12 @@ impl SnapshotSource {
             comparison: None,
             stored: None,
             held: None,
-            piece_checksum: 0,
+            chunk_checksum: 0,
         })
     }
 
     /// Leaves out the data that the receiver has.
-    pub fn without(self, known: Option<Known>) -> Self {
+    pub fn without(self, known: Option<ReceiverInventory>) -> Self {
         let version = if known.is_some() { self.version.max(DIFFERENCE_VERSION) } else { self.version };
         Self { version, known, ..self }
     }
@@ -275,7 +275,7 @@ impl SnapshotSource {
             match self.next_frame()? {
                 None => break,
                 Some(frame) if chunk.is_empty() => (chunk, checksum) = frame,
-                Some((frame, own)) if chunk.len() + frame.len() <= PIECE_BYTES_MAX => {
+                Some((frame, own)) if chunk.len() + frame.len() <= CHUNK_BYTES_MAX => {
                     chunk.extend_from_slice(&frame);
                     checksum = joined(checksum, own, frame.len());
                 }
@@ -291,13 +291,13 @@ impl SnapshotSource {
                 break;
             }
         }
-        self.piece_checksum = checksum;
+        self.chunk_checksum = checksum;
         Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 
     /// Returns the CRC-32C of the chunk that [`Self::next`] returned last.
-    pub fn piece_checksum(&self) -> u32 {
-        self.piece_checksum
+    pub fn chunk_checksum(&self) -> u32 {
+        self.chunk_checksum
     }
 
     /// Returns the next frame with the checksum of all its bytes.

@@ -3,7 +3,7 @@
 //! Each read or write that waits for the client holds an [`StallGuard`]. The clock starts with the first of them, and starts
 //! again whenever the socket has moved a frame's worth of bytes in that direction.
 
-use super::{Account, Opened};
+use super::{Account, ConnectionHandle};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Fewer bytes are no progress, or pings and small calls would hide the streams that are stuck.
@@ -28,7 +28,7 @@ pub(super) struct StallClock {
 
 /// Keeps the clock running until it is dropped.
 #[derive(Debug)]
-pub(crate) struct StallGuard(Opened, Direction);
+pub(crate) struct StallGuard(ConnectionHandle, Direction);
 
 impl Drop for StallGuard {
     fn drop(&mut self) {
@@ -36,12 +36,12 @@ impl Drop for StallGuard {
     }
 }
 
-impl Opened {
+impl ConnectionHandle {
     /// Notes that something waits for the client.
     pub(crate) fn wait_for_client(&self, direction: Direction) -> StallGuard {
         let stall = &self.0.stalls[direction as usize];
         if stall.awaiting.load(Relaxed) == 0 {
-            stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
+            stall.since_ms.store(self.0.memory_pool.now_ms(), Relaxed);
         }
         stall.awaiting.fetch_add(1, Relaxed);
         StallGuard(self.clone(), direction)
@@ -51,7 +51,7 @@ impl Opened {
     pub(crate) fn record_progress(&self, direction: Direction, bytes: usize) {
         let stall = &self.0.stalls[direction as usize];
         if stall.moved.fetch_add(bytes, Relaxed) % PROGRESS_BYTES + bytes >= PROGRESS_BYTES {
-            stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
+            stall.since_ms.store(self.0.memory_pool.now_ms(), Relaxed);
         }
     }
 }

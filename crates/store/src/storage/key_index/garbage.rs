@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 /// Memory that the index has stopped using. It is freed only on request, because freeing gigabytes at once keeps the
 /// machine busy and can even stall a virtual machine.
 #[derive(Default)]
-pub struct Spent {
+pub struct Garbage {
     leaves: VecDeque<Leaf>,
     /// Total heap memory of `leaves`.
     bytes: usize,
 }
 
-impl Spent {
+impl Garbage {
     /// Adds a leaf that was removed from the index.
     pub(super) fn push(&mut self, leaf: Leaf) {
         self.bytes += leaf.heap_bytes();
@@ -26,7 +26,7 @@ impl Spent {
     }
 
     /// Frees about `bytes` bytes, starting with the oldest leaves.
-    pub fn give_back(&mut self, bytes: usize) {
+    pub fn free(&mut self, bytes: usize) {
         let rest = self.bytes.saturating_sub(bytes);
         while self.bytes > rest
             && let Some(leaf) = self.leaves.pop_front()

@@ -12,13 +12,13 @@ fn read(arguments: &[&str]) -> Result<Config, ConfigError> {
     }
 }
 
-fn operability(arguments: &[&str]) -> Operability {
-    read(arguments).expect("good settings").operability
+fn operations(arguments: &[&str]) -> OperationsSettings {
+    read(arguments).expect("good settings").operations
 }
 
 #[test]
 fn the_defaults_are_etcds() {
-    let settings = operability(&[]);
+    let settings = operations(&[]);
     assert_eq!(settings.auto_compaction, None);
     assert_eq!(settings.warning_apply_duration, Duration::from_millis(100));
     assert_eq!(settings.warning_unary_request_duration, Duration::from_millis(300));
@@ -32,9 +32,9 @@ fn the_defaults_are_etcds() {
 
 #[test]
 fn the_log_level_debug_opens_the_pages_about_the_process() {
-    let settings = operability(&["--log-level=debug"]);
+    let settings = operations(&["--log-level=debug"]);
     assert!(settings.debug_pages.profiling && settings.debug_pages.requests);
-    let settings = operability(&["--enable-pprof", "--metrics=extensive"]);
+    let settings = operations(&["--enable-pprof", "--metrics=extensive"]);
     assert!(settings.debug_pages.profiling && !settings.debug_pages.requests);
     assert_eq!(settings.metrics, MetricsDetail::Extensive);
 }
@@ -54,25 +54,25 @@ fn history_is_kept_by_time_or_by_number() {
     ] {
         let arguments = [format!("--auto-compaction-mode={mode}"), format!("--auto-compaction-retention={retention}")];
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).filter(|text| !text.ends_with('=')).collect();
-        assert_eq!(operability(&arguments).auto_compaction, expected, "{arguments:?}");
+        assert_eq!(operations(&arguments).auto_compaction, expected, "{arguments:?}");
     }
 }
 
 #[test]
 fn log_rotation_is_configured_as_in_etcd() {
     let file = "--log-outputs=/tmp/etcd.log";
-    let settings = operability(&[file, "--enable-log-rotation"]).log_rotation.expect("rotation");
+    let settings = operations(&[file, "--enable-log-rotation"]).log_rotation.expect("rotation");
     assert_eq!(settings, LogRotation { bytes_max: 100 << 20, days_max: 0, files_max: 0, compress: false });
     let json = "--log-rotation-config-json={\"maxsize\": 1, \"maxage\": 2, \"maxbackups\": 3, \"compress\": true}";
-    let settings = operability(&[file, "--enable-log-rotation", json]).log_rotation.expect("rotation");
+    let settings = operations(&[file, "--enable-log-rotation", json]).log_rotation.expect("rotation");
     assert_eq!(settings, LogRotation { bytes_max: 1 << 20, days_max: 2, files_max: 3, compress: true });
-    assert_eq!(operability(&[file, json]).log_rotation, None, "the switch alone turns it on");
+    assert_eq!(operations(&[file, json]).log_rotation, None, "the switch alone turns it on");
 }
 
 #[test]
 fn tracing_flags_reach_the_settings() {
-    assert_eq!(operability(&["--distributed-tracing-sampling-rate=-1"]).tracing, None, "off: nothing is judged");
-    let settings = operability(&[
+    assert_eq!(operations(&["--distributed-tracing-sampling-rate=-1"]).tracing, None, "off: nothing is judged");
+    let settings = operations(&[
         "--enable-distributed-tracing",
         "--distributed-tracing-address=collector:4317",
         "--distributed-tracing-instance-id=m0",

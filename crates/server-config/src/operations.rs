@@ -20,7 +20,7 @@ const ROTATION_MEGABYTES_DEFAULT: u64 = 100;
 
 /// The settings for compaction, metrics, logging and tracing.
 #[derive(Clone, Debug)]
-pub struct Operability {
+pub struct OperationsSettings {
     /// `--feature-gates`.
     pub features: Features,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`. With `None`, the history is kept until a client compacts it.
@@ -62,7 +62,7 @@ struct RotationJson {
     compress: bool,
 }
 
-pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<Operability, String> {
+pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<OperationsSettings, String> {
     match flags.text("logger") {
         "zap" => {}
         "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_owned()),
@@ -81,7 +81,7 @@ pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<O
     };
 
     let debug = flags.text("log-level") == "debug";
-    Ok(Operability {
+    Ok(OperationsSettings {
         features,
         auto_compaction: auto_compaction(flags.text("auto-compaction-mode"), flags.text("auto-compaction-retention"))?,
         warning_apply_duration: flags.duration("warning-apply-duration"),

@@ -11,7 +11,7 @@ use quorate_net::connection;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::listen::{Listener, accept_all};
-use quorate_net::load::Loads;
+use quorate_net::memory::MemoryPool;
 use quorate_net::reply::not_found;
 use quorate_net::tls::Accepted;
 use std::sync::Arc;
@@ -23,16 +23,17 @@ const CONNECTIONS_MAX: usize = 256;
 /// Serves a listener until the server stops.
 pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped: watch::Receiver<bool>) {
     let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let (stopping, loads) = (stopped.clone(), Loads::new());
+    let (stopping, memory_pool) = (stopped.clone(), MemoryPool::new());
     let serve = move |accepted: Accepted| {
-        let (server, loads, stopped) = (server.clone(), loads.clone(), stopped.clone());
+        let (server, memory_pool, stopped) = (server.clone(), memory_pool.clone(), stopped.clone());
         async move {
             let respond = move |request| respond(server.clone(), request);
             // A broken connection affects only its own client.
-            let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, respond, stopped).await;
+            let _ =
+                connection::serve(ConnectionSettings::default(), memory_pool, accepted.stream, respond, stopped).await;
         }
     };
-    accept_all(listener, connection_slots, &ClientThreads::only_this(), stopping, serve).await;
+    accept_all(listener, connection_slots, &ClientThreads::current_only(), stopping, serve).await;
 }
 
 async fn respond(server: Arc<ServerState>, request: Request<Incoming>) -> Response<ReplyBody> {

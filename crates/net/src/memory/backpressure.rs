@@ -2,7 +2,7 @@
 //!
 //! The delay ends if the client stops reading, because it may need one of the further responses before it reads the others.
 
-use super::{MemoryPermit, Opened, Resource};
+use super::{ConnectionHandle, MemoryPermit, Resource};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -48,16 +48,16 @@ impl ReadTimer {
     }
 }
 
-impl Opened {
+impl ConnectionHandle {
     /// Records that the client has read a large frame. The proxy also reports its own reads while the client cannot begin
     /// yet.
-    pub fn note_read(&self) {
+    pub fn record_read(&self) {
         self.0.reader.frames.fetch_add(1, Relaxed);
     }
 
     /// Returns how much of its responses a connection may leave unread before it is slowed down.
     fn response_share(&self) -> usize {
-        (self.0.loads.budget / 4 * 3).saturating_sub(self.0.loads.taken.total())
+        (self.0.memory_pool.budget / 4 * 3).saturating_sub(self.0.memory_pool.taken.total())
     }
 
     /// Returns whether the next chunks of responses should wait until the client has read more.
@@ -67,24 +67,24 @@ impl Opened {
     }
 
     /// Returns whether this connection can hold `bytes` more of responses without being slowed down.
-    pub fn has_room_for_answer(&self, bytes: usize) -> bool {
-        self.unread() + self.0.loads.response_charge(bytes) <= self.response_share()
+    pub fn can_buffer_response(&self, bytes: usize) -> bool {
+        self.unread() + self.0.memory_pool.response_charge(bytes) <= self.response_share()
     }
 
-    /// Works like [`Self::waits`] for a response that does not exist yet, and so can wait for free memory.
-    pub async fn reserve_answer(&self, bytes: usize) -> Option<MemoryPermit> {
+    /// Works like [`Self::charge_response`] for a response that does not exist yet, and so can wait for free memory.
+    pub async fn reserve_response(&self, bytes: usize) -> Option<MemoryPermit> {
         let began = Instant::now();
         let mut wait = self.0.reader.for_reservations.lock().await;
         // A timeout that expired before this call began says nothing about the client now.
         wait.0.take_if(|(_, since)| *since + RESERVATION_TIMEOUT < began);
 
-        while wait.keeps_waiting(!self.has_room_for_answer(bytes), &self.0.reader, RESERVATION_TIMEOUT) {
+        while wait.keeps_waiting(!self.can_buffer_response(bytes), &self.0.reader, RESERVATION_TIMEOUT) {
             // Stalled clients would never free their memory. The share of responses ends 3/16 of the budget below that of
             // other calls.
-            let loads = &self.0.loads;
-            self.0.evict_stalled(self.unread() + loads.response_charge(bytes), loads.budget / 16 * 3);
+            let memory_pool = &self.0.memory_pool;
+            self.0.evict_stalled(self.unread() + memory_pool.response_charge(bytes), memory_pool.budget / 16 * 3);
             tokio::time::sleep(RESERVATION_POLL_INTERVAL).await;
         }
-        self.waits(bytes)
+        self.charge_response(bytes)
     }
 }

@@ -1,12 +1,12 @@
 //! Limits the memory and the time that a partly received request may use.
 //!
-//! A request counts against the memory limit for requests ([`crate::load`]) as its bytes arrive. The length that it
+//! A request counts against the memory limit for requests ([`crate::memory`]) as its bytes arrive. The length that it
 //! announces is not reserved in advance. A request that would exceed the limit is refused at once. A request that holds
 //! memory and stays incomplete fails after [`ARRIVAL_TIMEOUT`].
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{Direction, MemoryPermit, Opened, Priority, Resource, StallGuard};
+use crate::memory::{ConnectionHandle, Direction, MemoryPermit, Priority, Resource, StallGuard};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -20,14 +20,14 @@ pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 const SMALL_BYTES: usize = 1 << 10;
 
 /// The status for a request that is refused because requests already hold too much memory.
-pub const NO_ROOM: Status = TOO_MANY_REQUESTS;
+pub const MEMORY_EXHAUSTED: Status = TOO_MANY_REQUESTS;
 
 /// The status for a request that did not arrive completely in time.
 pub const TOO_SLOW: Status = fixed(Code::DeadlineExceeded, "the rest of the request took too long");
 
 /// The memory permit and the deadline of a request that arrives in pieces.
 #[derive(Debug)]
-pub struct Arriving(Box<Reservation>);
+pub struct PartialRequest(Box<Reservation>);
 
 #[derive(Debug)]
 struct Reservation {
@@ -36,12 +36,12 @@ struct Reservation {
     _rest: StallGuard,
 }
 
-impl Arriving {
+impl PartialRequest {
     /// Grows the memory reservation of a partly received request to `bytes` in total. Returns false if that would
     /// exceed the memory limit for requests.
     ///
     /// `this` is `None` until the request's first reservation succeeds. That reservation also starts `ARRIVAL_TIMEOUT`.
-    pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
+    pub fn reserve(this: &mut Option<Self>, connection: &ConnectionHandle, bytes: usize) -> bool {
         if let Some(Self(reservation)) = this {
             return reservation.permit.grow_to(bytes);
         }
@@ -54,14 +54,14 @@ impl Arriving {
         this.is_some()
     }
 
-    /// Like [`Self::hold`], but for a JSON request or a form-encoded v2 request. If `bytes` is at most `SMALL_BYTES`,
+    /// Like [`Self::reserve`], but for a JSON request or a form-encoded v2 request. If `bytes` is at most `SMALL_BYTES`,
     /// this function succeeds without reserving memory.
-    pub fn hold_text(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
-        bytes <= SMALL_BYTES || Self::hold(this, connection, bytes)
+    pub fn reserve_text(this: &mut Option<Self>, connection: &ConnectionHandle, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES || Self::reserve(this, connection, bytes)
     }
 
     /// Returns `Ready` when the request's deadline has passed.
-    pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.0.deadline.as_mut().poll(cx)
     }
 }

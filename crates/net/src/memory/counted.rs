@@ -1,6 +1,6 @@
 //! Bytes and bodies that carry the permit which counts them.
 
-use super::{Direction, MemoryPermit, Opened, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES, StallGuard};
+use super::{ConnectionHandle, Direction, MemoryPermit, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES, StallGuard};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use std::pin::Pin;
@@ -10,21 +10,21 @@ use std::task::{Context, Poll, ready};
 /// alive.
 const FRAME_BYTES: usize = 16 << 10;
 
-impl Opened {
+impl ConnectionHandle {
     /// Attaches a permit to the bytes of a request, so that they are counted until the last slice of them is dropped.
     /// Returns `None` if the budget refuses them.
-    pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
+    pub fn track_request(&self, bytes: Bytes) -> Option<Bytes> {
         if bytes.len() <= SMALL_REQUEST_BYTES {
             return Some(copy_small(&bytes));
         }
-        let _held = self.hold_request(bytes.len())?;
+        let _held = self.reserve_request(bytes.len())?;
         let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         Some(Bytes::from_owner(CountedBytes { bytes, _held }))
     }
 
-    /// Like [`Self::keep_request`], but for bytes of a reply. They already exist, so they are never refused.
-    pub fn keep_answer(&self, bytes: Bytes) -> Bytes {
-        match self.waits(bytes.len()) {
+    /// Like [`Self::track_request`], but for bytes of a reply. They already exist, so they are never refused.
+    pub fn track_response(&self, bytes: Bytes) -> Bytes {
+        match self.charge_response(bytes.len()) {
             None => bytes,
             _held => Bytes::from_owner(CountedBytes { bytes, _held }),
         }

@@ -10,7 +10,7 @@ use quorate_proto::quoratepb::command::Operation;
 
 /// An action to authorize. It borrows the fields of the request as the client sent them, so they may be invalid.
 #[derive(Clone, Copy, Debug)]
-pub enum Act<'a> {
+pub enum AuthAction<'a> {
     /// A Range or RangeStream request.
     Range(&'a RangeRequest),
     /// A Put request.
@@ -52,7 +52,7 @@ pub enum Act<'a> {
     LeaseLeases,
     /// A Lock or Campaign request. It creates the client's key below the name, and waits until all older keys there are
     /// deleted.
-    Contend {
+    LockOrCampaign {
         /// The name of the lock or election.
         name: &'a [u8],
         /// The lease to attach the key to, or 0 to grant a new lease.
@@ -84,12 +84,12 @@ pub enum Act<'a> {
     Call(Method),
     /// A command that the apply loop always allows: members propose it on their own, or have authorized it before
     /// proposing it.
-    Members,
+    Internal,
     /// An operation that this release does not know.
     Unknown,
 }
 
-impl<'a> Act<'a> {
+impl<'a> AuthAction<'a> {
     /// Returns the action that a command in the log performs.
     pub fn of(operation: Option<&'a Operation>) -> Self {
         let Some(operation) = operation else {
@@ -124,7 +124,7 @@ impl<'a> Act<'a> {
             | Operation::BackupSeries(_)
             | Operation::BackupTrial(_)
             | Operation::BackupReport(_)
-            | Operation::BackupMark(_) => Self::Members,
+            | Operation::BackupMark(_) => Self::Internal,
             Operation::AuthEnable(_)
             | Operation::AuthDisable(_)
             | Operation::AuthUserAdd(_)
@@ -141,11 +141,11 @@ impl<'a> Act<'a> {
 
     /// Returns whether a log entry (an encoded batch of commands) changes permissions: it changes users or roles of v3
     /// or v2, or turns auth on or off.
-    pub fn changes_rights(batch: Bytes) -> bool {
+    pub fn changes_permissions(batch: Bytes) -> bool {
         let Ok(batch) = CommandBatch::decode(batch) else { return false };
         batch.commands.iter().any(|command| match &command.operation {
             Some(Operation::V2Change(change)) => change.path.starts_with(v2::SECURITY),
-            operation => matches!(Act::of(operation.as_ref()), Act::AuthChange),
+            operation => matches!(AuthAction::of(operation.as_ref()), AuthAction::AuthChange),
         })
     }
 
@@ -158,7 +158,7 @@ impl<'a> Act<'a> {
             | Self::LeaseRenew(_)
             | Self::LeaseTimeToLive { .. }
             | Self::LeaseLeases
-            | Self::Contend { .. }
+            | Self::LockOrCampaign { .. }
             | Self::Proclaim { .. } => true,
             _ => false,
         }

@@ -1,6 +1,6 @@
 //! Tests how the budget counts memory, and which connection it closes.
 
-use super::reader::{READ_TIMEOUT, RESERVATION_TIMEOUT};
+use super::backpressure::{READ_TIMEOUT, RESERVATION_TIMEOUT};
 use super::*;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,8 +17,8 @@ fn is_cut(open: &Registration) -> bool {
 
 #[tokio::test]
 async fn the_connection_that_leaves_the_most_waiting_is_closed() {
-    let loads = Loads::with_budget(110_000);
-    let connections = [(); 3].map(|()| loads.open(None));
+    let memory_pool = MemoryPool::with_budget(110_000);
+    let connections = [(); 3].map(|()| memory_pool.open(None));
     let answer = |number: usize, bytes: usize| {
         let call = connections[number].connection().uncounted();
         call.attach_to_body(Full::new(Bytes::from(vec![7; bytes])), None)
@@ -26,37 +26,37 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
     assert!(!connections.iter().any(is_cut), "within the bound");
     let small: Vec<_> = (0..100).map(|_| answer(0, SMALL_BYTES - 1)).collect();
-    assert_eq!(loads.taken(Resource::Buffers), 95_000, "small ones are not counted");
+    assert_eq!(memory_pool.taken(Resource::Buffers), 95_000, "small ones are not counted");
     let further = answer(2, 10_000);
     assert_eq!(connections.each_ref().map(is_cut), [false, true, false]);
     let last = answer(2, 5_000);
     assert!(!is_cut(&connections[0]), "the one that is closed makes room");
     drop((waiting, small, further, last));
-    assert_eq!(loads.taken(Resource::Buffers), 0);
+    assert_eq!(memory_pool.taken(Resource::Buffers), 0);
     drop(connections);
-    assert!(loads.connections.lock().open.is_empty());
+    assert!(memory_pool.connections.lock().open.is_empty());
 }
 
 #[tokio::test]
 async fn a_piece_is_counted_until_it_is_dropped() {
-    let loads = Loads::with_budget(100_000);
-    let open = loads.open(None);
+    let memory_pool = MemoryPool::with_budget(100_000);
+    let open = memory_pool.open(None);
     let place = call(&open).expect("a place");
-    assert_eq!(loads.taken(Resource::Calls), 1);
+    assert_eq!(memory_pool.taken(Resource::Calls), 1);
     let mut answer = place.attach_to_body(Full::new(Bytes::from(vec![7; 5_000])), None);
     let piece = answer.frame().await.expect("a frame").expect("no error").into_data().expect("data");
     drop(answer);
-    assert_eq!(loads.taken(Resource::Calls), 0);
-    assert_eq!((piece.len(), loads.taken(Resource::Buffers)), (5_000, 5_000));
+    assert_eq!(memory_pool.taken(Resource::Calls), 0);
+    assert_eq!((piece.len(), memory_pool.taken(Resource::Buffers)), (5_000, 5_000));
     drop(piece);
-    assert_eq!(loads.taken(Resource::Buffers), 0);
+    assert_eq!(memory_pool.taken(Resource::Buffers), 0);
 }
 
 /// One connection with calls without end is refused at half of the bound, and nobody is closed for it.
 #[test]
 fn one_connection_leaves_room_for_others() {
-    let loads = Loads::with_budget(16_000);
-    let (greedy, other) = (loads.open(None), loads.open(None));
+    let memory_pool = MemoryPool::with_budget(16_000);
+    let (greedy, other) = (memory_pool.open(None), memory_pool.open(None));
     let held: Vec<MemoryPermit> = std::iter::from_fn(|| call(&greedy)).collect();
     assert_eq!(held.len(), 7_500);
     assert!((0..100).all(|_| call(&greedy).is_none()) && !is_cut(&greedy));
@@ -67,14 +67,14 @@ fn one_connection_leaves_room_for_others() {
 /// However many connections take as much as they get and never end, another one gets its calls.
 #[tokio::test(start_paused = true)]
 async fn many_greedy_connections_leave_room_for_others() {
-    let loads = Loads::with_budget(16_000);
+    let memory_pool = MemoryPool::with_budget(16_000);
     let mut greedy: Vec<(Registration, Vec<MemoryPermit>)> = Vec::new();
     let mut closed = 0;
     for number in 0..100 {
-        let open = loads.open(None);
+        let open = memory_pool.open(None);
         let held: Vec<MemoryPermit> = std::iter::from_fn(|| call(&open)).collect();
         assert!(held.len() >= 10, "{} calls of connection {number}", held.len());
-        assert!(loads.taken(Resource::Calls) <= 16_000);
+        assert!(memory_pool.taken(Resource::Calls) <= 16_000);
         greedy.push((open, held));
         let before = greedy.len();
         greedy.retain(|(open, _)| !is_cut(open));
@@ -90,9 +90,9 @@ async fn half_requests_leave_room_for_others() {
     const PIECE: usize = 16 << 10;
     const PIECES: usize = 64;
     for begin in (0..4 * PIECES).step_by(3) {
-        let loads = Loads::with_budget(PIECES * PIECES * PIECE);
+        let memory_pool = MemoryPool::with_budget(PIECES * PIECES * PIECE);
         let begun = || {
-            let open = loads.open(None);
+            let open = memory_pool.open(None);
             let held = open.connection().take(Resource::Requests, 0, || Priority::Ordinary).expect("room for nothing");
             (open, held)
         };
@@ -114,42 +114,42 @@ async fn half_requests_leave_room_for_others() {
 /// A refusal among equals closes nobody, and looks at all connections only once.
 #[tokio::test(start_paused = true)]
 async fn equals_are_refused() {
-    let loads = Loads::with_budget(160);
+    let memory_pool = MemoryPool::with_budget(160);
     let crowd: Vec<(Registration, MemoryPermit)> = (0..149)
         .map(|_| {
-            let open = loads.open(None);
+            let open = memory_pool.open(None);
             let held = call(&open).expect("room");
             (open, held)
         })
         .collect();
-    let further = loads.open(None);
+    let further = memory_pool.open(None);
     assert!(call(&further).is_none() && !crowd.iter().any(|(open, _)| is_cut(open)));
-    assert_eq!(loads.heaviest_bytes.load(Relaxed), 1);
+    assert_eq!(memory_pool.heaviest_bytes.load(Relaxed), 1);
     let vital = further.connection().take(Resource::Calls, 1, || Priority::Vital);
     assert!(vital.is_some(), "the last part is for administration, leases and members");
 }
 
 #[test]
 fn numbers_are_given_again() {
-    let loads = Loads::new();
-    let open = [(); 3].map(|()| loads.open(None));
+    let memory_pool = MemoryPool::new();
+    let open = [(); 3].map(|()| memory_pool.open(None));
     assert_eq!(open.each_ref().map(|open| open.connection().number()), [1, 2, 3]);
     let [_first, second, _third] = open;
     drop(second);
-    let again = [(); 2].map(|()| loads.open(None));
+    let again = [(); 2].map(|()| memory_pool.open(None));
     assert_eq!(again.each_ref().map(|open| open.connection().number()), [2, 4]);
-    let own = loads.unattributed().take(Resource::Requests, 5, || Priority::Ordinary);
-    assert!(own.is_some() && loads.taken(Resource::Requests) == 5, "what the process itself takes is counted");
+    let own = memory_pool.unattributed().take(Resource::Requests, 5, || Priority::Ordinary);
+    assert!(own.is_some() && memory_pool.taken(Resource::Requests) == 5, "what the process itself takes is counted");
 }
 
 #[tokio::test]
 async fn a_connection_is_served_until_it_must_be_closed() {
-    let loads = Loads::with_budget(100_000);
-    let open = loads.open(None);
+    let memory_pool = MemoryPool::with_budget(100_000);
+    let open = memory_pool.open(None);
     assert_eq!(open.connection().until_closed(async { 7 }).await, Some(7));
     let serving = async {
         tokio::task::yield_now().await;
-        let _held = [50_000; 3].map(|bytes| open.connection().waits(bytes));
+        let _held = [50_000; 3].map(|bytes| open.connection().charge_response(bytes));
         std::future::pending::<()>().await;
     };
     assert_eq!(open.connection().until_closed(serving).await, None);
@@ -157,38 +157,38 @@ async fn a_connection_is_served_until_it_must_be_closed() {
 
 #[test]
 fn a_request_is_counted_until_its_last_part_is_dropped() {
-    let loads = Loads::with_budget(1 << 20);
-    let open = loads.open(None);
-    let request = open.connection().keep_request(vec![7; 300_000].into()).expect("room");
+    let memory_pool = MemoryPool::with_budget(1 << 20);
+    let open = memory_pool.open(None);
+    let request = open.connection().track_request(vec![7; 300_000].into()).expect("room");
     let key = request.slice(..3);
     drop(request);
-    assert_eq!(loads.taken(Resource::Requests), 300_000);
-    assert!(open.connection().keep_request(vec![7; 300_000].into()).is_none());
-    assert!(open.connection().keep_request(vec![7; 100].into()).is_some(), "a small one needs no room");
+    assert_eq!(memory_pool.taken(Resource::Requests), 300_000);
+    assert!(open.connection().track_request(vec![7; 300_000].into()).is_none());
+    assert!(open.connection().track_request(vec![7; 100].into()).is_some(), "a small one needs no room");
 
     drop(key);
-    assert_eq!(loads.taken(Resource::Requests), 0);
+    assert_eq!(memory_pool.taken(Resource::Requests), 0);
 }
 
 #[test]
 fn all_kinds_draw_on_one_budget() {
-    let open = Loads::with_budget(1 << 20).open(None);
+    let open = MemoryPool::with_budget(1 << 20).open(None);
     let watchers = open.connection().take(Resource::Watchers, 300_000, || Priority::Ordinary).expect("room");
-    assert!(open.connection().hold_request(400_000).is_none());
+    assert!(open.connection().reserve_request(400_000).is_none());
     drop(watchers);
-    assert!(open.connection().hold_request(400_000).is_some());
+    assert!(open.connection().reserve_request(400_000).is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_is_waited_for_as_long_as_it_reads() {
-    let open = Loads::new().open(None);
+    let open = MemoryPool::new().open(None);
     let connection = open.connection();
     let _some = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
     assert!(!connection.is_backpressured());
 
     let _more = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
     for _ in 0..10 {
-        connection.note_read();
+        connection.record_read();
         assert!(connection.is_backpressured());
         tokio::time::advance(READ_TIMEOUT / 2).await;
     }
@@ -198,16 +198,16 @@ async fn a_client_is_waited_for_as_long_as_it_reads() {
 
 #[test]
 fn watchers_leave_their_connection_room_to_call() {
-    let open = Loads::new().open(None);
-    let mut watchers = open.connection().nothing(Resource::Watchers);
+    let open = MemoryPool::new().open(None);
+    let mut watchers = open.connection().empty_permit(Resource::Watchers);
     while watchers.grow_by(1 << 20) {}
-    assert!(open.connection().hold_request(64 << 20).is_some());
+    assert!(open.connection().reserve_request(64 << 20).is_some());
 }
 
 #[test]
 fn requests_that_wait_for_a_limit_keep_no_others_out() {
-    let connection = Loads::new().unattributed();
-    let (_held, exempt) = (connection.hold_request(300 << 20), connection.set_aside(300 << 20));
+    let connection = MemoryPool::new().unattributed();
+    let (_held, exempt) = (connection.reserve_request(300 << 20), connection.exempt_from_flow_control(300 << 20));
     assert!(connection.try_reserve_window(1 << 20).is_some());
     drop(exempt);
     assert!(connection.try_reserve_window(1 << 20).is_none());
@@ -215,27 +215,27 @@ fn requests_that_wait_for_a_limit_keep_no_others_out() {
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_waits_for_room_as_long_as_its_client_reads() {
-    let loads = Loads::new();
-    let (slow, other) = (loads.unattributed(), loads.unattributed());
-    let unread = slow.reserve_answer(400 << 20).await;
+    let memory_pool = MemoryPool::new();
+    let (slow, other) = (memory_pool.unattributed(), memory_pool.unattributed());
+    let unread = slow.reserve_response(400 << 20).await;
     let pause = RESERVATION_TIMEOUT / 2;
 
-    let mut next = pin!(slow.reserve_answer(400 << 20));
+    let mut next = pin!(slow.reserve_response(400 << 20));
     for _ in 0..10 {
         assert!(tokio::time::timeout(pause, &mut next).await.is_err());
-        slow.note_read();
+        slow.record_read();
     }
-    assert!(other.has_room_for_answer(100 << 20));
+    assert!(other.can_buffer_response(100 << 20));
     drop(unread);
     let _unread = tokio::time::timeout(pause, next).await.expect("there is room");
 
-    let stalled = futures::future::join_all([1 << 20; 5].map(|bytes| slow.reserve_answer(bytes)));
+    let stalled = futures::future::join_all([1 << 20; 5].map(|bytes| slow.reserve_response(bytes)));
     assert!(tokio::time::timeout(3 * pause, stalled).await.is_ok(), "the client may need these first");
 }
 
 /// A connection that holds `bytes`, and waits for its client.
-fn waiting(loads: &Arc<Loads>, direction: Direction, bytes: usize) -> (Registration, impl Sized + use<>) {
-    let open = loads.open(None);
+fn waiting(memory_pool: &Arc<MemoryPool>, direction: Direction, bytes: usize) -> (Registration, impl Sized + use<>) {
+    let open = memory_pool.open(None);
     let resource = if direction == Direction::Responses { Resource::Buffers } else { Resource::Requests };
     let held = (open.connection().count(resource, bytes), open.connection().wait_for_client(direction));
     (open, held)
@@ -254,16 +254,16 @@ async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
         (Direction::Requests, 200, 16 << 10),
         (Direction::Requests, 0, 0),
     ] {
-        let loads = Loads::with_budget(16 << 20);
-        let (reader, _held) = waiting(&loads, Direction::Responses, 5 << 20);
-        let stalled: Vec<_> = (0..9).map(|_| waiting(&loads, direction, 1 << 20)).collect();
+        let memory_pool = MemoryPool::with_budget(16 << 20);
+        let (reader, _held) = waiting(&memory_pool, Direction::Responses, 5 << 20);
+        let stalled: Vec<_> = (0..9).map(|_| waiting(&memory_pool, direction, 1 << 20)).collect();
         tokio::time::advance(Duration::from_millis(wait_ms)).await;
 
         reader.connection().record_progress(Direction::Responses, read_bytes);
         for (open, _) in &stalled {
             open.connection().record_progress(direction, 100);
         }
-        let _more = reader.connection().waits(1 << 20);
+        let _more = reader.connection().charge_response(1 << 20);
         assert_eq!((is_cut(&reader), count_cut(&stalled)), (false, 1), "{direction:?} after {wait_ms} ms");
     }
 }
@@ -271,18 +271,18 @@ async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
 /// A distant or busy client pauses for moments. That must not cost its connection while half-sent requests fill the budget.
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_pauses_briefly_is_not_closed_for_half_requests() {
-    let loads = Loads::with_budget(16 << 20);
-    let (reader, _held) = waiting(&loads, Direction::Responses, 5 << 20);
-    let _halves: Vec<_> = (0..9).map(|_| waiting(&loads, Direction::Requests, 1 << 20)).collect();
+    let memory_pool = MemoryPool::with_budget(16 << 20);
+    let (reader, _held) = waiting(&memory_pool, Direction::Responses, 5 << 20);
+    let _halves: Vec<_> = (0..9).map(|_| waiting(&memory_pool, Direction::Requests, 1 << 20)).collect();
     tokio::time::advance(Duration::from_millis(200)).await;
 
-    let _further = loads.open(None).connection().hold_request(1 << 20);
+    let _further = memory_pool.open(None).connection().reserve_request(1 << 20);
     assert!(!is_cut(&reader));
 }
 
 /// A connection that holds `bytes` of responses, and whose client has read as much before.
-fn reading(loads: &Arc<Loads>, bytes: usize) -> (Registration, impl Sized + use<>) {
-    let reader = waiting(loads, Direction::Responses, bytes);
+fn reading(memory_pool: &Arc<MemoryPool>, bytes: usize) -> (Registration, impl Sized + use<>) {
+    let reader = waiting(memory_pool, Direction::Responses, bytes);
     reader.0.connection().record_progress(Direction::Responses, bytes);
     reader
 }
@@ -291,11 +291,11 @@ fn reading(loads: &Arc<Loads>, bytes: usize) -> (Registration, impl Sized + use<
 #[tokio::test(start_paused = true)]
 async fn a_reader_outlasts_a_flood_unless_it_pauses_for_a_second() {
     for (pause_ms, is_closed) in [(0, false), (150, false), (999, false), (1_000, true)] {
-        let loads = Loads::with_budget(16 << 20);
-        let (reader, _held) = reading(&loads, 5 << 20);
+        let memory_pool = MemoryPool::with_budget(16 << 20);
+        let (reader, _held) = reading(&memory_pool, 5 << 20);
         tokio::time::advance(Duration::from_millis(pause_ms)).await;
 
-        let flood: Vec<_> = (0..12).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
+        let flood: Vec<_> = (0..12).map(|_| waiting(&memory_pool, Direction::Responses, 1 << 20)).collect();
         assert_eq!((is_cut(&reader), count_cut(&flood) == 0), (is_closed, is_closed), "after {pause_ms} ms");
     }
 }
@@ -303,9 +303,9 @@ async fn a_reader_outlasts_a_flood_unless_it_pauses_for_a_second() {
 /// Only the reader holds far more than the connection that asks for room.
 #[tokio::test(start_paused = true)]
 async fn a_reader_is_not_closed_for_a_watcher_of_a_client_that_does_not_read() {
-    let loads = Loads::with_budget(16 << 20);
-    let (reader, _held) = reading(&loads, 5 << 20);
-    let flood: Vec<_> = (0..7).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
+    let memory_pool = MemoryPool::with_budget(16 << 20);
+    let (reader, _held) = reading(&memory_pool, 5 << 20);
+    let flood: Vec<_> = (0..7).map(|_| waiting(&memory_pool, Direction::Responses, 1 << 20)).collect();
 
     let watcher = flood[0].0.connection().take(Resource::Watchers, 640, || Priority::Ordinary);
     assert!(watcher.is_none() && !is_cut(&reader));
@@ -313,23 +313,23 @@ async fn a_reader_is_not_closed_for_a_watcher_of_a_client_that_does_not_read() {
 
 #[tokio::test(start_paused = true)]
 async fn readers_that_fill_the_budget_are_closed_before_a_small_client() {
-    let loads = Loads::with_budget(16 << 20);
-    let (small, _held) = waiting(&loads, Direction::Responses, 100 << 10);
-    let mut readers: Vec<_> = (0..7).map(|_| reading(&loads, 2 << 20)).collect();
-    readers.push(reading(&loads, 3 << 20));
+    let memory_pool = MemoryPool::with_budget(16 << 20);
+    let (small, _held) = waiting(&memory_pool, Direction::Responses, 100 << 10);
+    let mut readers: Vec<_> = (0..7).map(|_| reading(&memory_pool, 2 << 20)).collect();
+    readers.push(reading(&memory_pool, 3 << 20));
     assert_eq!((is_cut(&small), count_cut(&readers)), (false, 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn readers_that_have_paused_are_closed_before_clients_that_only_watch() {
-    let loads = Loads::with_budget(16 << 20);
+    let memory_pool = MemoryPool::with_budget(16 << 20);
     let watch = |bytes| {
-        let open = loads.open(None);
+        let open = memory_pool.open(None);
         let held = open.connection().take(Resource::Watchers, bytes, || Priority::Ordinary);
         (open, held)
     };
     let watching: Vec<_> = (0..50).map(|_| watch(100 << 10)).collect();
-    let readers: Vec<_> = (0..3).map(|_| reading(&loads, 5 << 19)).collect();
+    let readers: Vec<_> = (0..3).map(|_| reading(&memory_pool, 5 << 19)).collect();
     tokio::time::advance(Duration::from_millis(200)).await;
 
     let (_open, further) = watch(640);
@@ -338,35 +338,35 @@ async fn readers_that_have_paused_are_closed_before_clients_that_only_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
-    let loads = Loads::new();
-    let connection = loads.unattributed();
+    let memory_pool = MemoryPool::new();
+    let connection = memory_pool.unattributed();
     let quiet = http_body_util::StreamBody::new(futures::stream::pending::<Result<http_body::Frame<Bytes>, ()>>());
     let mut body = connection.uncounted().attach_to_body(quiet, None);
     tokio::time::advance(Duration::from_secs(5)).await;
-    assert_eq!(connection.0.stalled_ms(Direction::Responses, loads.now_ms()), 5_000);
+    assert_eq!(connection.0.stalled_ms(Direction::Responses, memory_pool.now_ms()), 5_000);
 
     assert!(body.frame().now_or_never().is_none());
-    assert_eq!(connection.0.stalled_ms(Direction::Responses, loads.now_ms()), 0);
+    assert_eq!(connection.0.stalled_ms(Direction::Responses, memory_pool.now_ms()), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_connections_give_way_if_they_hold_more_together() {
     for (count, request_bytes, is_served) in [(13, 3 << 20, true), (2, 7 << 20, false)] {
-        let loads = Loads::with_budget(16 << 20);
-        let stalled: Vec<_> = (0..count).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
+        let memory_pool = MemoryPool::with_budget(16 << 20);
+        let stalled: Vec<_> = (0..count).map(|_| waiting(&memory_pool, Direction::Responses, 1 << 20)).collect();
         tokio::time::advance(Duration::from_secs(1)).await;
 
-        let request = loads.open(None).connection().hold_request(request_bytes);
+        let request = memory_pool.open(None).connection().reserve_request(request_bytes);
         assert_eq!((request.is_some(), count_cut(&stalled) > 0), (is_served, is_served));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_does_not_wait_for_room_that_stalled_connections_hold() {
-    let loads = Loads::with_budget(16 << 20);
-    let mut stalled: Vec<_> = (0..13).map(|_| waiting(&loads, Direction::Responses, 1 << 20)).collect();
-    let reader = loads.open(None);
-    let mut answer = pin!(reader.connection().reserve_answer(1 << 20));
+    let memory_pool = MemoryPool::with_budget(16 << 20);
+    let mut stalled: Vec<_> = (0..13).map(|_| waiting(&memory_pool, Direction::Responses, 1 << 20)).collect();
+    let reader = memory_pool.open(None);
+    let mut answer = pin!(reader.connection().reserve_response(1 << 20));
     assert!(tokio::time::timeout(Duration::from_secs(2), &mut answer).await.is_err());
 
     stalled.retain(|(open, _)| !is_cut(open));
@@ -376,8 +376,8 @@ async fn an_answer_does_not_wait_for_room_that_stalled_connections_hold() {
 
 #[test]
 fn an_answer_above_the_budget_is_served() {
-    let open = Loads::with_budget(16 << 20).open(None);
-    assert!(open.connection().has_room_for_answer(100 << 20));
-    let _answer = open.connection().waits(100 << 20);
+    let open = MemoryPool::with_budget(16 << 20).open(None);
+    assert!(open.connection().can_buffer_response(100 << 20));
+    let _answer = open.connection().charge_response(100 << 20);
     assert!(call(&open).is_some() && !is_cut(&open));
 }

@@ -7,19 +7,19 @@
 //! 2. It is refused, once it would hold more than it leaves free ([`may_hold`]).
 //! 3. It is closed while the budget is full: first if its client has stalled, and otherwise if it holds the most.
 
+mod backpressure;
 mod budget;
-mod closing;
 mod counted;
-mod reader;
+mod eviction;
 mod stall;
 
 pub use budget::Budget;
 pub use counted::CountedBody;
 pub(crate) use stall::{Direction, StallGuard};
 
+use backpressure::ReadProgress;
 use budget::BUDGET_BYTES;
 use parking_lot::Mutex;
-use reader::ReadProgress;
 use stall::StallClock;
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub enum Resource {
     /// Requests, from their first byte to their outcome.
     Requests,
     /// The data that handlers keep in order to build their responses.
-    Answers,
+    Responses,
     /// Chunks of responses that were passed to the connection. They are freed as soon as the client reads them.
     Buffers,
     /// Watchers and their keys.
@@ -58,7 +58,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    const ALL: [Self; 5] = [Self::Calls, Self::Requests, Self::Answers, Self::Buffers, Self::Watchers];
+    const ALL: [Self; 5] = [Self::Calls, Self::Requests, Self::Responses, Self::Buffers, Self::Watchers];
 
     /// Returns the reason for closing a connection that holds mostly this.
     fn eviction_reason(self) -> &'static str {
@@ -66,7 +66,7 @@ impl Resource {
             Self::Calls => "its calls leave no room for those of others",
             Self::Requests => "requests that it began and did not finish leave no room for others",
             Self::Watchers => "its watchers leave no room for those of others",
-            Self::Answers | Self::Buffers => "its client does not take its answers",
+            Self::Responses | Self::Buffers => "its client does not take its answers",
         }
     }
 }
@@ -97,7 +97,7 @@ impl Usage {
     }
 
     fn unread(&self) -> usize {
-        self.of(Resource::Answers) + self.of(Resource::Buffers)
+        self.of(Resource::Responses) + self.of(Resource::Buffers)
     }
 
     fn total(&self) -> usize {
@@ -107,7 +107,7 @@ impl Usage {
 
 /// The budget, and what all connections hold of it.
 #[derive(Debug)]
-pub struct Loads {
+pub struct MemoryPool {
     budget: usize,
     taken: Usage,
     /// The bytes of the requests that are [exempt from flow control](Opened::set_aside).
@@ -132,7 +132,7 @@ struct Connections {
 /// The usage of one connection.
 #[derive(Debug)]
 struct Account {
-    loads: Arc<Loads>,
+    memory_pool: Arc<MemoryPool>,
     number: u32,
     remote: Option<Arc<String>>,
     own: Usage,
@@ -147,13 +147,13 @@ struct Account {
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
-impl Loads {
+impl MemoryPool {
     pub fn new() -> Arc<Self> {
         Self::with_budget(BUDGET_BYTES)
     }
 
     /// Logs the budget and its source, and returns an empty account for it.
-    pub fn within(budget: Budget) -> Arc<Self> {
+    pub fn from_budget(budget: Budget) -> Arc<Self> {
         budget.log();
         Self::with_budget(budget.bytes)
     }
@@ -178,12 +178,12 @@ impl Loads {
         let number = connections.free.pop().unwrap_or(connections.open.len() as u32 + 1);
         let account = self.new_account(number, remote);
         connections.open.insert(number, account.clone());
-        Registration(Opened(account))
+        Registration(ConnectionHandle(account))
     }
 
     fn new_account(self: &Arc<Self>, number: u32, remote: Option<Arc<String>>) -> Arc<Account> {
         Arc::new(Account {
-            loads: self.clone(),
+            memory_pool: self.clone(),
             number,
             remote,
             own: Usage::default(),
@@ -198,13 +198,13 @@ impl Loads {
 
     /// Returns a pseudo-connection for the process's own work. Its bytes count against the budget, but it is never
     /// closed.
-    pub fn unattributed(self: &Arc<Self>) -> Opened {
-        Opened(self.new_account(NO_CONNECTION, None))
+    pub fn unattributed(self: &Arc<Self>) -> ConnectionHandle {
+        ConnectionHandle(self.new_account(NO_CONNECTION, None))
     }
 
     /// Returns the open connections.
-    pub fn connections(&self) -> Vec<Opened> {
-        self.connections.lock().open.values().cloned().map(Opened).collect()
+    pub fn connections(&self) -> Vec<ConnectionHandle> {
+        self.connections.lock().open.values().cloned().map(ConnectionHandle).collect()
     }
 
     /// Returns how much of a resource all connections hold together.
@@ -238,23 +238,23 @@ impl Account {
     /// Adds `amount` without checking the budget. Returns what this connection holds then, and what all do.
     fn add(&self, resource: Resource, amount: usize) -> (usize, usize) {
         self.own.0[resource as usize].fetch_add(amount, Relaxed);
-        self.loads.taken.0[resource as usize].fetch_add(amount, Relaxed);
+        self.memory_pool.taken.0[resource as usize].fetch_add(amount, Relaxed);
 
         let own = self.own.total();
-        if own > self.loads.heaviest_bytes.load(Relaxed) {
-            self.loads.heaviest_bytes.fetch_max(own, Relaxed);
+        if own > self.memory_pool.heaviest_bytes.load(Relaxed) {
+            self.memory_pool.heaviest_bytes.fetch_max(own, Relaxed);
         }
-        (own, self.loads.taken.total())
+        (own, self.memory_pool.taken.total())
     }
 
     fn release(&self, resource: Resource, amount: usize) {
         self.own.0[resource as usize].fetch_sub(amount, Relaxed);
-        self.loads.taken.0[resource as usize].fetch_sub(amount, Relaxed);
+        self.memory_pool.taken.0[resource as usize].fetch_sub(amount, Relaxed);
     }
 
     /// Takes `amount` more, and returns whether that was allowed. `priority` is called only beyond the ordinary share.
     fn take(&self, resource: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
-        let ((own, taken), budget) = (self.add(resource, amount), self.loads.budget);
+        let ((own, taken), budget) = (self.add(resource, amount), self.memory_pool.budget);
         // Watchers are long-lived, so they must leave their connection enough memory for its calls and events.
         let spare = if resource == Resource::Watchers { budget / 4 } else { 0 };
 
@@ -271,28 +271,28 @@ impl Account {
 
 /// The registration of a connection. Dropping it unregisters the connection and frees its number.
 #[derive(Debug)]
-pub struct Registration(Opened);
+pub struct Registration(ConnectionHandle);
 
 impl Registration {
-    pub fn connection(&self) -> &Opened {
+    pub fn connection(&self) -> &ConnectionHandle {
         &self.0
     }
 
     /// Returns the budget that all connections share.
     pub(crate) fn budget(&self) -> usize {
-        self.0.0.loads.budget
+        self.0.0.memory_pool.budget
     }
 
     /// Returns the number of other open connections.
     pub fn others(&self) -> usize {
-        self.0.0.loads.connections.lock().open.len() - 1
+        self.0.0.memory_pool.connections.lock().open.len() - 1
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Opened(account) = &self.0;
-        let mut connections = account.loads.connections.lock();
+        let ConnectionHandle(account) = &self.0;
+        let mut connections = account.memory_pool.connections.lock();
         connections.open.remove(&account.number);
         connections.free.push(account.number);
     }
@@ -300,9 +300,9 @@ impl Drop for Registration {
 
 /// A handle through which memory is charged to a connection.
 #[derive(Clone, Debug)]
-pub struct Opened(Arc<Account>);
+pub struct ConnectionHandle(Arc<Account>);
 
-impl Opened {
+impl ConnectionHandle {
     /// Returns the connection's number, which is unique among the open connections.
     pub fn number(&self) -> u32 {
         self.0.number
@@ -326,16 +326,16 @@ impl Opened {
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
     /// They can grow to twice their size and more while they are served.
     pub(crate) fn try_reserve_window(&self, bytes: usize) -> Option<MemoryPermit> {
-        let Account { loads, own, exempt, .. } = &*self.0;
-        let is_below_share = own.of(Resource::Requests) < exempt.load(Relaxed) + loads.budget / 16
-            && loads.taken(Resource::Requests) < loads.exempt.load(Relaxed) + loads.budget / 4;
-        is_below_share.then(|| self.hold_request(bytes)).flatten()
+        let Account { memory_pool, own, exempt, .. } = &*self.0;
+        let is_below_share = own.of(Resource::Requests) < exempt.load(Relaxed) + memory_pool.budget / 16
+            && memory_pool.taken(Resource::Requests) < memory_pool.exempt.load(Relaxed) + memory_pool.budget / 4;
+        is_below_share.then(|| self.reserve_request(bytes)).flatten()
     }
 
     /// Exempts a request of `bytes` from flow control until the result is dropped, so that further large requests are
     /// admitted. This is for a request that waits for a rate limit, which may not apply to the requests behind it.
-    pub fn set_aside(&self, bytes: usize) -> impl Sized {
-        let sums = [&self.0.exempt, &self.0.loads.exempt];
+    pub fn exempt_from_flow_control(&self, bytes: usize) -> impl Sized {
+        let sums = [&self.0.exempt, &self.0.memory_pool.exempt];
         for sum in sums {
             sum.fetch_add(bytes, Relaxed);
         }
@@ -372,22 +372,22 @@ impl Opened {
     }
 
     /// Returns a permit for `bytes` of a request, or `None` if the budget refuses it. A small request gets an empty permit.
-    pub fn hold_request(&self, bytes: usize) -> Option<MemoryPermit> {
+    pub fn reserve_request(&self, bytes: usize) -> Option<MemoryPermit> {
         if bytes <= SMALL_REQUEST_BYTES {
-            return Some(self.nothing(Resource::Requests));
+            return Some(self.empty_permit(Resource::Requests));
         }
         self.take(Resource::Requests, bytes, || Priority::Ordinary)
     }
 
     /// Returns an empty permit, which can grow later.
-    pub fn nothing(&self, resource: Resource) -> MemoryPermit {
+    pub fn empty_permit(&self, resource: Resource) -> MemoryPermit {
         MemoryPermit { connection: self.clone(), resource, amount: 0 }
     }
 
     /// Returns an empty permit for a call that is not counted, because it is the only call of its connection or was
     /// refused.
     pub fn uncounted(&self) -> MemoryPermit {
-        self.nothing(Resource::Calls)
+        self.empty_permit(Resource::Calls)
     }
 
     /// Waits until the connection must be closed, and logs the reason.
@@ -420,16 +420,16 @@ impl Opened {
 
     /// Counts `bytes` of a reply. They exist already, so they are never refused, but may get connections closed.
     /// Returns `None` for a small reply, which is not counted.
-    pub fn waits(&self, bytes: usize) -> Option<MemoryPermit> {
-        self.count(Resource::Answers, bytes)
+    pub fn charge_response(&self, bytes: usize) -> Option<MemoryPermit> {
+        self.count(Resource::Responses, bytes)
     }
 
-    /// Works like [`Self::waits`] for any kind of memory.
+    /// Works like [`Self::charge_response`] for any kind of memory.
     pub fn count(&self, resource: Resource, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
-            let bytes = self.0.loads.response_charge(bytes);
+            let bytes = self.0.memory_pool.response_charge(bytes);
             let (_, taken) = self.0.add(resource, bytes);
-            if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {
+            if !may_hold(SMALL_BYTES, taken, self.0.memory_pool.budget, Priority::Ordinary) {
                 self.0.evict(SMALL_BYTES, 0);
             }
             MemoryPermit { connection: self.clone(), resource, amount: bytes }
@@ -440,7 +440,7 @@ impl Opened {
 /// A permit for a part of the budget. Dropping it releases that part.
 #[derive(Debug)]
 pub struct MemoryPermit {
-    connection: Opened,
+    connection: ConnectionHandle,
     resource: Resource,
     amount: usize,
 }

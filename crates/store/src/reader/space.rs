@@ -4,7 +4,7 @@
 //! the marker that Kubernetes writes before a compaction. [`crate::meta::quota`] reserves space for such writes. Each member
 //! decides for itself whether to propose a write; the apply loop treats all writes alike.
 
-use crate::meta::quota::{SHORTAGE, put_bytes};
+use crate::meta::quota::{QUOTA_ALARM, put_bytes};
 use crate::mvcc::state::Core;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
@@ -92,23 +92,23 @@ impl SpaceReader<'_> {
     }
 
     /// Returns whether any member has raised the quota alarm. Members then admit only maintenance writes. Takes no lock.
-    pub fn is_short(&self) -> bool {
-        self.core.counters.is_short.load(Relaxed)
+    pub fn has_quota_alarm(&self) -> bool {
+        self.core.counters.has_quota_alarm.load(Relaxed)
     }
 }
 
-/// Converts alarms to the form that clients see: `SHORTAGE` becomes NOSPACE, and duplicates are removed.
-pub fn shown(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<AlarmMember> {
-    let mut shown: Vec<AlarmMember> = Vec::new();
+/// Converts alarms to the form that clients see: `QUOTA_ALARM` becomes NOSPACE, and duplicates are removed.
+pub fn client_alarms(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<AlarmMember> {
+    let mut visible: Vec<AlarmMember> = Vec::new();
     for mut alarm in alarms {
-        if alarm.alarm == SHORTAGE {
+        if alarm.alarm == QUOTA_ALARM {
             alarm.alarm = AlarmType::Nospace as i32;
         }
-        if !shown.contains(&alarm) {
-            shown.push(alarm);
+        if !visible.contains(&alarm) {
+            visible.push(alarm);
         }
     }
-    shown
+    visible
 }
 
 #[cfg(test)]
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn clients_see_the_quota_alarm_as_nospace() {
         let alarm = |member_id, alarm| AlarmMember { member_id, alarm };
-        let raised = [alarm(1, 1), alarm(1, SHORTAGE), alarm(2, SHORTAGE), alarm(2, 2)];
-        assert_eq!(shown(raised), [alarm(1, 1), alarm(2, 1), alarm(2, 2)]);
+        let raised = [alarm(1, 1), alarm(1, QUOTA_ALARM), alarm(2, QUOTA_ALARM), alarm(2, 2)];
+        assert_eq!(client_alarms(raised), [alarm(1, 1), alarm(2, 1), alarm(2, 2)]);
     }
 }

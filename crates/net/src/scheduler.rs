@@ -7,7 +7,7 @@
 //! in a [`FairQueue`]. A connection gets no slot while its client has too many unread responses.
 
 use crate::fair::{CALL_WORK, FairQueue};
-use crate::load::Opened;
+use crate::memory::ConnectionHandle;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -29,20 +29,20 @@ thread_local! {
     static SCHEDULER: Arc<Scheduler> = Arc::default();
 }
 
-/// Returns whether this thread's round is used up, so that callers of [`next`] have to wait.
-pub fn are_taken() -> bool {
-    SCHEDULER.with(|scheduler| scheduler.are_taken())
+/// Returns whether this thread's round is used up, so that callers of [`acquire_slot`] have to wait.
+pub fn is_saturated() -> bool {
+    SCHEDULER.with(|scheduler| scheduler.is_saturated())
 }
 
-/// Waits for a scheduling slot. Then do the work and report it to [`made`], with no `await` in between.
-pub fn next(connection: &Opened) -> impl Future<Output = ()> + Send + use<> {
-    next_piece(connection, false)
+/// Waits for a scheduling slot. Then do the work and report it to [`record_work`], with no `await` in between.
+pub fn acquire_slot(connection: &ConnectionHandle) -> impl Future<Output = ()> + Send + use<> {
+    acquire_chunk_slot(connection, false)
 }
 
-/// Works like [`next`]. A caller whose reply `is_begun` goes to the front of its connection's queue, because a half-built
+/// Works like [`acquire_slot`]. A caller whose reply `is_begun` goes to the front of its connection's queue, because a half-built
 /// reply occupies memory and is of no use to the client yet.
-pub fn next_piece(connection: &Opened, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
-    let slot = SCHEDULER.with(|scheduler| scheduler.are_taken().then(|| scheduler.enqueue(connection, is_begun)));
+pub fn acquire_chunk_slot(connection: &ConnectionHandle, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
+    let slot = SCHEDULER.with(|scheduler| scheduler.is_saturated().then(|| scheduler.enqueue(connection, is_begun)));
     async move {
         if let Some(slot) = slot {
             // This fails only if the scheduler's task is dropped, which happens when the process exits.
@@ -52,7 +52,7 @@ pub fn next_piece(connection: &Opened, is_begun: bool) -> impl Future<Output = (
 }
 
 /// Reports work that this thread has done, in the unit of [`crate::fair`].
-pub fn made(work: u64) {
+pub fn record_work(work: u64) {
     SCHEDULER.with(|scheduler| scheduler.work_done.fetch_add(work, Relaxed));
 }
 
@@ -68,18 +68,18 @@ struct Scheduler {
 #[derive(Debug, Default)]
 struct Queue {
     /// The memory budget bounds this queue, because it counts each call.
-    waiting: FairQueue<u32, (Opened, oneshot::Sender<()>)>,
+    waiting: FairQueue<u32, (ConnectionHandle, oneshot::Sender<()>)>,
     /// Whether the scheduler's task is running.
     is_running: bool,
 }
 
 impl Scheduler {
-    fn are_taken(&self) -> bool {
+    fn is_saturated(&self) -> bool {
         self.work_done.load(Relaxed) >= ROUND_WORK
     }
 
     /// Queues a caller, and starts the scheduler's task if it is not running.
-    fn enqueue(self: &Arc<Self>, connection: &Opened, is_begun: bool) -> oneshot::Receiver<()> {
+    fn enqueue(self: &Arc<Self>, connection: &ConnectionHandle, is_begun: bool) -> oneshot::Receiver<()> {
         let (caller, slot) = oneshot::channel();
         let mut queue = self.queue.lock();
         let push = if is_begun { FairQueue::push_front } else { FairQueue::push };
@@ -152,20 +152,20 @@ async fn yield_to_woken() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::Loads;
+    use crate::memory::MemoryPool;
     use futures::FutureExt;
 
     /// Starts a caller for each element of `callers`, which names its connection. Returns the order in which they worked,
     /// and the most of them that did so while another task waited for the thread.
     async fn make(callers: &[usize]) -> (Vec<usize>, usize) {
-        let (loads, order) = (Loads::new(), Arc::<Mutex<Vec<usize>>>::default());
-        let open = [(); 4].map(|()| loads.open(None));
+        let (memory_pool, order) = (MemoryPool::new(), Arc::<Mutex<Vec<usize>>>::default());
+        let open = [(); 4].map(|()| memory_pool.open(None));
         for &number in callers {
             let (connection, order) = (open[number].connection().clone(), order.clone());
             tokio::spawn(async move {
-                next(&connection).await;
+                acquire_slot(&connection).await;
                 order.lock().push(number);
-                made(ROUND_WORK / 4 * 3);
+                record_work(ROUND_WORK / 4 * 3);
             });
         }
 
@@ -193,17 +193,17 @@ mod tests {
 
     #[tokio::test]
     async fn no_caller_waits_until_a_round_is_used_up() {
-        let connection = Loads::new().unattributed();
+        let connection = MemoryPool::new().unattributed();
         for _ in 0..2 {
-            assert!(next(&connection).now_or_never().is_some());
-            made(ROUND_WORK / 2);
+            assert!(acquire_slot(&connection).now_or_never().is_some());
+            record_work(ROUND_WORK / 2);
         }
-        assert!(next(&connection).now_or_never().is_none(), "a round is made");
-        next(&connection).await;
+        assert!(acquire_slot(&connection).now_or_never().is_none(), "a round is made");
+        acquire_slot(&connection).await;
 
         while SCHEDULER.with(|scheduler| scheduler.queue.lock().is_running) {
             tokio::task::yield_now().await;
         }
-        assert!(next(&connection).now_or_never().is_some(), "when nobody waits, a new round begins");
+        assert!(acquire_slot(&connection).now_or_never().is_some(), "when nobody waits, a new round begins");
     }
 }

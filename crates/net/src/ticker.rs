@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Sleeps until the next multiple of `interval`, counted from an origin that the whole process shares.
-pub async fn next(interval: Duration) {
+pub async fn tick(interval: Duration) {
     sleep_until(*ORIGIN + next_multiple(ORIGIN.elapsed(), interval)).await;
 }
 

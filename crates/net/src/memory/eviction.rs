@@ -40,7 +40,7 @@ impl<'a> Candidate<'a> {
             return Self { account, bytes, wait_ms: 0, evictable, weight: evictable };
         }
 
-        let all = &account.loads.taken;
+        let all = &account.memory_pool.taken;
         let (evictable, discount) = if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
             // Responses are not what fills the budget, so a short pause in reading them is no reason to close.
             (bytes.saturating_sub(unread), 0)
@@ -77,19 +77,19 @@ impl Account {
 
     /// A connection that has not stalled is closed only if it holds more than `spared_max`.
     fn evict_others(&self, own: usize, spare: usize, spared_max: usize) -> bool {
-        let (loads, now_ms) = (&self.loads, self.loads.now_ms());
+        let (memory_pool, now_ms) = (&self.memory_pool, self.memory_pool.now_ms());
         let has_stalled = self.wait_ms(now_ms) == STALLED_MS;
-        if loads.heaviest_bytes.load(Relaxed) <= spared_max
-            && (has_stalled || now_ms < loads.next_scan_ms.load(Relaxed))
+        if memory_pool.heaviest_bytes.load(Relaxed) <= spared_max
+            && (has_stalled || now_ms < memory_pool.next_scan_ms.load(Relaxed))
         {
             return false;
         }
 
-        let Connections { open, evicted, .. } = &mut *loads.connections.lock();
+        let Connections { open, evicted, .. } = &mut *memory_pool.connections.lock();
         evicted.retain(|account| account.strong_count() > 0);
         let freed: usize = evicted.iter().filter_map(Weak::upgrade).map(|account| account.own.total()).sum();
-        let mut staying = loads.taken.total().saturating_sub(freed);
-        let fits = |staying| may_hold(own + spare, staying, loads.budget, Priority::Ordinary);
+        let mut staying = memory_pool.taken.total().saturating_sub(freed);
+        let fits = |staying| may_hold(own + spare, staying, memory_pool.budget, Priority::Ordinary);
         if fits(staying) {
             return true;
         }
@@ -97,7 +97,9 @@ impl Account {
         let remaining = open.values().filter(|account| account.close_reason.get().is_none());
         let spares_readers = others_leave_more_unread(remaining.clone(), now_ms);
         let mut candidates: Vec<_> = remaining.map(|account| Candidate::new(account, spares_readers, now_ms)).collect();
-        loads.heaviest_bytes.store(candidates.iter().map(|candidate| candidate.evictable).max().unwrap_or(0), Relaxed);
+        memory_pool
+            .heaviest_bytes
+            .store(candidates.iter().map(|candidate| candidate.evictable).max().unwrap_or(0), Relaxed);
         let is_stalled = |candidate: &Candidate<'_>| candidate.wait_ms == STALLED_MS && candidate.bytes > 0;
         let stalled_bytes: usize =
             candidates.iter().filter(|candidate| is_stalled(candidate)).map(|candidate| candidate.bytes).sum();
@@ -113,7 +115,7 @@ impl Account {
                 return true;
             }
         }
-        loads.next_scan_ms.store(now_ms + SCAN_PAUSE_MS, Relaxed);
+        memory_pool.next_scan_ms.store(now_ms + SCAN_PAUSE_MS, Relaxed);
         false
     }
 
@@ -132,7 +134,7 @@ impl Account {
 
     fn reason_to_close(&self, now_ms: u64) -> &'static str {
         if self.stalled_ms(Direction::Responses, now_ms) >= NEGLIGIBLE_WAIT_MS {
-            return Resource::Answers.eviction_reason();
+            return Resource::Responses.eviction_reason();
         }
         Resource::ALL
             .into_iter()

@@ -21,11 +21,11 @@ const BYTES_MAX: usize = 10 << 20;
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A request's body. Dropping it drains the unread rest in the background.
-pub enum Sent {
+pub enum DrainingBody {
     /// The whole body is in memory.
     Whole(Bytes),
     /// The body is still arriving.
-    Arriving {
+    Streaming {
         /// It is `None` only during the drop.
         body: Option<Incoming>,
         /// Whether the client sends the body without waiting for `100 Continue`.
@@ -33,20 +33,20 @@ pub enum Sent {
     },
 }
 
-impl Sent {
+impl DrainingBody {
     /// Wraps the body of a request that hyper has parsed.
-    pub fn arriving(request: Request<Incoming>) -> Request<Self> {
+    pub fn wrap(request: Request<Incoming>) -> Request<Self> {
         let is_sending = request.version() == Version::HTTP_2 || !request.headers().contains_key(EXPECT);
         request.map(|body| match body.is_end_stream() {
             true => Self::Whole(Bytes::new()),
-            false => Self::Arriving { body: Some(body), is_sending },
+            false => Self::Streaming { body: Some(body), is_sending },
         })
     }
 }
 
-impl Drop for Sent {
+impl Drop for DrainingBody {
     fn drop(&mut self) {
-        let Self::Arriving { body, is_sending: true } = self else { return };
+        let Self::Streaming { body, is_sending: true } = self else { return };
         let Some(mut body) = body.take().filter(|body| !body.is_end_stream()) else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(timeout(TIME_MAX, async move {
@@ -60,7 +60,7 @@ impl Drop for Sent {
     }
 }
 
-impl Body for Sent {
+impl Body for DrainingBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -71,7 +71,7 @@ impl Body for Sent {
         match &mut *self {
             Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Self::Arriving { body, .. } => {
+            Self::Streaming { body, .. } => {
                 body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(context))
             }
         }
@@ -80,14 +80,14 @@ impl Body for Sent {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(bytes) => bytes.is_empty(),
-            Self::Arriving { body, .. } => body.as_ref().is_none_or(Body::is_end_stream),
+            Self::Streaming { body, .. } => body.as_ref().is_none_or(Body::is_end_stream),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Arriving { body, .. } => body.as_ref().map_or_else(SizeHint::default, Body::size_hint),
+            Self::Streaming { body, .. } => body.as_ref().map_or_else(SizeHint::default, Body::size_hint),
         }
     }
 }
