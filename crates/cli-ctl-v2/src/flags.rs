@@ -2,8 +2,8 @@
 //!
 //! An argument after `--` is never a flag. The flags are declared in `tree`.
 
-use quorate_go_compat::go_flags::{Reader, brief};
-use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int};
+use quorate_go_compat::go_flags::{Reader, ValueError, bool_value, duration_value, int_value};
+use quorate_go_compat::{duration_text, parse_duration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -163,7 +163,7 @@ pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Resul
         let is_bool = flag.kind == Kind::Bool;
         let value = reader.value(written, is_bool)?;
         let value =
-            canonical_value(flag.kind, value).map_err(|reason| written.refused(is_bool, value, &brief(reason)))?;
+            canonical_value(flag.kind, value).map_err(|reason| written.refused(is_bool, value, &reason.to_string()))?;
         let values = args.values.entry(flag.names[0]).or_default();
         if flag.kind != Kind::Texts {
             values.clear();
@@ -176,12 +176,12 @@ pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Resul
 }
 
 /// Validates a flag's value, and returns its canonical text.
-fn canonical_value(kind: Kind, value: &str) -> Result<String, String> {
+fn canonical_value(kind: Kind, value: &str) -> Result<String, ValueError> {
     match kind {
         Kind::Text | Kind::Texts => Ok(value.to_owned()),
-        Kind::Bool => parse_bool(value).map(|value| value.to_string()),
-        Kind::Int => parse_int(value, 0).map(|value| value.to_string()),
-        Kind::Duration => parse_duration(value).map(duration_text),
+        Kind::Bool => bool_value(value).map(|value| value.to_string()),
+        Kind::Int => int_value(value).map(|value| value.to_string()),
+        Kind::Duration => duration_value(value).map(duration_text),
     }
 }
 

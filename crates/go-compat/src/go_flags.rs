@@ -146,12 +146,6 @@ pub fn duration_value(text: &str) -> Result<Duration, ValueError> {
     crate::parse_duration(text).map_err(|_| ValueError::Syntax)
 }
 
-/// Shortens the error of a number, boolean or duration to the text that Go's `flag` package prints.
-pub fn brief(reason: String) -> String {
-    const OUT_OF_RANGE: &str = "value out of range";
-    if reason.ends_with(OUT_OF_RANGE) { OUT_OF_RANGE } else { "parse error" }.to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use super::file;
 use super::flag_values::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use super::value::{check, quoted};
-use quorate_go_compat::go_flags::{Reader, brief};
+use quorate_go_compat::go_flags::{Reader, bool_value};
 use quorate_go_compat::{io_text, parse_bool, parse_uint, urls, user_file};
 
 /// What a command line asks for.
@@ -125,7 +125,7 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
             "h" | "help" => return Ok(Arguments::Help),
             "version" => {
                 let text = reader.value(written, true).map_err(usage)?;
-                version = parse_bool(text).map_err(|reason| usage(written.refused(true, text, &brief(reason))))?;
+                version = bool_value(text).map_err(|reason| usage(written.refused(true, text, &reason.to_string())))?;
             }
             "config-file" => {
                 let path = reader.value(written, false).map_err(usage)?;

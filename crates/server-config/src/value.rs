@@ -2,8 +2,8 @@
 
 use super::features::Features;
 use super::table::{Flag, Kind};
-use quorate_go_compat::go_flags::brief;
-use quorate_go_compat::{parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
+use quorate_go_compat::go_flags::{bool_value, duration_value, int_value, uint_value};
+use quorate_go_compat::{parse_uint, quote, urls};
 
 /// Quotes a value for an error message, as Go does.
 pub(super) fn quoted(text: &str) -> String {
@@ -16,16 +16,16 @@ pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
         Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
         Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
         Kind::Text => Ok(()),
-        Kind::Bool => parse_bool(text).map(drop).map_err(brief),
-        Kind::Int => parse_int(text, 0).map(drop).map_err(brief),
-        Kind::Uint => parse_uint(text, 0).map(drop).map_err(brief),
+        Kind::Bool => bool_value(text).map(drop).map_err(String::from),
+        Kind::Int => int_value(text).map(drop).map_err(String::from),
+        Kind::Uint => uint_value(text).map(drop).map_err(String::from),
         // etcd parses this kind itself, so the error has the full text of `strconv`.
         Kind::Uint32 => match parse_uint(text, 0)? {
             0..=0xffff_ffff => Ok(()),
             _ => Err(format!("strconv.ParseUint: parsing {}: value out of range", quoted(text))),
         },
         Kind::Duration if text.is_empty() && flag.default.is_empty() => Ok(()),
-        Kind::Duration => parse_nanoseconds(text).map(drop).map_err(brief),
+        Kind::Duration => duration_value(text).map(drop).map_err(String::from),
         Kind::Urls if text.is_empty() => Ok(()),
         Kind::Urls => urls::parse_list(text).map(|_| ()),
         Kind::Choice(choices) if choices.contains(&text) => Ok(()),
