@@ -197,6 +197,7 @@ const EDGES: [(&str, &[&str]); 36] = [
             "quorate-api-v2",
             "quorate-server-config",
             "quorate-recovery-command",
+            "quorate-backup-storage",
         ],
     ),
     // The shared code of the tools. No tool knows the code of the server.

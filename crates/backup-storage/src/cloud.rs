@@ -27,16 +27,17 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
     // With one of two providers built in, the HTTP client does not choose by itself. An earlier caller has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (max_retries, retry_timeout) = match purpose {
-        Purpose::Upload => (2, Duration::from_secs(10)),
+        Purpose::Upload | Purpose::Inspect => (2, Duration::from_secs(10)),
         Purpose::Read => (12, Duration::from_secs(180)),
     };
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries, retry_timeout };
 
+    let connector = Connector { stall: purpose.stall_timeout() };
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         "s3" | "s3a" => {
             let builder = amazon()?.with_bucket_name(bucket).with_retry(retry).with_client_options(options("AWS"));
-            builder.with_http_connector(Connector).build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(connector).build().map(|store| Arc::new(store) as _)
         }
         "gs" => {
             let builder = with_variables(
@@ -45,13 +46,13 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
                 GoogleCloudStorageBuilder::with_config,
             );
             let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(options("GOOGLE"));
-            builder.with_http_connector(Connector).build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(connector).build().map(|store| Arc::new(store) as _)
         }
         "az" | "azure" => {
             let builder =
                 with_variables(MicrosoftAzureBuilder::from_env(), "AZURE_", MicrosoftAzureBuilder::with_config);
             let builder = builder.with_container_name(bucket).with_retry(retry).with_client_options(options("AZURE"));
-            builder.with_http_connector(Connector).build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(connector).build().map(|store| Arc::new(store) as _)
         }
         _ => return Err(StorageError::UnknownScheme { url }),
     };

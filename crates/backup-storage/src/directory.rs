@@ -10,13 +10,22 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The directories that a backup has within that of a series.
 const KINDS: [&str; 3] = ["base", "log", "trial"];
 
+/// What a listing does about a series that this user may not read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forbidden {
+    Fail,
+    Skip,
+}
+
 pub(crate) struct Directory {
     root: PathBuf,
-    purpose: Purpose,
+    /// Counts the files that listings have examined, so that a slow listing can be told from one that hangs.
+    progress: AtomicU64,
 }
 
 impl Directory {
@@ -26,13 +35,22 @@ impl Directory {
             return Err(StorageError::RelativePath { path: path.to_owned() });
         }
         let names = names_in(Path::new(path)).map_err(|error| errors::from_io(path, &error))?;
+        let (parent, last) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+        if series_id_of(last).is_some() && names.iter().any(|name| KINDS.contains(&name.as_str())) {
+            return Err(StorageError::SeriesDirectory { parent: parent.to_owned(), series: last.to_owned() });
+        }
+
         let is_ours = |name: &String| name == "lost+found" || name == NOTICES || series_id_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
             return Err(StorageError::ForeignDirectory { path: path.to_owned() });
         }
 
         let store = LocalFileSystem::new_with_prefix(path).map_err(|error| errors::from_object_store(path, &error))?;
-        Ok((Self { root: path.into(), purpose }, store.with_fsync(true)))
+        Ok((Self { root: path.into(), progress: AtomicU64::new(0) }, store.with_fsync(true)))
+    }
+
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress.load(Relaxed)
     }
 
     /// Makes the uppermost directory of an object. It is closed to other users, like a member's data.
@@ -52,7 +70,7 @@ impl Directory {
     }
 
     /// The files below a directory (empty: below those of all series).
-    pub(crate) fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
+    pub(crate) fn list(&self, directory: &str, forbidden: Forbidden) -> Result<Vec<ObjectInfo>, StorageError> {
         // A destination that is gone is not an empty one.
         let all_series = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
         let mut listed = Vec::new();
@@ -62,8 +80,7 @@ impl Directory {
 
         for series in all_series.iter().filter(|name| directory.is_empty() && series_id_of(name).is_some()) {
             match self.list_into(series, &mut listed) {
-                // A member needs only its own cluster's series.
-                Err(error) if error.kind() == ErrorKind::PermissionDenied && self.purpose == Purpose::Upload => {}
+                Err(error) if error.kind() == ErrorKind::PermissionDenied && forbidden == Forbidden::Skip => {}
                 outcome => outcome.map_err(|error| self.failed("cannot list", series, &error))?,
             }
         }
@@ -73,6 +90,7 @@ impl Directory {
 
     fn list_into(&self, directory: &str, listed: &mut Vec<ObjectInfo>) -> io::Result<()> {
         for entry in unless_absent(names_in(&self.root.join(directory)))?.unwrap_or_default() {
+            self.progress.fetch_add(1, Relaxed);
             let name = format!("{directory}/{entry}");
             let Some(file) = unless_absent(fs::metadata(self.root.join(&name)))? else { continue };
             if file.is_file() {

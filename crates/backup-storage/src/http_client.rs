@@ -18,8 +18,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// A request that moves no byte for so long has stalled.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An upload is handed to the connection in slices of so many bytes.
 const SLICE_BYTES: usize = 64 << 10;
@@ -31,8 +29,11 @@ const SLOW_BYTES_PER_S: u64 = 64 << 10;
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const ERROR_BODY_BYTES_MAX: usize = 300;
 
-#[derive(Debug)]
-pub(crate) struct Connector;
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Connector {
+    /// A request that moves no byte for so long has stalled.
+    pub(crate) stall: Duration,
+}
 
 impl HttpConnector for Connector {
     /// The library asks with other options for the services that give credentials.
@@ -45,7 +46,7 @@ impl HttpConnector for Connector {
             .http1_only()
             .build()
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
-        Ok(HttpClient::new(StallTimeoutClient { client, stall: STALL_TIMEOUT }))
+        Ok(HttpClient::new(StallTimeoutClient { client, stall: self.stall }))
     }
 }
 

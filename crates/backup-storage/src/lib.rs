@@ -1,17 +1,18 @@
 //! Opens backup destinations by their URLs: directories, S3-compatible object stores, Google Cloud Storage and Azure.
 //!
 //! This crate parses the URLs, and sets timeouts and size limits. The crate `object_store` implements the protocols, and takes
-//! credentials from the environment. Invariants: a call fails when it makes no progress, and no setting or response makes the
-//! process exit.
+//! credentials from the environment. Invariants: a call fails when it makes no progress, unless it is an uploader's call to a
+//! directory, and no setting or response makes the process exit.
 
 mod cloud;
 mod directory;
 mod errors;
 mod http_client;
 mod listing;
+mod watchdog;
 
 use bytes::Bytes;
-use directory::Directory;
+use directory::{Directory, Forbidden};
 use futures::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
@@ -39,8 +40,17 @@ const LISTING_BYTES_MAX: usize = 256 << 20;
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.
     Upload,
+    /// A recovery examines a destination that may be lost, while the operator waits.
+    Inspect,
     /// A restore or a tool reads, and retries for longer.
     Read,
+}
+
+impl Purpose {
+    /// How long a call may make no progress.
+    fn stall_timeout(self) -> Duration {
+        Duration::from_secs(if self == Self::Inspect { 10 } else { 60 })
+    }
 }
 
 /// A client for the backup destination at one URL.
@@ -70,6 +80,17 @@ pub fn open(url: &str, purpose: Purpose) -> Result<DestinationClient, StorageErr
     let objects = DestinationClient::new(url, purpose);
     objects.session()?;
     Ok(objects)
+}
+
+/// Returns whether a destination is the path of a regular file. Fails if its file system hangs.
+pub fn is_file(url: &str) -> Result<bool, StorageError> {
+    let path = std::path::PathBuf::from(url);
+    watchdog::run(url, Purpose::Inspect.stall_timeout(), || 0, move || path.is_absolute() && path.is_file())
+}
+
+/// Returns the path of a destination that is a directory.
+fn directory_path(url: &str) -> Option<&str> {
+    url.split_once("://").map_or(Some(url), |(scheme, path)| (scheme == "file").then_some(path))
 }
 
 /// Runs the library's code, and turns a panic into an error. The library panics on some settings and responses, such as a token
@@ -103,8 +124,9 @@ impl DestinationClient {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(CONTAINED).enable_all().build();
         let runtime = runtime.map_err(|error| errors::from_io("cannot start a thread", &error))?;
         let (url, purpose) = (self.url.clone(), self.purpose);
-        let destination = runtime.block_on(catch_panics(async move { Destination::open(&url, purpose) }))?;
-        Ok(self.lock().insert(Session { runtime: Arc::new(runtime), destination: Arc::new(destination) }).clone())
+        let runtime = Arc::new(runtime);
+        let opened = self.block_on(&runtime, None, catch_panics(async move { Destination::open(&url, purpose) }))?;
+        Ok(self.lock().insert(Session { runtime, destination: Arc::new(opened?) }).clone())
     }
 
     fn call<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Destination>) -> Work) -> Result<T, StorageError>
@@ -112,7 +134,25 @@ impl DestinationClient {
         Work: Future<Output = Result<T, StorageError>> + Send + 'static,
     {
         let Session { runtime, destination } = self.session()?;
-        self.close_on_error(runtime.block_on(catch_panics(work(destination))))
+        let outcome = self.block_on(&runtime, destination.directory.as_ref(), catch_panics(work(destination.clone())));
+        self.close_on_error(outcome.flatten())
+    }
+
+    /// Waits for `work`, unless the file system hangs. The HTTP client has timeouts of its own. An uploader keeps waiting, because
+    /// each of its retries would leave a thread behind, and the backup's status reports the delay.
+    fn block_on<T: Send + 'static>(
+        &self,
+        runtime: &Arc<Runtime>,
+        directory: Option<&Directory>,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let Some(path) = directory_path(&self.url).filter(|_| self.purpose != Purpose::Upload) else {
+            return Ok(runtime.block_on(work));
+        };
+
+        // Dropping a runtime waits for its threads, so the thread that may hang keeps it alive.
+        let (runtime, progress) = (runtime.clone(), || directory.map_or(0, Directory::progress));
+        watchdog::run(path, self.purpose.stall_timeout(), progress, move || runtime.block_on(work))
     }
 
     fn close_on_error<T>(&self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
@@ -140,7 +180,11 @@ impl ObjectStorage for DestinationClient {
 
     fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         let directory = directory.to_owned();
-        self.call(|destination| async move { destination.list(&directory).await })
+        self.call(|destination| async move { destination.list(&directory, Forbidden::Fail).await })
+    }
+
+    fn list_permitted(&self) -> Result<Vec<ObjectInfo>, StorageError> {
+        self.call(|destination| async move { destination.list("", Forbidden::Skip).await })
     }
 
     fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
@@ -154,8 +198,14 @@ impl ObjectStorage for DestinationClient {
                 destination.store.get_range(&destination.path(&part.name)?, part.range).await.map_err(read_error)
             })
         };
-        let mut fetched = Box::pin(stream::iter(parts).map(fetch).buffered(FETCHES_MAX));
-        Box::new(std::iter::from_fn(move || Some(self.close_on_error(runtime.block_on(fetched.next())?))))
+        let mut fetches = Some(stream::iter(parts).map(fetch).buffered(FETCHES_MAX).boxed());
+        Box::new(std::iter::from_fn(move || {
+            let part = self.block_on(&runtime, None, fetches.take()?.into_future()).and_then(|(part, rest)| {
+                fetches = Some(rest);
+                part.transpose()
+            });
+            self.close_on_error(part).transpose()
+        }))
     }
 
     fn remove(&self, names: &[String]) -> Result<(), StorageError> {
@@ -174,11 +224,12 @@ fn write_error(error: object_store::Error) -> StorageError {
 
 impl Destination {
     fn open(url: &str, purpose: Purpose) -> Result<Self, StorageError> {
-        let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
-        if scheme == "file" {
-            let (directory, store) = Directory::open(rest, purpose)?;
+        if let Some(path) = directory_path(url) {
+            let (directory, store) = Directory::open(path, purpose)?;
             return Ok(Self { store: Arc::new(store), root: Path::default(), directory: Some(directory) });
         }
+
+        let (scheme, rest) = url.split_once("://").expect("it is no path");
         let (store, root) = cloud::open(scheme, rest, purpose)?;
         Ok(Self { store, root, directory: None })
     }
@@ -206,9 +257,9 @@ impl Destination {
         }
     }
 
-    async fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
+    async fn list(&self, directory: &str, forbidden: Forbidden) -> Result<Vec<ObjectInfo>, StorageError> {
         if let Some(files) = &self.directory {
-            return files.list(directory);
+            return files.list(directory, forbidden);
         }
         let prefix = self.path(directory)?;
         let mut listing = self.store.list(Some(&prefix).filter(|prefix| !prefix.as_ref().is_empty()));

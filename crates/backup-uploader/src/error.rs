@@ -67,9 +67,9 @@ pub enum DestinationError {
     /// Another preflight check has replaced this one.
     #[error("another backup is being started at the same time")]
     Replaced,
-    /// A notice in the destination cannot be read or withdrawn.
+    /// The destination cannot be listed, or a notice in it cannot be read or withdrawn.
     #[error(transparent)]
-    Notice(StorageError),
+    Storage(StorageError),
     /// The blocking task has panicked, or was cancelled.
     #[error(transparent)]
     Task(#[from] JoinError),

@@ -133,7 +133,7 @@ impl BackupService {
             fence_notice::withdraw(&DestinationClient::new(&destination, Purpose::Upload), timeline)
         })
         .await;
-        if withdrawn?.map_err(DestinationError::Notice)? {
+        if withdrawn?.map_err(DestinationError::Storage)? {
             tracing::warn!(
                 url,
                 "another cluster was recovered from this one's backup while that was stopped. This one goes on: if that was no \

@@ -14,7 +14,6 @@ mod upload_thread;
 pub use error::{DestinationError, SeriesError, Shortfall, UploadDelay};
 pub use series::{start, stop};
 
-use quorate_backup::storage::StorageError;
 use quorate_backup::upload::{LocalMember, StopReason};
 use quorate_datadir::layout::DataDirectories;
 use quorate_member::LogHold;
@@ -22,7 +21,6 @@ use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::ticker;
-use quorate_proto::quoratepb::BackupManifest;
 use quorate_server_config::BackupSettings;
 use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
@@ -42,14 +40,6 @@ const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a quorum may take to confirm that this member is current, and for how long that counts as now.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Returns whether a destination has a base in a series whose manifest `is_own` accepts. A series without a manifest may be any
-/// cluster's, so it counts, too.
-pub fn has_backup_of(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, StorageError> {
-    let storage = quorate_backup_storage::open(url, quorate_backup_storage::Purpose::Upload)?;
-    let all_series = quorate_backup::catalog::list_all(&storage)?;
-    Ok(all_series.iter().any(|stored| !stored.bases.is_empty() && stored.manifest.as_ref().is_none_or(&is_own)))
-}
 
 /// Hashes a member's data directory and URLs. A clone of the member most likely has another hash.
 pub fn location_hash(data_dir: &Path, urls: &[&[String]]) -> u64 {
@@ -212,10 +202,6 @@ pub fn log_to_retain(view: &BackupView, hold_bytes: u64, free_bytes: u64) -> (u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_backup::manifest;
-    use quorate_backup::names::{self, BaseName, ObjectName};
-    use quorate_backup::storage::ObjectStorage;
-    use quorate_backup_storage::{Purpose, open};
     use quorate_proto::quoratepb::{BackupMark, BackupSeries, BackupState};
 
     #[test]
@@ -228,28 +214,6 @@ mod tests {
         assert_eq!(log_to_retain(&view(1), 1_000, 5_000), (41, 1_000));
         assert_eq!(log_to_retain(&view(1), 1_000, 600), (41, 300));
         assert_eq!(log_to_retain(&view(0), 1_000, 5_000), (u64::MAX, 0));
-    }
-
-    #[test]
-    fn a_destination_holds_a_cluster_if_it_has_a_base_that_may_be_the_clusters() {
-        let root = std::env::temp_dir().join(format!("quorate-has-backup-{}", std::process::id()));
-        let url = root.to_str().unwrap();
-        let holds = |cluster_id: u64| has_backup_of(url, |manifest| manifest.cluster_id == cluster_id);
-        assert!(holds(7).is_err(), "a missing directory is not an empty one");
-
-        std::fs::create_dir(&root).unwrap();
-        let storage = open(url, Purpose::Upload).unwrap();
-        let directory = names::directory(&BackupSeries { run: 1, ..BackupSeries::default() });
-        manifest::write(&storage, &directory, &BackupManifest { cluster_id: 7, ..BackupManifest::default() }).unwrap();
-        assert_eq!(holds(7), Ok(false));
-
-        let base = ObjectName::Base(BaseName { index: 1, revision: 1, unix_s: 1 });
-        storage.put(&base.path(&directory), "base".into()).unwrap();
-        assert_eq!([holds(7), holds(8)], [Ok(true), Ok(false)]);
-
-        storage.remove(&[names::manifest(&directory)]).unwrap();
-        assert_eq!(holds(8), Ok(true));
-        std::fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]

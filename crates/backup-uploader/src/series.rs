@@ -2,7 +2,7 @@
 //!
 //! `series_rules` decides. This module runs the preflight checks, lists the destination and waits.
 
-use super::error::{SeriesError, Shortfall};
+use super::error::{DestinationError, SeriesError, Shortfall};
 use super::series_rules::{self, Start, StopStep, common_key, successor, unchecked_members, with_first_key};
 use super::{BackupService, POLL_INTERVAL, preflight};
 use quorate_backup::catalog::{self, StoredSeries};
@@ -54,7 +54,8 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
     let reports = preflight::run_on_all_members(backup, start.url(), start.preflight_directory()).await;
     let reports = reports.map_err(SeriesError::OwnCheckFailed)?;
     let key_id = common_key(&reports)?;
-    let is_shared = start.has_uploader_moved(&reports) || start.is_overtaken(&list_or_empty(start.url()).await);
+    let stored = list(start.url()).await.map_err(SeriesError::OwnCheckFailed)?;
+    let is_shared = start.has_uploader_moved(&reports) || start.is_overtaken(&stored);
     let series = start.series(key_id, is_shared)?;
 
     if start.is_new_destination() {
@@ -63,11 +64,10 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
     Ok((series, unchecked_members(&reports)))
 }
 
-/// Returns the series in a destination, or none if it cannot be listed.
-async fn list_or_empty(url: &str) -> Vec<StoredSeries> {
+async fn list(url: &str) -> Result<Vec<StoredSeries>, DestinationError> {
     let url = url.to_owned();
-    let listed = tokio::task::spawn_blocking(move || catalog::list_all(&open(&url, Purpose::Upload)?)).await;
-    listed.ok().and_then(Result::ok).unwrap_or_default()
+    let listed = tokio::task::spawn_blocking(move || catalog::list_permitted(&open(&url, Purpose::Upload)?)).await;
+    listed?.map_err(DestinationError::Storage)
 }
 
 /// The series for `ctl backup stop`, once the changes so far are uploaded.

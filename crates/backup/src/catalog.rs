@@ -81,7 +81,17 @@ pub fn group_by_series(listed: Vec<ObjectInfo>) -> Vec<StoredSeries> {
 
 /// All series in an object store with their manifests, oldest first.
 pub fn list_all(storage: &dyn ObjectStorage) -> Result<Vec<StoredSeries>, StorageError> {
-    let mut all_series = group_by_series(storage.list("")?);
+    with_manifests(storage, storage.list("")?)
+}
+
+/// Works like [`list_all`], but leaves out the series of other users. An uploader needs only those of its own cluster. No
+/// decision to bootstrap, recover or fence may use this.
+pub fn list_permitted(storage: &dyn ObjectStorage) -> Result<Vec<StoredSeries>, StorageError> {
+    with_manifests(storage, storage.list_permitted()?)
+}
+
+fn with_manifests(storage: &dyn ObjectStorage, listed: Vec<ObjectInfo>) -> Result<Vec<StoredSeries>, StorageError> {
+    let mut all_series = group_by_series(listed);
     for series in &mut all_series {
         let (listed_end, manifest) = (series.end(), manifest::read(storage, &series.directory)?);
         // The members may have uploaded more since the listing.

@@ -28,6 +28,7 @@ struct State {
     objects: BTreeMap<String, Bytes>,
     fault: Fault,
     unreadable: Option<(String, StorageError)>,
+    list_error: Option<StorageError>,
     requests: u64,
 }
 
@@ -44,6 +45,11 @@ impl MemoryStorage {
     /// Makes every read of an object fail, although it is listed. `None` makes it readable again.
     pub fn fail_reads(&self, name: &str, error: Option<StorageError>) {
         self.state().unreadable = error.map(|error| (name.to_owned(), error));
+    }
+
+    /// Makes every listing fail. `None` makes listings work again.
+    pub fn fail_listings(&self, error: Option<StorageError>) {
+        self.state().list_error = error;
     }
 
     /// The number of requests so far.
@@ -98,6 +104,10 @@ impl ObjectStorage for MemoryStorage {
     fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         let mut state = self.state();
         state.requests += 1;
+        if let Some(error) = &state.list_error {
+            return Err(error.clone());
+        }
+
         let listed = state.objects.iter().filter(|(name, _)| name.starts_with(directory));
         Ok(listed
             .map(|(name, bytes)| ObjectInfo {

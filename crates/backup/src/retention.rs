@@ -3,7 +3,7 @@
 //! Invariants: every restore point within the retention can still be restored afterwards. Doubt about an object or about the
 //! clock keeps more objects, never fewer. Members remove only objects of their own lineage and its ancestors.
 
-use crate::catalog::{StoredSeries, list_all};
+use crate::catalog::{StoredSeries, list_permitted};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{self, BaseName, LogName, ObjectName};
 use crate::storage::{ObjectStorage, StorageError};
@@ -44,7 +44,7 @@ impl PruneJob {
     /// Removes the expired objects of the running series, and of the series before it.
     pub fn execute(&self, storage: &dyn ObjectStorage) -> Result<PruneReport, StorageError> {
         let (series, directory) = (&self.series, names::directory(&self.series));
-        let mut all_series = list_all(storage)?;
+        let mut all_series = list_permitted(storage)?;
         all_series.retain(|stored| {
             stored.directory == directory
                 || stored.lineage() == names::lineage(series)

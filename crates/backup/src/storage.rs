@@ -41,6 +41,12 @@ pub enum StorageError {
     /// A directory that is to be written is neither empty nor a backup destination.
     #[error("{path}: this directory holds other things; make an empty one for backups")]
     ForeignDirectory { path: String },
+    /// The path names one series instead of the destination that holds it.
+    #[error("{parent}/{series} is one series of a backup: name the directory {parent}, and add --order={series}")]
+    SeriesDirectory { parent: String, series: String },
+    /// A call to the file system has not returned, as on a mount whose server is gone.
+    #[error("{path} has not responded for {seconds} s; its mount may hang")]
+    Hung { path: String, seconds: u64 },
     /// A listing brings no further objects, and does not end.
     #[error("cannot list: the listing does not end")]
     ListingStalled,
@@ -55,7 +61,7 @@ pub enum StorageError {
 impl StorageError {
     /// Whether the call fails until an operator acts. Otherwise the next attempt may succeed.
     pub fn is_permanent(&self) -> bool {
-        !matches!(self, Self::Unavailable(_) | Self::ListingStalled | Self::WriteLost)
+        !matches!(self, Self::Unavailable(_) | Self::Hung { .. } | Self::ListingStalled | Self::WriteLost)
     }
 }
 
@@ -92,8 +98,13 @@ pub trait ObjectStorage: Send + Sync {
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError>;
 
     /// The objects below a directory (empty: all), in the order of their names. Files that a killed writer left are among
-    /// them.
+    /// them. It fails if any of them cannot be listed.
     fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError>;
+
+    /// Lists all objects, but leaves out the series that belong to another user. So it cannot prove that a series is absent.
+    fn list_permitted(&self) -> Result<Vec<ObjectInfo>, StorageError> {
+        self.list("")
+    }
 
     /// Reads parts, in order. The following ones may be fetched while one is used.
     fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a>;

@@ -172,7 +172,9 @@ impl DataDirectories {
     pub fn ensure_readable(&self) -> anyhow::Result<()> {
         for directory in [self.data.clone(), self.member(), self.member().join(STORE), self.wal_directory()] {
             let opened = std::fs::read_dir(&directory);
-            if let Some(error) = opened.err().filter(|error| error.kind() == ErrorKind::PermissionDenied) {
+            let is_absent =
+                |error: &std::io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+            if let Some(error) = opened.err().filter(|error| !is_absent(error)) {
                 bail!("open {}: {}", directory.display(), reason(&error));
             }
         }

@@ -2,12 +2,13 @@
 //!
 //! All files stay inside the data directory and the log's directory, since each may be a volume of its own. A running member
 //! only prepares and schedules the switch. The next start applies it, and resumes it after a crash. Invariant: no data is
-//! removed.
+//! removed, except for that of a drill which two later drills have replaced.
 
 use crate::disk::{Durability, create_directory_durably, create_marker};
 use crate::layout::{DataDirectories, KEPT_BY_RECOVERY, STORE};
 use crate::lock::{LOCK, ensure_unused, lock_directory};
 use anyhow::Context;
+use quorate_go_compat::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,17 @@ use std::path::{Path, PathBuf};
 const SWITCH: &str = "recovery";
 /// The marker file that says that the old data has been set aside.
 const VACATED: &str = "vacated";
+/// The end of the name under which a drill keeps the data of an earlier drill.
+const OF_DRILL: &str = "-drill";
+
+/// For how long a switch keeps the data that it sets aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// Only the operator deletes it.
+    Always,
+    /// A drill replaces an earlier drill. The next such switch deletes the data.
+    UntilNextDrill,
+}
 
 /// The directories in which the next timeline is built.
 pub fn prepared(directories: &DataDirectories) -> DataDirectories {
@@ -53,8 +65,9 @@ fn holds_only(directory: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
 
 /// Schedules the switch durably, with a marker file whose name is that under which the current data will be kept. Returns the
 /// data directory that will keep this data, if there is any.
-pub fn schedule(directories: &DataDirectories, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
-    let (switch, name) = (directories.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
+pub fn schedule(directories: &DataDirectories, stamp: &str, keep: Keep) -> anyhow::Result<Option<PathBuf>> {
+    let suffix = if keep == Keep::UntilNextDrill { OF_DRILL } else { "" };
+    let (switch, name) = (directories.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}{suffix}"));
     let marked =
         create_directory_durably(&switch, Durability::Synced).and_then(|()| create_marker(&switch.join(&name)));
     marked.with_context(|| format!("cannot write in {}", switch.display()))?;
@@ -81,7 +94,24 @@ pub fn apply_scheduled(directories: &DataDirectories) -> anyhow::Result<bool> {
     };
     steps().with_context(|| format!("cannot finish the recovery in {}", directories.data.display()))?;
     discard(directories)?;
+
+    if name.ends_with(OF_DRILL) {
+        [&directories.data].into_iter().chain(&directories.wal).for_each(|parent| remove_earlier_drills(parent, &name));
+    }
     Ok(true)
+}
+
+/// Removes the kept data of all drills but the `newest`. What cannot be removed stays for the next drill to try again.
+fn remove_earlier_drills(parent: &Path, newest: &str) {
+    let is_earlier = |name: &str| {
+        let stamp = name.strip_prefix(KEPT_BY_RECOVERY).and_then(|rest| rest.strip_suffix(OF_DRILL));
+        name != newest && stamp.is_some_and(Timestamp::is_for_file_name)
+    };
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(is_earlier) {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 /// Returns the data that the last switch has put aside, if there is any.
@@ -206,7 +236,7 @@ mod tests {
             fill(&directories, "old");
             fill(&prepared(&directories), "new");
             assert!(!apply_scheduled(&directories).unwrap());
-            let data = schedule(&directories, "1").unwrap().unwrap();
+            let data = schedule(&directories, "1", Keep::Always).unwrap().unwrap();
 
             let steps: [&dyn Fn(); 3] = [
                 &|| put_aside(&directories, "before-recovery-1").unwrap(),
@@ -221,5 +251,30 @@ mod tests {
             assert_eq!([contents(&directories), contents(&kept)], [["new"; 2], ["old"; 2]]);
             fs::remove_dir_all(&root).unwrap();
         }
+    }
+
+    #[test]
+    fn a_drill_deletes_only_the_copies_of_earlier_drills() {
+        let root = std::env::temp_dir().join(format!("quorate-drills-{}", std::process::id()));
+        let directories = DataDirectories { data: root.join("data"), wal: Some(root.join("wal")) };
+        let stamp =
+            |night: u64| Timestamp::of(std::time::UNIX_EPOCH + std::time::Duration::from_secs(night)).for_file_name();
+        fill(&directories, "real");
+        for (night, keep) in (1..).zip([Keep::Always, Keep::UntilNextDrill, Keep::UntilNextDrill, Keep::UntilNextDrill])
+        {
+            fill(&prepared(&directories), "copy");
+            schedule(&directories, &stamp(night), keep).unwrap();
+            assert!(apply_scheduled(&directories).unwrap());
+        }
+
+        for parent in ["data", "wal"] {
+            let names =
+                fs::read_dir(root.join(parent)).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+            let mut kept: Vec<String> =
+                names.filter_map(|name| Some(name.strip_prefix(KEPT_BY_RECOVERY)?.to_owned())).collect();
+            kept.sort();
+            assert_eq!(kept, [stamp(1), stamp(4) + OF_DRILL], "{parent}");
+        }
+        fs::remove_dir_all(&root).unwrap();
     }
 }

@@ -5,6 +5,7 @@ use super::options::{self, HELP, Options};
 use super::rpc_client::RecoveryClient;
 use super::terminal::{self, print_line, print_lines, printable};
 use futures::future::join_all;
+use quorate_backup::restore_plan::format_time;
 use quorate_backup::target::Target;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
@@ -18,9 +19,10 @@ use quorate_recovery_rules::preconditions::{self, RecoveryAction, ensure_quorum_
 use quorate_recovery_rules::refusal::UnusableBackup;
 use quorate_recovery_rules::{summary, votes};
 use quorate_store::meta::members::is_plain_learner;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The interval at which a busy member is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// A step that takes longer than this is announced.
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(3);
 /// Members notice within this time that their leader is gone.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member that has joined the new cluster answers again within this time.
@@ -68,9 +72,29 @@ struct Recovery {
 }
 
 impl Recovery {
-    async fn run(&self) -> Result<(), CommandError> {
-        let flags = &self.options.flags;
+    async fn run(mut self) -> Result<(), CommandError> {
         let found = self.collect_reports_until(&[], SETTLE_TIMEOUT, is_settled).await;
+        let mut flags = self.options.flags.with_earlier_drills(&found);
+
+        // A dry run takes no step that changes a member, so it may show what a recovery with --fence would do.
+        let mut unfenced = BTreeSet::new();
+        if self.options.is_dry_run && flags.wants_change() && !flags.is_drill {
+            let serving = found.iter().filter(|member| member.has_leader()).map(MemberReport::fence_id);
+            unfenced.extend(serving.filter(|&id| id != 0 && !flags.fences(id)));
+            flags.fenced.extend(&unfenced);
+        }
+
+        self.client.set_fenced(flags.fenced.clone());
+        self.options.flags = flags;
+        let outcome = self.recover(found).await;
+        for id in unfenced {
+            print_line(&format!("The cluster serves. To stop it and replace its data, add --fence={id:016x}"));
+        }
+        outcome
+    }
+
+    async fn recover(&self, found: Vec<MemberReport>) -> Result<(), CommandError> {
+        let flags = &self.options.flags;
         let reports = flags.without_lost(found.clone());
         print_lines(summary::members(&reports));
         if let RecoveryAction::JoinRemaining(serving) = preconditions::choose_action(&reports, flags)? {
@@ -92,6 +116,7 @@ impl Recovery {
         }?;
 
         print_lines(summary::consequences(&reports, flags, &plan));
+        print_lines(self.options.to.and_then(restore_point));
         if self.options.is_dry_run {
             if !plan.probe_request.urls.is_empty() {
                 print_line(
@@ -144,8 +169,12 @@ impl Recovery {
         let destination = source.destination.clone();
 
         let mut first_failure = None;
-        for member in reports.iter().filter(|member| member.answer.is_ok()) {
-            match self.client.call(&member.member, Some(Step::Inspect(source.clone()))).await {
+        // If the operator has chosen a member's data, the backup only shows what is lost, and one attempt is enough.
+        let is_chosen = |member: &&MemberReport| self.options.flags.from.as_deref() == Some(member.name());
+        let chosen = reports.iter().find(is_chosen);
+        for member in reports.iter().filter(|member| member.answer.is_ok() && (chosen.is_none() || is_chosen(member))) {
+            let inspection = self.client.call(&member.member, Some(Step::Inspect(source.clone())));
+            match announcing(&format!("{} to read {destination}", member.name()), inspection).await {
                 Ok(reply) => {
                     let (holding, label) = (reply.inspected.unwrap_or_default(), format!("{BACKUP}: {destination}"));
                     match holding.index {
@@ -225,7 +254,8 @@ impl Recovery {
         if probe_request.urls.is_empty() {
             return Ok(Vec::new());
         }
-        let reply = self.client.call(&prober.member, Some(Step::Inquire(probe_request.clone()))).await;
+        let probe = self.client.call(&prober.member, Some(Step::Inquire(probe_request.clone())));
+        let reply = announcing(&format!("{} to read {}", prober.name(), probe_request.urls.join(", ")), probe).await;
         let failed = |error| CommandError::ProbeFailed { member: prober.name().to_owned(), error };
         Ok(reply.map_err(failed)?.destinations)
     }
@@ -267,11 +297,29 @@ impl Recovery {
     }
 
     async fn switch(&self, member: &MemberReport, step: Step) -> Result<(), PeerError> {
-        let reply = self.client.call(&member.member, Some(step)).await?;
+        let reply = match self.client.call(&member.member, Some(step)).await {
+            // A busy member may restart before its reply is out.
+            Err(PeerError::Unreachable(_)) if self.has_switched(member).await => return Ok(()),
+            reply => reply?,
+        };
         if !reply.kept_in.is_empty() {
             print_line(&format!("{} keeps its old data in {}", member.name(), reply.kept_in));
         }
         Ok(())
+    }
+
+    /// Waits until a member answers without the id that it had. Returns `false` if it does not do so in time.
+    async fn has_switched(&self, before: &MemberReport) -> bool {
+        let deadline = Instant::now() + RESTART_TIMEOUT;
+        while Instant::now() < deadline {
+            let now =
+                MemberReport { member: before.member.clone(), answer: self.client.call(&before.member, None).await };
+            if now.answer.is_ok() && now.id() != before.id() {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        false
     }
 
     /// Returns when the builder leads the new timeline. Until its restart, it may still have a leader in the old one.
@@ -353,15 +401,41 @@ impl Recovery {
     }
 }
 
+/// Waits for `work`, and says what the command waits for if that takes long.
+async fn announcing<T>(what: &str, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    match timeout(ANNOUNCE_AFTER, &mut work).await {
+        Ok(done) => done,
+        Err(_) => {
+            print_line(&format!("Waiting for {what}"));
+            work.await
+        }
+    }
+}
+
+/// Names the restore point of `--to`, which the line about the backup's end does not show.
+fn restore_point(target: Target) -> Option<String> {
+    match target {
+        Target::Revision(revision) => Some(format!("Restore point: revision {revision}")),
+        Target::Time(unix_s) => Some(format!("Restore point: {}", format_time(unix_s))),
+        Target::End => None,
+    }
+}
+
 /// Returns the backup or the snapshot file to inspect: the one that `--from` names, or else the backup of the member with the newest
 /// data that knows of one.
-fn backup_source(options: &Options, reports: &[MemberReport]) -> Option<RecoverySource> {
-    let Options { flags, to, series, .. } = options;
+fn backup_source<'a>(options: &'a Options, reports: &'a [MemberReport]) -> Option<RecoverySource> {
+    let Options { flags, to, series, configured_backup, .. } = options;
     let is_url_or_path = |from: &&String| from.contains('/') && reports.iter().all(|member| member.name() != *from);
     // A member with data knows where the backup went, even if that is not in its flags.
     let mut knowing: Vec<&MemberReport> = reports.iter().collect();
     knowing.sort_by_key(|member| std::cmp::Reverse(member.holding().map(|holding| (holding.term, holding.index))));
-    let mut known = knowing.iter().filter_map(|member| member.reply()).map(|reply| &reply.backup_url);
+    // An earlier drill knows at most a backup of its own, so its source is the one in the configuration.
+    let url_of = |member: &&'a MemberReport| match flags.replaces_drill_of(member) {
+        true => Some(configured_backup),
+        false => Some(&member.reply()?.backup_url),
+    };
+    let mut known = knowing.iter().filter_map(url_of);
     let destination = flags.from.as_ref().filter(is_url_or_path).or_else(|| known.find(|url| !url.is_empty()))?;
 
     let (revision, unix_s) = match to {

@@ -27,6 +27,8 @@ pub(super) enum OptionsError {
     /// The text is the duration parser's.
     #[error("{0}")]
     InvalidLockPause(String),
+    #[error("--lock-pause cannot be negative; 0s turns the pause off")]
+    NegativeLockPause,
     #[error("--fence needs an ID in hexadecimal digits, as the refusal prints it")]
     InvalidFenceId,
     #[error("--undo takes the data from before the last recovery, so --to and --drill do not apply")]
@@ -117,7 +119,9 @@ pub(super) enum StepError {
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     /// The member has another key than the backup. An id of 0 stands for no key.
-    #[error("the backup has {}, and the member has {} (--quorate-backup-key-file)", describe(*needed), describe(*own))]
+    #[error(
+        "the backup has {}, and the member has {}. Restart the member with the --quorate-backup-key-file that the cluster had at the \
+         restore point", describe(*needed), describe(*own))]
     OtherKey { needed: u64, own: u64 },
     #[error(transparent)]
     Storage(#[from] StorageError),

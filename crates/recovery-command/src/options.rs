@@ -2,7 +2,7 @@
 
 use super::error::OptionsError;
 use quorate_backup::target::Target;
-use quorate_go_compat::parse_duration;
+use quorate_go_compat::parse_nanoseconds;
 use quorate_recovery_rules::flags::RecoveryFlags;
 use quorate_server_config::{Config, Parsed};
 use std::path::Path;
@@ -27,7 +27,7 @@ Flags:
   --to=POINT            the restore point: a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
   --order=NAME          the name of a backup series, or a prefix of it, if several clusters share the backup destination
   --lost=NAME,...       members that do not answer, and that you have verified are not running
-  --drill               make a harmless copy: it has another cluster ID, never writes to the source, and stops nobody else
+  --drill               make a harmless copy: it has another cluster ID, never writes to the source, and replaces only earlier drills
   --undo                go back to the data from before the last recovery, or serve again after a fence that was a mistake
   --fence=ID            stop the cluster with this timeline ID although it serves; the refusal prints the ID
   --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
@@ -69,6 +69,8 @@ pub(super) struct Options {
     pub(super) series: String,
     pub(super) is_dry_run: bool,
     pub(super) assumes_yes: bool,
+    /// The `--quorate-backup-to` of the member's configuration.
+    pub(super) configured_backup: String,
 }
 
 /// Reads the command line and the member's configuration. Returns `None` if the command line asks for help.
@@ -78,7 +80,7 @@ pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, Op
     let settings = member_flags(words, &environment, Path::new(PACKAGE_SETTINGS).exists());
 
     match quorate_server_config::parse(&settings, &environment)? {
-        Parsed::Run(config) => Ok(Some((options, *config))),
+        Parsed::Run(config) => Ok(Some((Options { configured_backup: config.backup.to.clone(), ..options }, *config))),
         Parsed::Help | Parsed::Version => Ok(None),
     }
 }
@@ -112,7 +114,8 @@ fn split(arguments: &[String], now: Duration) -> Result<(Options, Vec<String>), 
             "--order" => options.series = value()?.to_owned(),
             "--lost" => flags.lost.extend(value()?.split(',').map(str::to_owned)),
             "--lock-pause" => {
-                let pause = parse_duration(value()?).map_err(OptionsError::InvalidLockPause)?;
+                let pause_ns = parse_nanoseconds(value()?).map_err(OptionsError::InvalidLockPause)?;
+                let pause = Duration::from_nanos(pause_ns.try_into().map_err(|_| OptionsError::NegativeLockPause)?);
                 flags.lock_pause_s = pause.min(LOCK_PAUSE_MAX).as_secs().cast_signed();
             }
             "--fence" => {
@@ -198,6 +201,7 @@ mod tests {
             ("--yes=false", "--yes takes no value"),
             ("--fence=m1", "--fence needs an ID in hexadecimal digits, as the refusal prints it"),
             ("--lock-pause=5", "time: missing unit in duration \"5\""),
+            ("--lock-pause=-5s", "--lock-pause cannot be negative; 0s turns the pause off"),
             ("--to=0", "\"0\" is no revision and no time: say \"10m ago\" or \"2026-12-24T10:15:00Z\""),
             ("--undo --to=end", conflict),
             ("--drill --undo", conflict),

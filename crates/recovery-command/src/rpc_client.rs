@@ -40,10 +40,15 @@ impl RecoveryClient {
         let (proof, configured) =
             (Token::new(&config.cluster.initial_cluster_token).prove(&own), configured_members(config));
 
-        let (run, fenced) = (rand::random::<u64>().max(1), flags.fenced.clone());
-        let request = RecoveryRequest { member: Some(own), proof, run, fenced, ..RecoveryRequest::default() };
+        let (run, is_drill) = (rand::random::<u64>().max(1), flags.is_drill);
+        let request = RecoveryRequest { member: Some(own), proof, run, is_drill, ..RecoveryRequest::default() };
         let dialer = TlsDialer::new(&config.peers.tls, Protocol::Http1)?;
         Ok(Self { dialer, request, configured, lost: flags.lost.clone(), sample_indexes: RefCell::default() })
+    }
+
+    /// Names the clusters whose members are to take steps although they have a leader.
+    pub(super) fn set_fenced(&mut self, fenced: Vec<u64>) {
+        self.request.fenced = fenced;
     }
 
     pub(super) fn set_sample_indexes(&self, indexes: Vec<u64>) {

@@ -6,7 +6,7 @@
 use super::error::StepError;
 use super::source;
 use parking_lot::Mutex;
-use quorate_datadir::switch;
+use quorate_datadir::switch::{self, Keep};
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::RecoveryService;
@@ -131,6 +131,8 @@ impl RecoveryHandler {
         let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
         let last_index = (!is_fenced).then_some(last_index);
+        let has_drill = reply.succession.as_ref().is_some_and(|succession| succession.is_drill);
+        let keep = if request.is_drill && has_drill { Keep::UntilNextDrill } else { Keep::Always };
 
         let done = match request.step {
             None => Ok(()),
@@ -147,8 +149,8 @@ impl RecoveryHandler {
                 self.run_blocking(work).await.map(|destinations| reply.destinations = destinations)
             }
             Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
-            Some(Step::Begin(true)) => self.begin(request.run, last_index).map(|kept_in| reply.kept_in = kept_in),
-            Some(Step::GiveWay(_)) => self.set_data_aside().map(|kept_in| reply.kept_in = kept_in),
+            Some(Step::Begin(true)) => self.begin(request.run, last_index, keep).map(|kept_in| reply.kept_in = kept_in),
+            Some(Step::GiveWay(_)) => self.set_data_aside(keep).map(|kept_in| reply.kept_in = kept_in),
         };
 
         if let Some(job) = &mut self.state.lock().job {
@@ -226,16 +228,16 @@ impl RecoveryHandler {
         switch::discard(&self.config.directories).map_err(StepError::data_directory)
     }
 
-    fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, StepError> {
+    fn begin(&self, run: u64, last_index: Option<u64>, keep: Keep) -> Result<String, StepError> {
         let mut state = self.state.lock();
         match state.job.as_ref().filter(|job| job.report.run == run && job.report.is_ready) {
             None => Err(StepError::NotPrepared),
             Some(job) if job.last_index != last_index => Err(StepError::LogChanged),
-            Some(_) => self.switch(&mut state),
+            Some(_) => self.switch(&mut state, keep),
         }
     }
 
-    fn set_data_aside(&self) -> Result<String, StepError> {
+    fn set_data_aside(&self, keep: Keep) -> Result<String, StepError> {
         let mut state = self.state.lock();
         if self.config.cluster.initial_cluster_state != InitialClusterState::Auto {
             return Err(StepError::NotAuto);
@@ -244,13 +246,13 @@ impl RecoveryHandler {
             return Err(StepError::Busy);
         }
         switch::discard(&self.config.directories).map_err(StepError::data_directory)?;
-        self.switch(&mut state)
+        self.switch(&mut state, keep)
     }
 
     /// Schedules the switch of the data directory, and restarts this program. Returns where the current data will be kept.
-    fn switch(&self, state: &mut State) -> Result<String, StepError> {
+    fn switch(&self, state: &mut State, keep: Keep) -> Result<String, StepError> {
         let stamp = Timestamp::of(SystemTime::now()).for_file_name();
-        let kept = switch::schedule(&self.config.directories, &stamp).map_err(StepError::data_directory)?;
+        let kept = switch::schedule(&self.config.directories, &stamp, keep).map_err(StepError::data_directory)?;
         let kept =
             kept.map(|kept| std::path::absolute(&kept).unwrap_or(kept).display().to_string()).unwrap_or_default();
         state.is_switching = true;
@@ -384,12 +386,12 @@ mod tests {
     fn a_switch_needs_the_finished_job_of_the_same_run_and_an_unchanged_log() {
         let directory = TempDirectory::new("begin");
         let running = handler_with_job(&directory, AUTO, false);
-        assert!(matches!(running.begin(RUN, Some(10)), Err(StepError::NotPrepared)));
+        assert!(matches!(running.begin(RUN, Some(10), Keep::Always), Err(StepError::NotPrepared)));
 
         let ready = handler_with_job(&directory, AUTO, true);
-        assert!(matches!(ready.begin(RUN + 1, Some(10)), Err(StepError::NotPrepared)));
-        assert!(matches!(ready.begin(RUN, Some(11)), Err(StepError::LogChanged)));
-        assert!(matches!(ready.begin(RUN, Some(10)), Err(StepError::DataDirectory(_))));
+        assert!(matches!(ready.begin(RUN + 1, Some(10), Keep::Always), Err(StepError::NotPrepared)));
+        assert!(matches!(ready.begin(RUN, Some(11), Keep::Always), Err(StepError::LogChanged)));
+        assert!(matches!(ready.begin(RUN, Some(10), Keep::Always), Err(StepError::DataDirectory(_))));
         assert!(!ready.state.lock().is_switching);
     }
 
@@ -397,7 +399,7 @@ mod tests {
     fn a_job_keeps_other_runs_out_until_its_own_run_cancels_it() {
         let directory = TempDirectory::new("cancel");
         let running = handler_with_job(&directory, AUTO, false);
-        assert!(matches!(running.set_data_aside(), Err(StepError::Busy)));
+        assert!(matches!(running.set_data_aside(Keep::Always), Err(StepError::Busy)));
         running.cancel(RUN).unwrap();
         assert!(running.state.lock().job.is_some(), "its thread still writes");
 

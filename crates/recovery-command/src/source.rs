@@ -5,7 +5,7 @@ use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::key::{has_id, id_of};
 use quorate_backup::restore_plan::{Selector, describe_owner};
 use quorate_backup::target::Target;
-use quorate_backup_storage::{DestinationClient, Purpose, open};
+use quorate_backup_storage::{DestinationClient, Purpose, is_file, open};
 use quorate_consensus::wal::LogReader;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
@@ -51,7 +51,7 @@ fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> Result<Re
 }
 
 fn is_snapshot_file(source: &RecoverySource) -> Result<bool, StepError> {
-    let is_snapshot_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
+    let is_snapshot_file = is_file(&source.destination)?;
     if is_snapshot_file && (source.revision, source.unix_s) != (0, 0) {
         return Err(StepError::TargetOfSnapshotFile);
     }
@@ -125,7 +125,7 @@ pub(super) fn probe_destinations(config: &Config, probe_request: &Inquiry) -> Ve
         .urls
         .iter()
         .map(|url| {
-            liveness::probe_destination(&DestinationClient::new(url, Purpose::Upload), url, probe_request, &is_own)
+            liveness::probe_destination(&DestinationClient::new(url, Purpose::Inspect), url, probe_request, &is_own)
         })
         .collect()
 }
@@ -137,8 +137,7 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
         return Ok(Holding::default());
     }
 
-    // The operator waits for the answer, so the storage gets few attempts.
-    let found = find(config, source, Purpose::Upload)?;
+    let found = find(config, source, Purpose::Inspect)?;
     let (manifest, own_key) = (found.plan.series.manifest.as_ref(), id_of(found.key.as_ref()));
     if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !has_id(found.key.as_ref(), needed))
     {
@@ -183,7 +182,7 @@ pub(super) fn prepare(
     let (directories, mut notes) = (config.directories.clone(), Vec::new());
     switch::discard(&directories).map_err(StepError::data_directory)?;
     let prepared = switch::prepared(&directories);
-    let known = known_series(config, plan);
+    let known = known_series(config, plan, &mut notes);
     let timeline_start = |url| plan::timeline_start(plan, &known, next_series(config, url));
 
     let copy = |survivor: Survivor, progress: &mut dyn FnMut(u64)| {
@@ -238,18 +237,23 @@ fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[StoredSeries])
     if plan.cluster_id == 0 { backed_up.map_or(0, |manifest| manifest.cluster_id) } else { plan.cluster_id }
 }
 
-/// The backup series at the destination of the flags and at that of the source, as far as they can be read now.
-/// The oldest series of each destination comes first.
-fn known_series(config: &Config, plan: &RecoveryPlan) -> Vec<StoredSeries> {
+/// Returns the backup series at the destination of the flags and at that of the source. The oldest series of each destination
+/// comes first. The recovery does not need them, so a destination that cannot be read only adds a line to `notes`.
+fn known_series(config: &Config, plan: &RecoveryPlan, notes: &mut Vec<String>) -> Vec<StoredSeries> {
     let mut destinations = vec![config.backup.to.as_str()];
     destinations.extend(plan.source.iter().map(|source| source.destination.as_str()));
-    destinations.retain(|destination| !destination.is_empty() && !Path::new(destination).is_file());
+    destinations.retain(|destination| !destination.is_empty());
     destinations.dedup();
-    destinations
-        .into_iter()
-        .filter_map(|destination| list_all(&open(destination, Purpose::Upload).ok()?).ok())
-        .flatten()
-        .collect()
+
+    let list = |url| if is_file(url)? { Ok(Vec::new()) } else { list_all(&open(url, Purpose::Inspect)?) };
+    let mut known = Vec::new();
+    for url in destinations {
+        match list(url) {
+            Ok(all_series) => known.extend(all_series),
+            Err(error) => notes.push(format!("Not read: the backup in {url}: {error}")),
+        }
+    }
+    known
 }
 
 /// The cluster with this member as its only voter, and a placeholder for each other member. All have new ids, since the old ids
@@ -260,6 +264,7 @@ fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewClus
     let mut members: Vec<Member> = plan.invited.iter().map(placeholder).chain([member]).collect();
     members.sort_by_key(|member| member.id);
     let cluster_id = match cluster_id {
+        _ if plan.is_drill && plan.drill_cluster_id != 0 => plan.drill_cluster_id,
         _ if plan.is_drill => rand::random::<u64>().max(1),
         0 => config.cluster.initial_members().1,
         known => known,

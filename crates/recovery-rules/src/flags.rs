@@ -36,14 +36,27 @@ impl RecoveryFlags {
         self.from.is_some() || self.has_target || self.is_drill || self.is_undo
     }
 
+    /// Returns the flags for a run that has found these members. A drill may stop the clusters that earlier drills have made, as
+    /// if `--fence` named them, so that the same command can be repeated every night.
+    pub fn with_earlier_drills(&self, found: &[MemberReport]) -> Self {
+        let drills = found.iter().filter(|member| self.replaces_drill_of(member));
+        Self { fenced: self.fenced.iter().copied().chain(drills.map(MemberReport::fence_id)).collect(), ..self.clone() }
+    }
+
+    /// Whether this is a drill, and the member has the data of an earlier one.
+    pub fn replaces_drill_of(&self, member: &MemberReport) -> bool {
+        self.is_drill && member.is_drill()
+    }
+
     /// Treats the members that `--lost` names as unreachable, so that none of them joins just because it happens to answer. A
     /// member with a leader keeps its report, which refuses the recovery, unless this is a drill or `--fence` names its
-    /// cluster.
+    /// cluster. A member of an earlier drill always takes part, since it would otherwise serve beside the new drill.
     pub fn without_lost(&self, mut reports: Vec<MemberReport>) -> Vec<MemberReport> {
         for member in
             reports.iter_mut().filter(|member| member.answer.is_ok() && self.lost.contains(&member.member.name))
         {
-            if !member.has_leader() || self.is_drill || self.fences(member.fence_id()) {
+            let may_leave_out = !member.has_leader() || self.is_drill || self.fences(member.fence_id());
+            if may_leave_out && !self.replaces_drill_of(member) {
                 member.answer = Err(PeerError::NamedAsLost);
             }
         }

@@ -22,12 +22,13 @@
 //! the recovery could not probe the old cluster, the replacement is *unconfirmed*. A member that is just starting then waits,
 //! and a running cluster with a leader withdraws the notice and keeps serving.
 //!
-//! **Drills.** `--drill` recovers a copy with a new cluster id. It probes nobody, fences nobody and has no backup.
+//! **Drills.** `--drill` recovers a copy with a new cluster id. It probes nobody and has no backup. Without `--fence` it
+//! replaces only earlier drills, and it fences nothing else.
 //!
 //! | question | module |
 //! |---|---|
 //! | May a member with data serve? | [`fencing`] |
-//! | May a member without data bootstrap a cluster? | [`bootstrap`] |
+//! | May a member without data bootstrap a cluster? | [`bootstrap`], with [`backup_check`] |
 //! | Do the members' reports allow a recovery? | [`preconditions`] |
 //! | Does the old cluster answer through the backup destination? | [`liveness`] |
 //! | Which data does a recovery take, and which timelines does it replace? | [`plan`], with [`compare`] |
@@ -37,6 +38,7 @@
 //! [`flags`] and [`member_report`] are the inputs. [`refusal`], [`peer_error`] and [`summary`] have the texts for the operator.
 //! The crate uses no clock, thread or socket, so the simulator runs all of it.
 
+pub mod backup_check;
 pub mod bootstrap;
 pub mod compare;
 pub mod fence_notice;

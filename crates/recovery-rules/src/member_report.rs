@@ -59,6 +59,11 @@ impl MemberReport {
         self.reply().and_then(|reply| reply.member.as_ref()).is_some_and(|member| member.is_replica)
     }
 
+    /// Whether the member's data is a copy that `--drill` has made.
+    pub fn is_drill(&self) -> bool {
+        self.reply().and_then(|reply| reply.succession.as_ref()).is_some_and(|succession| succession.is_drill)
+    }
+
     pub fn is_auto(&self) -> bool {
         self.reply().is_some_and(|reply| reply.is_auto)
     }

@@ -56,7 +56,7 @@ pub struct Plan<'a> {
     pub chosen: Candidate<'a>,
     /// The instructions for that member, without the results of the liveness probe.
     instructions: RecoveryPlan,
-    /// The timelines and destinations to probe first. A drill replaces nobody, so it probes nothing.
+    /// The timelines and destinations to probe first. A drill replaces no real cluster, so it probes nothing.
     pub probe_request: Inquiry,
     /// The names of the new voters.
     pub voters: BTreeSet<&'a str>,
@@ -69,6 +69,10 @@ pub fn recovery<'a>(
     backup: Result<Option<Candidate<'a>>, UnusableBackup>,
 ) -> Result<Plan<'a>, Refusal> {
     let mut candidates = current_data(reports);
+
+    // A drill that copied an earlier drill would never see new data, unless that is what the operator asks for.
+    let is_named = |candidate: &Candidate<'_>| flags.from.as_deref() == Some(candidate.name());
+    candidates.retain(|candidate| !flags.replaces_drill_of(candidate.member) || is_named(candidate));
     let has_survivor = !candidates.is_empty();
     candidates.extend(backup.clone().ok().flatten());
 
@@ -181,13 +185,19 @@ impl<'a> Plan<'a> {
         let of_members = candidates.iter().filter(|candidate| !candidate.is_backup()).map(Candidate::timeline);
         let witnessed = BTreeSet::from_iter(current_data(reports).iter().map(Candidate::timeline).chain(of_members));
 
-        // Nobody knows for how long a member that is silent has had no leader.
-        let leaderless_s = reports.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min();
+        let drills = || reports.iter().filter(|member| flags.replaces_drill_of(member));
+        let inherited = drills().flat_map(|member| member.succession().timelines).map(|replaced| replaced.id);
+        let mut earlier_drills = Vec::new();
+        for id in inherited.chain(drills().map(|member| member.timeline().id)).filter(|id| *id != 0) {
+            earlier_drills.retain(|known| *known != id);
+            earlier_drills.push(id);
+        }
+
         let instructions = RecoveryPlan {
             source: chosen.source.clone(),
             known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
             known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),
-            lock_pause_s: (flags.lock_pause_s - leaderless_s.unwrap_or(0)).max(0),
+            lock_pause_s: (flags.lock_pause_s - proven_outage_s(reports, flags)).max(0),
             witnessed: witnessed.into_iter().collect(),
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(reports.iter().filter(|member| member.name() != builder.name()), &voters),
@@ -199,6 +209,8 @@ impl<'a> Plan<'a> {
                 .next()
                 .unwrap_or(0),
             is_drill: flags.is_drill,
+            earlier_drills,
+            drill_cluster_id: drills().find_map(MemberReport::holding).map_or(0, |holding| holding.cluster_id),
             is_undo: flags.is_undo,
             ..RecoveryPlan::default()
         };
@@ -241,6 +253,18 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// Returns for how long the old cluster has certainly granted no lock, s.
+fn proven_outage_s(reports: &[MemberReport], flags: &RecoveryFlags) -> i64 {
+    // Only a member with data knows who the cluster's members are. Empty members may have waited on other machines while the
+    // cluster served, and one that `--fence` names may still serve.
+    if !flags.fenced.is_empty() || current_data(reports).is_empty() {
+        return 0;
+    }
+
+    // Nobody knows for how long a member that is silent has had no leader.
+    reports.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min().unwrap_or(0)
+}
+
 /// Names every timeline that the recovery knows of, and every destination in which one of them may back up.
 fn probe_request_for(reports: &[MemberReport], candidates: &[Candidate<'_>]) -> Inquiry {
     let replies = reports.iter().filter_map(MemberReport::reply);
@@ -280,6 +304,13 @@ pub fn timeline_start(instructions: &RecoveryPlan, known: &[StoredSeries], next:
 
 /// Lists the timelines that the recovery replaces, including those that earlier recoveries made of the same data.
 fn succession(instructions: &RecoveryPlan, known: &[StoredSeries]) -> Succession {
+    // A drill records no data that it has given up, because an undo would give it its original's id and backup again.
+    if instructions.is_drill {
+        let timelines = instructions.earlier_drills.iter().map(|&id| Replaced { id, is_witnessed: true }).collect();
+        let displaced = instructions.displaced.clone();
+        return Succession { timelines, displaced, knows_given_up: true, ..Succession::default() };
+    }
+
     let ids = related_timelines(known, instructions.witnessed.iter().copied().chain([instructions.taken_timeline]));
     let mut timelines: Vec<Replaced> =
         ids.into_iter().map(|id| Replaced { id, is_witnessed: instructions.witnessed.contains(&id) }).collect();
@@ -290,10 +321,10 @@ fn succession(instructions: &RecoveryPlan, known: &[StoredSeries]) -> Succession
         timelines,
         displaced: instructions.displaced.clone(),
         notices: instructions.notices.clone(),
-        // An undo would give a drill its original's id and backup again.
-        given_up: if instructions.is_drill { Vec::new() } else { instructions.witnessed.clone() },
+        given_up: instructions.witnessed.clone(),
         is_undo: instructions.is_undo,
         knows_given_up: true,
+        is_drill: false,
     }
 }
 
@@ -383,6 +414,40 @@ mod tests {
             undo(&reports, &RecoveryFlags::default(), kept.collect()).map(|plan| plan.chosen.name().to_owned())
         };
         assert_eq!((chosen(&reports[1..]), chosen(&reports)), (Ok("m2".to_owned()), Err(Refusal::NothingToUndo)));
+    }
+
+    fn from_backup<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> Plan<'a> {
+        let source = Some(RecoverySource::default());
+        recovery(reports, flags, Ok(Some(Candidate { member: &reports[0], source, holding: holding(7, 2, 50) })))
+            .unwrap()
+    }
+
+    #[test]
+    fn the_lock_pause_is_shortened_only_by_an_outage_that_a_member_with_data_has_seen() {
+        let pause_s = |has_data: bool, fenced: &[u64]| {
+            let mut reports = [member("m1", false, holding(7, 2, 9))];
+            let reply = reports[0].answer.as_mut().unwrap();
+            (reply.leaderless_s, reply.holding) = (45, reply.holding.take().filter(|_| has_data));
+            let flags = RecoveryFlags { lock_pause_s: 60, fenced: fenced.to_vec(), ..RecoveryFlags::default() };
+            from_backup(&reports, &flags).instructions.lock_pause_s
+        };
+        assert_eq!(
+            [pause_s(true, &[]), pause_s(false, &[]), pause_s(true, &[7]), pause_s(false, &[7])],
+            [15, 60, 60, 60]
+        );
+    }
+
+    #[test]
+    fn a_drill_replaces_earlier_drills_and_takes_their_cluster_id_but_not_their_data() {
+        let mut reports = [member("m1", false, Holding { cluster_id: 3, ..holding(9, 5, 900) })];
+        let timelines = vec![Replaced { id: 8, is_witnessed: true }];
+        reports[0].answer.as_mut().unwrap().succession =
+            Some(Succession { is_drill: true, timelines, ..Succession::default() });
+
+        let plan = from_backup(&reports, &RecoveryFlags { is_drill: true, ..RecoveryFlags::default() });
+        assert_eq!((plan.chosen.name(), plan.instructions.drill_cluster_id), (BACKUP, 3));
+        let replaced = succession(&plan.instructions, &[]).timelines;
+        assert_eq!(Vec::from_iter(replaced.iter().map(|replaced| replaced.id)), [8, 9]);
     }
 
     #[test]

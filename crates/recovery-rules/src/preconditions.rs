@@ -64,6 +64,10 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
 /// Refuses a recovery that is not needed, that could cause a split brain, or that the members could not join. `found` has all
 /// reports, including those of the members that `--lost` names.
 pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
+    if flags.is_drill {
+        ensure_drill_is_harmless(found, flags)?;
+    }
+
     // A drill cannot harm the members that it leaves out.
     let found = if flags.is_drill { flags.without_lost(found.to_vec()) } else { found.to_vec() };
     let protected = || found.iter().filter(|member| !flags.fences(member.fence_id()));
@@ -98,6 +102,27 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
         return Err(Refusal::NotAuto(names(manual, ", ")));
     }
     Ok(())
+}
+
+/// Refuses a drill that would put a real cluster's data aside unasked, or that would leave a part of a cluster serving.
+fn ensure_drill_is_harmless(found: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
+    let reports = flags.without_lost(found.to_vec());
+    let mut holders = reports.iter().filter(|member| member.holding().is_some());
+
+    // A drill fences nobody, so these would keep their quorum beside the copy.
+    let is_replaced = |member: &MemberReport| holders.clone().any(|holder| holder.fence_id() == member.fence_id());
+    let left_out = found.iter().zip(&reports).filter(|(_, report)| report.answer.is_err()).map(|(member, _)| member);
+    let serving: Vec<&MemberReport> = left_out.filter(|member| member.has_leader() && is_replaced(member)).collect();
+    if !serving.is_empty() {
+        return Err(Refusal::DrillBesideServing(names(serving, ", ")));
+    }
+
+    // A cloned disk is the source of its drill. Data that the drill does not even read is more likely a real cluster's.
+    let names_other_source = flags.from.as_ref().is_some_and(|from| from.contains('/'));
+    match holders.find(|holder| names_other_source && !flags.fences(holder.fence_id())) {
+        Some(holder) => Err(Refusal::DrillOnData { name: holder.name().to_owned(), id: holder.fence_id() }),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -36,6 +36,16 @@ pub enum Refusal {
     )]
     DrillOnServing { name: String, id: u64 },
     #[error(
+        "{name} has data that no drill has made, and a drill belongs on other machines. Only if that data is itself a copy, add \
+         --fence={id:016x} to replace it. Nothing was changed"
+    )]
+    DrillOnData { name: String, id: u64 },
+    #[error(
+        "--lost names {0}, which would keep serving beside the copy. If they are the original, cut this machine off from them. If \
+         they are a copy, too, leave out --lost. Nothing was changed"
+    )]
+    DrillBesideServing(String),
+    #[error(
         "cluster {cluster_id:x} still serves: {sign} in {url}. {DRILL_ADVICE}. Otherwise repair the network, or add \
          --fence={id:016x} to stop that cluster and lose its newer writes. Nothing was changed"
     )]

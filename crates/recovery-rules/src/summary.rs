@@ -46,11 +46,12 @@ pub fn members(reports: &[MemberReport]) -> Vec<String> {
 /// Describes which data a plan takes, and what it loses and risks.
 pub fn consequences(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan<'_>) -> Vec<String> {
     let (chosen, builder) = (&plan.chosen, plan.chosen.member);
-    let mut lines = vec![match &chosen.source {
-        None => format!("\nTaken: the data of {}", builder.name()),
-        Some(source) if source.is_kept => format!("\nTaken: the data that {} had before the recovery", builder.name()),
-        Some(_) => "\nTaken: the data of the backup".to_owned(),
-    }];
+    let mut lines = vec!["\nIf the recovery goes ahead:".to_owned()];
+    lines.push(match &chosen.source {
+        None => format!("Taken: the data of {}", builder.name()),
+        Some(source) if source.is_kept => format!("Taken: the data that {} had before the recovery", builder.name()),
+        Some(_) => "Taken: the data of the backup".to_owned(),
+    });
     lines.extend(losses(reports, flags, plan));
     lines.push("Changed: the revision jumps, all watches end as compacted, and no old lease can be renewed".to_owned());
 
@@ -65,7 +66,7 @@ pub fn consequences(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan
     let silent = names(reports.iter().filter(|member| member.answer.is_err()), ", ");
     if flags.is_drill {
         lines.push(
-            "Drill: the copy gets a cluster ID of its own, writes nothing to the source, and stops nobody else"
+            "Drill: the copy has a cluster ID of its own, writes nothing to the source, and stops nobody else"
                 .to_owned(),
         );
     } else if !silent.is_empty() {
@@ -101,7 +102,8 @@ fn losses(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan<'_>) -> V
     let was_compared = |url: &&String| {
         plan.candidates.iter().filter_map(|other| other.source.as_ref()).any(|source| source.destination == **url)
     };
-    let urls = BTreeSet::from_iter(reports.iter().filter_map(MemberReport::reply).map(|reply| &reply.backup_url));
+    let sources = reports.iter().filter(|member| !flags.replaces_drill_of(member));
+    let urls = BTreeSet::from_iter(sources.filter_map(MemberReport::reply).map(|reply| &reply.backup_url));
     for url in urls.into_iter().filter(|url| !url.is_empty() && !was_compared(url)) {
         lines.push(format!("Lost: any changes that only the backup in {url} has, which was not compared"));
     }

@@ -39,6 +39,8 @@ pub enum Plant {
     NoClock,
     /// Empty voters do not know of the replicas.
     UnknownReplicas,
+    /// A backup that cannot be listed counts as none.
+    UnknownIsEmpty,
 }
 
 /// How often the things happened that the checkers judge.

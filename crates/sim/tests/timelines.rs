@@ -30,6 +30,7 @@ fn each_planted_bug_is_found_by_its_checker() {
         (Plant::TrustTerms, "kept", 0),
         (Plant::NoClock, "rising", 0),
         (Plant::UnknownReplicas, "bootstrap", 0),
+        (Plant::UnknownIsEmpty, "backed up", 0),
     ] {
         let is_found = |seed| run(seed, Some(plant)).violation.is_some_and(|(broken, _)| broken == guarantee);
         assert!((first_seed..first_seed + 5_000).any(is_found), "{plant:?} is not found");

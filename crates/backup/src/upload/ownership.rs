@@ -95,7 +95,7 @@ pub(super) fn probe_related_series(context: &mut Context<'_>) -> Result<(), Stor
     let (own, now_s) = (names::lineage(context.series), context.input.unix_s);
     let may_be_running =
         |manifest: &BackupManifest| !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX;
-    let mut related = catalog::list_all(context.storage)?;
+    let mut related = catalog::list_permitted(context.storage)?;
     related.retain(|listing| {
         listing.lineage() != own
             && listing.is_related_to(&context.series.ancestors)

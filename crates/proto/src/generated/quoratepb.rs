@@ -879,6 +879,9 @@ pub struct RevisionAnswer {
     /// Risks in the member's configuration, each with its remedy.
     #[prost(string, repeated, tag = "1006")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With `release`: the id of the member's timeline; 0: it has none yet.
+    #[prost(fixed64, tag = "1007")]
+    pub timeline: u64,
 }
 /// A backup series: the destination and the options of the cluster's continuous backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2029,6 +2032,9 @@ pub struct Succession {
     /// Unset up to release 0.4.0, which did not record `given_up`.
     #[prost(bool, tag = "6")]
     pub knows_given_up: bool,
+    /// The recovery was a drill, so the next drill may replace its data. Releases up to 0.5.0 neither write nor keep this.
+    #[prost(bool, tag = "7")]
+    pub is_drill: bool,
 }
 /// Tells a timeline, through its backup destination, that it has been replaced.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2230,6 +2236,9 @@ pub struct RecoveryRequest {
     /// The entries of which `inspect` is to give samples.
     #[prost(uint64, repeated, tag = "11")]
     pub sample_indexes: ::prost::alloc::vec::Vec<u64>,
+    /// The command makes a drill. A member that sets the data of an earlier drill aside then deletes that of still earlier ones.
+    #[prost(bool, tag = "12")]
+    pub is_drill: bool,
     /// Without a step, the member only describes itself.
     #[prost(oneof = "recovery_request::Step", tags = "4, 5, 6, 7, 8, 9")]
     pub step: ::core::option::Option<recovery_request::Step>,
@@ -2365,7 +2374,7 @@ pub struct RecoveryPlan {
     pub notices: ::prost::alloc::vec::Vec<Notice>,
     #[prost(bool, tag = "10")]
     pub is_undo: bool,
-    /// The result is a copy: it has another cluster id, replaces nobody, and has no backup.
+    /// The result is a copy: it has another cluster id, replaces only earlier drills, and has no backup.
     #[prost(bool, tag = "11")]
     pub is_drill: bool,
     /// The operator had stopped the backup that is the source.
@@ -2374,6 +2383,11 @@ pub struct RecoveryPlan {
     /// The id of the members' cluster, for a source that has none; 0: not known.
     #[prost(fixed64, tag = "13")]
     pub cluster_id: u64,
+    /// For a drill: the timelines of the earlier drills that it replaces, and the cluster id that it takes over from them (0: none).
+    #[prost(fixed64, repeated, tag = "14")]
+    pub earlier_drills: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, tag = "15")]
+    pub drill_cluster_id: u64,
 }
 /// The data of a member, a backup or a snapshot file.
 #[derive(Clone, PartialEq, ::prost::Message)]

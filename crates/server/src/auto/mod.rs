@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_backup::storage::StorageError;
-use quorate_backup_uploader::has_backup_of;
+use quorate_backup_storage::{DestinationClient, Purpose};
 use quorate_member::peer::{JOIN_PATH, Token, Trust, post};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
@@ -21,14 +21,13 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupManifest, JoinReply, JoinRequest};
 use quorate_recovery_command::RecoveryHandler;
-use quorate_recovery_rules::DRILL_ADVICE;
+use quorate_recovery_rules::backup_check::{BackupObjection, ensure_not_backed_up};
 use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
 use quorate_server_config::{Config, DiscoveryMethod};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot::error::RecvError;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Members that the flags do not name connect twice a second. A member listens for so long before it believes that there are none.
 const LISTEN_PERIOD: Duration = Duration::from_secs(2);
@@ -44,17 +43,6 @@ const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 /// The least and the most time between two lines about the wait.
 const LOG_PAUSE_MIN: Duration = Duration::from_secs(1);
 const LOG_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// Why a member cannot find out whether the backup holds its cluster.
-#[derive(Debug, thiserror::Error)]
-enum ListingError {
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Spawn(#[from] std::io::Error),
-    #[error(transparent)]
-    Panicked(#[from] RecvError),
-}
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
@@ -162,8 +150,21 @@ async fn poll_peers(poll: &Mutex<BootstrapPoll>, request: &JoinRequest, dialer: 
 /// Allows a bootstrap once the listening period is over and the backup is known not to hold this cluster. Never returns.
 async fn lift_objection(poll: &Mutex<BootstrapPoll>, backup: &str, cluster_id: u64, token_hash: u64) -> FirstStart {
     let listened = Instant::now() + LISTEN_PERIOD;
-    while let Some(objection) = backup_objection(backup, cluster_id, token_hash).await {
-        poll.lock().set_objection(Some(objection));
+    let is_own =
+        move |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
+    loop {
+        // A listing that hangs is awaited instead of repeated, since each attempt would leave a thread behind.
+        let mut check = std::pin::pin!(check_backup(backup, Purpose::Upload, is_own));
+        let checked = match timeout_at(Instant::now() + BACKUP_PAUSE, &mut check).await {
+            Ok(checked) => checked,
+            Err(_) => {
+                poll.lock().set_objection(Some(BackupObjection::Pending { url: backup.to_owned() }.to_string()));
+                check.await
+            }
+        };
+
+        let Err(objection) = checked else { break };
+        poll.lock().set_objection(Some(objection.to_string()));
         sleep(BACKUP_PAUSE).await;
     }
 
@@ -172,35 +173,27 @@ async fn lift_objection(poll: &Mutex<BootstrapPoll>, backup: &str, cluster_id: u
     std::future::pending().await
 }
 
-async fn backup_objection(url: &str, cluster_id: u64, token_hash: u64) -> Option<String> {
-    let is_own =
-        move |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
-    match backup_has_cluster(url, is_own).await {
-        Ok(false) => None,
-        Ok(true) => Some(format!(
-            "the backup in {url} holds this cluster's data. Run `quorate recover` to bring it back (docs/disaster-recovery.md). \
-             {DRILL_ADVICE}. To begin empty, name another destination in --quorate-backup-to"
-        )),
-        Err(error) => Some(format!("the backup in {url} may hold this cluster's data, and cannot be listed: {error}")),
-    }
-}
-
-async fn backup_has_cluster(
+/// Checks on another thread that the backup, if there is one, does not hold this cluster.
+async fn check_backup(
     url: &str,
+    purpose: Purpose,
     is_own: impl Fn(&BackupManifest) -> bool + Send + 'static,
-) -> Result<bool, ListingError> {
+) -> Result<(), BackupObjection> {
     if url.is_empty() {
-        return Ok(false);
+        return Ok(());
     }
 
+    let failed = |reason| BackupObjection::Unlisted { url: url.to_owned(), error: StorageError::Unavailable(reason) };
     let url = url.to_owned();
-    let listing = spawn_low_priority("backup", move || has_backup_of(&url, is_own))?;
-    Ok(listing.await??)
+    let check = move || ensure_not_backed_up(&DestinationClient::new(&url, purpose), &url, is_own);
+    let check = spawn_low_priority("backup", check).map_err(|error| failed(error.to_string()))?;
+    check.await.map_err(|error| failed(error.to_string()))?
 }
 
-/// Returns whether the backup shows that a single node with `--initial-cluster-state=new` is not new. A node that came from etcd
-/// has that flag, and may have another cluster id than its flags give. One of several first members may just be late.
-pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
+/// Returns whether a single node with `--initial-cluster-state=new` may not be new, because the backup holds its cluster or cannot
+/// be listed. A node that came from etcd has that flag, and may have another cluster id than its flags give. One of several first
+/// members may just be late.
+pub(crate) async fn may_have_lost_its_data(config: &Config) -> bool {
     if config.cluster.initial_cluster.len() != 1 {
         return false;
     }
@@ -210,13 +203,7 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
     let is_own = move |manifest: &BackupManifest| {
         manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash && manifest.member_name == name
     };
-    backup_has_cluster(&config.backup.to, is_own).await.unwrap_or_else(|error| {
-        tracing::warn!(
-            error = error.to_string(),
-            "cannot see whether the backup holds this cluster's data; starting a new cluster, as the flags say"
-        );
-        false
-    })
+    check_backup(&config.backup.to, Purpose::Inspect, is_own).await.is_err()
 }
 
 /// Logs what the member waits for: soon after it changes, and now and then.

@@ -356,7 +356,7 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
     (wal::Identity { cluster_id, member_id }, Bootstrap { members, conf_state: ConfState::default() })
 }
 
-/// `--initial-cluster-state=new`. `None`: the backup holds this cluster, so the member waits for `quorate recover`.
+/// `--initial-cluster-state=new`. `None`: the backup may hold this cluster, so the member waits, as with `auto`.
 fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<Option<Start>> {
     config.cluster.verify_bootstrap().map_err(Error::msg)?;
     let (identity, _) = as_initial_member(config, InitialData::Empty);
@@ -364,7 +364,7 @@ fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyh
         runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
     match initial_data {
         None => join_cluster(config, runtime, dialer).map(Some),
-        Some(InitialData::Empty) if runtime.block_on(auto::has_lost_its_data(config)) => Ok(None),
+        Some(InitialData::Empty) if runtime.block_on(auto::may_have_lost_its_data(config)) => Ok(None),
         Some(initial_data) => Ok(Some(as_initial_member(config, initial_data))),
     }
 }

@@ -1,9 +1,10 @@
 //! Machines without data: they poll their peers, and bootstrap a cluster or wait for one that admits them.
 
-use super::World;
 use super::machine::{CLUSTER_ID, Disk, configured};
+use super::{Plant, World};
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Checkpoint, JoinReply, RunningCluster};
+use quorate_recovery_rules::backup_check::{BackupObjection, ensure_not_backed_up};
 use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
 use quorate_recovery_rules::peer_error::PeerError;
 
@@ -15,8 +16,7 @@ impl World {
                 continue;
             }
 
-            let may_hold_cluster = self.destination.open(machine.zone).is_none() || !self.destination.series.is_empty();
-            let objection = (!machine.flag_url.is_empty() && may_hold_cluster).then(|| "the backup".to_owned());
+            let objection = self.backup_objection(index).map(|objection| objection.to_string());
             self.poll(index).set_objection(objection);
             self.receive_connections(index);
             for other in 0..self.poll(index).peer_count() {
@@ -33,6 +33,17 @@ impl World {
                 self.trace_event(format!("{} bootstraps", self.machines[index].label()));
             }
         }
+    }
+
+    fn backup_objection(&self, index: usize) -> Option<BackupObjection> {
+        let (url, zone) = (&self.machines[index].flag_url, self.machines[index].zone);
+        let objection = match self.destination.open(zone) {
+            _ if url.is_empty() => return None,
+            Some(storage) => ensure_not_backed_up(storage, url, |_| true).err()?,
+            None => BackupObjection::Pending { url: url.clone() },
+        };
+        let is_unknown = !matches!(objection, BackupObjection::HoldsCluster { .. });
+        (!is_unknown || self.plant != Some(Plant::UnknownIsEmpty)).then_some(objection)
     }
 
     fn poll(&mut self, index: usize) -> &mut BootstrapPoll {

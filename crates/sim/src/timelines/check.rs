@@ -75,13 +75,16 @@ impl World {
         }
     }
 
-    /// No empty cluster is bootstrapped while a member has data.
+    /// No empty cluster is bootstrapped while a member or its configured backup has data.
     pub(super) fn check_bootstrap(&mut self, index: usize) {
         let mut members = self.machines.iter().filter(|other| other.shares_addresses_with(&self.machines[index]));
         let holder = members
             .find(|other| other.disk.as_ref().is_some_and(|disk| !disk.log.is_empty()))
             .map(|other| other.label());
         self.require(holder.is_none(), "bootstrap", || format!("{holder:?} has data"));
+
+        let is_backed_up = !self.machines[index].flag_url.is_empty() && !self.destination.series.is_empty();
+        self.require(!is_backed_up, "backed up", || "the backup holds the cluster".to_owned());
     }
 
     /// A member stops only for a recovery that was entitled to replace its timeline.
@@ -160,7 +163,7 @@ impl World {
             let decision = match self.destination.is_running(timeline) {
                 _ if !is_staging || flags.fences(timeline) => FencingDecision::Fence,
                 true if reachability.can_probe && !reachability.reachable.contains(&timeline) => FencingDecision::Fence,
-                false if !is_cut_off && self.destination.open(Zone::Staging).is_some() => FencingDecision::Serve,
+                false if !is_cut_off && self.destination.can_list(Zone::Staging) => FencingDecision::Serve,
                 _ => FencingDecision::Wait,
             };
             let allowed = self.checker.allowed.entry(timeline).or_default();

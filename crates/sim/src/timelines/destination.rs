@@ -2,6 +2,8 @@
 
 use super::machine::{Disk, Zone};
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
+use quorate_backup::names::{BaseName, ObjectName};
+use quorate_backup::storage::StorageError;
 use quorate_backup::{manifest, names};
 use quorate_proto::quoratepb::BackupManifest;
 use quorate_recovery_rules::fence_notice;
@@ -15,6 +17,10 @@ pub(super) enum Access {
     #[default]
     Full,
     ReadOnly,
+    /// The series belong to another user, so they can be neither listed nor written.
+    Unreadable,
+    /// No call returns. An uploader waits, and a recovery gives up after its timeout.
+    Hung,
     None,
 }
 
@@ -41,7 +47,15 @@ impl Destination {
     /// Returns the objects as a zone sees them, if it reaches them.
     pub(super) fn open(&self, zone: Zone) -> Option<&MemoryStorage> {
         self.storage.fail(if self.can_write(zone) { Fault::None } else { Fault::Refused });
-        (self.access[zone as usize] != Access::None).then_some(&self.storage)
+        let access = self.access[zone as usize];
+        let denied = || StorageError::Refused("permission denied".to_owned());
+        self.storage.fail_listings((access == Access::Unreadable).then(denied));
+        (!matches!(access, Access::None | Access::Hung)).then_some(&self.storage)
+    }
+
+    /// Returns whether a zone can see which series there are.
+    pub(super) fn can_list(&self, zone: Zone) -> bool {
+        matches!(self.access[zone as usize], Access::Full | Access::ReadOnly)
     }
 
     pub(super) fn is_fenced(&self, timeline: u64) -> bool {
@@ -82,6 +96,8 @@ impl Destination {
             ..BackupManifest::default()
         };
         manifest::write(self.open(zone).expect("it can write"), &directory, &written).expect("it can write");
+        let base = ObjectName::Base(BaseName { index: 0, revision: 0, unix_s: 0 });
+        self.storage.overwrite(&base.path(&directory), Some("base".into()));
         self.series.insert(directory, Series { data: data.clone(), unix_s, has_ended });
     }
 }

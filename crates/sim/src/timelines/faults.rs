@@ -63,7 +63,8 @@ impl World {
 
     fn change_access(&mut self) {
         let zone = *self.random.pick(&ZONES);
-        let access = *self.random.pick(&[Access::Full, Access::Full, Access::ReadOnly, Access::None]);
+        let faults = [Access::ReadOnly, Access::ReadOnly, Access::Unreadable, Access::Hung, Access::None];
+        let access = if self.random.coin() { Access::Full } else { *self.random.pick(&faults) };
         self.destination.access[zone as usize] = access;
         self.trace_event(format!("access of {zone:?}: {access:?}"));
     }

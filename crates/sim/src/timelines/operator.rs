@@ -1,7 +1,7 @@
 //! Runs `quorate recover` step by step, as the command does, and kills it between any two steps.
 
 use super::check::Reachability;
-use super::destination::URL;
+use super::destination::{Access, URL};
 use super::machine::{CLUSTER_ID, Disk, Zone, configured};
 use super::{Plant, World};
 use quorate_backup::catalog::list_all;
@@ -18,6 +18,9 @@ use quorate_recovery_rules::preconditions::{RecoveryAction, choose_action, ensur
 use quorate_recovery_rules::refusal::{Refusal, UnusableBackup};
 use quorate_recovery_rules::votes;
 use quorate_store::meta::timeline::{NextSeries, begin};
+
+/// How long a member waits for a destination that hangs, s.
+const HUNG_TIMEOUT_S: u64 = 10;
 
 /// Why a run of the command ends early.
 enum Abort {
@@ -65,7 +68,9 @@ impl World {
             match refusal {
                 Refusal::Diverged { one, other, .. } => flags.from = Some(if self.random.coin() { one } else { other }),
                 Refusal::UnseenBackup { name, .. } => flags.from = Some(name),
-                Refusal::NotFenced { id, .. } | Refusal::DrillOnServing { id, .. } => flags.fenced.push(id),
+                Refusal::NotFenced { id, .. }
+                | Refusal::DrillOnServing { id, .. }
+                | Refusal::DrillOnData { id, .. } => flags.fenced.push(id),
                 Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => flags.fenced.push(id),
                 _ => return,
             }
@@ -78,6 +83,7 @@ impl World {
 
     fn recover(&mut self, index: usize, flags: &RecoveryFlags) -> Result<(), Abort> {
         let first = self.collect_reports(index, &[]);
+        let flags = &flags.with_earlier_drills(&first);
         if let RecoveryAction::JoinRemaining(serving) = choose_action(&flags.without_lost(first.clone()), flags)? {
             return self.join_remaining(index, flags, serving.name());
         }
@@ -95,6 +101,9 @@ impl World {
         self.may_be_killed()?;
 
         let prober = self.find(index, plan.prober().name()).expect("it has answered");
+        if self.destination.access[self.machines[prober].zone as usize] == Access::Hung {
+            self.advance(HUNG_TIMEOUT_S);
+        }
         let claim = Inquiry { claim: self.random.bits().max(1), ..plan.probe_request.clone() };
         let mut probe =
             LivenessProbe::new(&reports, flags, &claim, self.probe_destinations(prober, &plan.probe_request));
@@ -181,7 +190,7 @@ impl World {
         }
 
         let can_read = |member: &&MemberReport| {
-            self.find(index, member.name()).is_some_and(|at| self.destination.open(self.machines[at].zone).is_some())
+            self.find(index, member.name()).is_some_and(|at| self.destination.can_list(self.machines[at].zone))
         };
         let found = reports.iter().find(can_read).zip(self.destination.series.values().next_back());
         let (member, series) = found.ok_or_else(|| UnusableBackup { destination: "the backup".to_owned() })?;
@@ -221,7 +230,11 @@ impl World {
 
     fn build(&mut self, builder: usize, mut data: Disk, plan: &Plan<'_>, mut instructions: RecoveryPlan) -> Disk {
         let machine = &self.machines[builder];
-        let cluster_id = if instructions.is_drill { self.random.bits() } else { data.cluster_id };
+        let cluster_id = match instructions.drill_cluster_id {
+            _ if !instructions.is_drill => data.cluster_id,
+            0 => self.random.bits(),
+            earlier => earlier,
+        };
         instructions.is_drill &= self.plant != Some(Plant::RealDrill);
         instructions
             .notices

@@ -44,7 +44,8 @@ pub struct TimelineStart {
     pub backup: Option<NextSeries>,
     /// Replaces the retention in the data, which may be that of an old restore point.
     pub retention: Option<BackupRetention>,
-    /// Set for a copy that must never touch its original. It has no parent, replaces nobody, and has no backup.
+    /// Set for a copy that must never touch its original. It has no parent and no backup, and replaces only the timelines in
+    /// `succession`.
     pub is_drill: bool,
 }
 
@@ -109,19 +110,23 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
 
     let flag_url = timeline_start.backup.as_ref().map_or("", |next| &next.flag_url);
     if timeline_start.is_drill {
-        detach(checkpoint, flag_url);
+        detach(checkpoint, &timeline_start.succession.timelines, flag_url);
     }
     keep_deliverable_notices(checkpoint, flag_url);
     Ok(())
 }
 
 /// Removes everything through which a copy could reach its original.
-fn detach(checkpoint: &mut Checkpoint, flag_url: &str) {
+fn detach(checkpoint: &mut Checkpoint, earlier_drills: &[Replaced], flag_url: &str) {
     checkpoint.timeline.iter_mut().for_each(|timeline| timeline.parent = 0);
-    checkpoint
-        .succession
-        .iter_mut()
-        .for_each(|succession| (succession.timelines, succession.notices) = (Vec::new(), Vec::new()));
+    if let Some(succession) = &mut checkpoint.succession {
+        succession.timelines = earlier_drills[earlier_drills.len().saturating_sub(REPLACED_MAX)..].to_vec();
+        succession.notices.clear();
+        succession.is_drill = true;
+    }
+
+    // With the original's key, the copy would issue tokens that the original accepts. The first login generates a new key.
+    checkpoint.auth.iter_mut().for_each(|auth| auth.token_key.clear());
 
     // A clone has the original's flag. It counts as followed, so that no leader starts a backup there.
     let series = BackupSeries { flag_url: flag_url.to_owned(), ..BackupSeries::default() };
