@@ -111,7 +111,8 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         let release = version::QUORATE.to_owned();
         let peers = call.peers().config();
         let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
-        return Ok(framed(&RevisionAnswer { release, warnings, ..RevisionAnswer::default() }));
+        let timeline = reader.cluster().timeline().id;
+        return Ok(framed(&RevisionAnswer { release, warnings, timeline, ..RevisionAnswer::default() }));
     }
 
     let stats = reader.stats();

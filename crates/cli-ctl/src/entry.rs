@@ -43,9 +43,16 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
     let names_revision =
         matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));
     let result = match selection {
-        Selection::Run(action, values) => {
-            run(action, Invocation { values, program, root: tree::root(program), etcdctl_root: &tree::ROOT })
-        }
+        Selection::Run(action, values) => run(
+            action,
+            Invocation {
+                values,
+                program,
+                root: tree::root(program),
+                etcdctl_root: &tree::ROOT,
+                is_long_running: false,
+            },
+        ),
         Selection::Help(text) => write_out(text.as_bytes()),
         Selection::Refuse(refusal) => {
             eprint!("{refusal}");

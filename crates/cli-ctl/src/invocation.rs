@@ -29,6 +29,8 @@ pub(crate) struct Invocation {
     pub root: &'static Command<Action>,
     /// The tree of etcdctl's commands. Lines that are typed into `txn` and `watch` have its syntax.
     pub(crate) etcdctl_root: &'static Command<Action>,
+    /// A command that runs until it is stopped sets this before it reads its settings. All others give up in an outage.
+    pub(crate) is_long_running: bool,
 }
 
 impl Invocation {
@@ -55,6 +57,7 @@ impl Invocation {
         let mut settings = Settings::read(&mut self.values, &environment)?;
         settings.is_quorate_ctl = self.program == QUORATE_PROGRAM;
         settings.fails_fast = settings.is_quorate_ctl && !self.values.is_given("command-timeout");
+        settings.is_long_running = self.is_long_running;
         warn_of_unknown_variables(&self.values);
         Ok(Arc::new(settings))
     }
@@ -69,12 +72,13 @@ impl Invocation {
         Ok((client, printer(&settings)))
     }
 
-    /// Works like [`Invocation::client`], for a command that may start before its cluster: its login waits, too, for at
+    /// Works like [`Invocation::client`], for a long-running command, which may start before its cluster: its login waits, too, for at
     /// most `limit`. Under etcd's name it does not, since etcdctl's does not.
     ///
     /// # Errors
     /// As [`Invocation::client`].
     pub(crate) async fn waiting_client(&mut self, limit: Option<Duration>) -> Result<(Client, Printer), Failure> {
+        self.is_long_running = true;
         if self.program != QUORATE_PROGRAM {
             return self.client().await;
         }

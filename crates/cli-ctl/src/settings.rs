@@ -102,6 +102,8 @@ pub(crate) struct Settings {
     pub(crate) is_quorate_ctl: bool,
     /// Whether a command fails early if connections are refused. This holds if the user gave no timeout.
     pub(crate) fails_fast: bool,
+    /// Whether the command runs until it is stopped, as `watch` and `lock` do, and so outlasts any outage.
+    pub(crate) is_long_running: bool,
 }
 
 /// The environment, terminal and DNS that reading the flags needs. Tests replace them.
@@ -150,7 +152,18 @@ impl Settings {
             is_quiet: false,
             is_quorate_ctl: false,
             fails_fast: false,
+            is_long_running: false,
         })
+    }
+
+    /// Returns for how long a call without a deadline tries to connect, is retried, or waits for a server that does not respond.
+    pub(crate) fn retry_timeout(&self) -> Duration {
+        self.command_timeout.max(self.dial_timeout)
+    }
+
+    /// Returns [`Self::retry_timeout`], or `None` for a command that outlasts any outage.
+    pub(crate) fn outage_limit(&self) -> Option<Duration> {
+        (!self.is_long_running).then(|| self.retry_timeout())
     }
 
     /// The same settings for another cluster.

@@ -6,15 +6,15 @@
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use etcd_client::{Compare, CompareOp, Event, PutOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Client, Compare, CompareOp, Event, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, is_lock_pause};
 use crate::namespace::Namespace;
 use crate::resume::{changed, is_deletion};
 use crate::session::{Session, SessionOptions};
-use crate::store::{Backoff, Range, revision_of};
+use crate::store::{ANSWER_BYTES_MAX, Backoff, Range, revision_of};
 use crate::txn::{absent, found};
 
 /// A key of a session. Dropping it deletes the key in the background.
@@ -152,6 +152,30 @@ enum Placed {
 
 /// Writes the value under the session's lease if the key may be written.
 async fn place(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
+    Ok(placed(session.store().commit(placement(session, key, value, placing)).await?))
+}
+
+/// Works like [`place`] for a presence, which is no lock, and so need not wait while a recovered Quorate cluster pauses locks.
+async fn place_presence(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
+    let txn = placement(session, key, value.clone(), placing);
+    let attempt = |client: Client| {
+        let (mut kv, txn, value) =
+            (client.kv_client().max_decoding_message_size(ANSWER_BYTES_MAX), txn.clone(), value.clone());
+        async move {
+            match kv.txn(txn).await {
+                // The pause refuses only a transaction that would have written the key, and lets a plain put pass.
+                Err(error) if is_lock_pause(&error) => {
+                    let put = kv.put(key, value, Some(PutOptions::new().with_lease(session.lease()))).await?;
+                    Ok(Placed::Ours { revision: revision_of(put.header()) })
+                }
+                response => response.map(placed),
+            }
+        }
+    };
+    session.store().retried(attempt).await
+}
+
+fn placement(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Txn {
     let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(session.lease())));
     let ours = Compare::lease(key, CompareOp::Equal, session.lease());
     // A try that is repeated finds the key to be ours, and writes the same again.
@@ -162,17 +186,19 @@ async fn place(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -
         Placing::IfOurs => TxnOp::get(key, None),
         Placing::TakingOver => put.clone(),
     };
-    let txn = Txn::new().when([ours]).and_then([put]).or_else([otherwise]);
-    let response = session.store().commit(txn).await?;
+    Txn::new().when([ours]).and_then([put]).or_else([otherwise])
+}
+
+fn placed(response: TxnResponse) -> Placed {
     let revision = revision_of(response.header());
     let mut answer = response.op_responses().into_iter().next();
     if let Some(TxnOpResponse::Txn(inner)) = answer {
         answer = inner.op_responses().into_iter().next();
     }
-    Ok(match answer.and_then(found) {
+    match answer.and_then(found) {
         Some(found) => Placed::Taken { by_lease: found.first().map_or(0, |kv| kv.lease()), revision },
         None => Placed::Ours { revision },
-    })
+    }
 }
 
 async fn remove(session: &Session, key: &str) -> Result<()> {
@@ -358,7 +384,7 @@ impl Keeper {
     async fn keep(&mut self, session: &Session, placing: &mut Placing) -> Result<Infallible> {
         loop {
             let (number, value) = self.values.borrow_and_update().clone();
-            let from = match session.unless_lost(place(session, &self.key, value, *placing)).await? {
+            let from = match session.unless_lost(place_presence(session, &self.key, value, *placing)).await? {
                 Placed::Ours { revision } => {
                     *placing = Placing::IfAbsent;
                     self.report(Standing::Present { lease: session.lease(), revision }, Some(number));

@@ -19,6 +19,18 @@ func (s *scene) undo(printed string) {
 	s.run(0, "Rolled back", strings.Fields(command)...)
 }
 
+func TestThePrintedUndoRefusesAnotherCluster(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "host: new\n")
+	_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml"), "quorate ctl rollback ")
+	_, id, _ := strings.Cut(strings.TrimSpace(command), "--only-cluster=")
+
+	for _, line := range []string{"rollback app/ --to=1", "config apply app app.yaml --prune", "backup start /nosuch"} {
+		s.run(1, "leads to the cluster "+id, append(strings.Fields(line), "--only-cluster=1234")...)
+	}
+	s.run(0, "Rolled back 1 key", "rollback", "app/", "--to=1", "--only-cluster="+id)
+}
+
 func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {
 	s := newScene(t)
 	s.put("app/same", "010", "app/db/host", "old", "app/extra", "\xff\x00", "apple", "other")

@@ -11,6 +11,7 @@ use quorate_store::meta::times::after;
 use std::time::Duration;
 use tokio::time::Instant;
 
+use super::only_cluster::ensure_cluster;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
@@ -52,6 +53,9 @@ async fn send(
         return Err(Failure::arguments("this command takes no arguments"));
     }
     let (mut client, _) = invocation.client().await?;
+    if action == Action::Start {
+        ensure_cluster(&mut client, &invocation.values).await?;
+    }
 
     // The status request comes first and has the usual short timeout, so an unreachable cluster is reported early.
     let mut reply = client.ask(BackupRequest::default()).await?;

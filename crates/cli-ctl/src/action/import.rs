@@ -63,8 +63,12 @@ pub(crate) async fn import(mut invocation: Invocation) -> Result<(), Failure> {
     ensure_vacant(&directories)?;
 
     // The first connection is not retried forever, because the address or a certificate may be wrong.
-    let settings =
-        Arc::new(Settings { is_quiet: true, is_quorate_ctl: true, ..Settings::clone(&*invocation.settings()?) });
+    let settings = Arc::new(Settings {
+        is_quiet: true,
+        is_quorate_ctl: true,
+        is_long_running: true,
+        ..Settings::clone(&*invocation.settings()?)
+    });
     let mut client = Client::new(&settings).await?;
     client.connection(client.command_deadline()).await?;
     let mut source = Source::new(client);

@@ -62,10 +62,11 @@ pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
 /// `lease keep-alive`
 pub(crate) async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure> {
     let lease = lease_argument(&invocation, "lease keep-alive command needs lease ID as argument")?;
+    invocation.is_long_running = !invocation.values.is_set("once");
     let (client, printer) = invocation.client().await?;
-    if invocation.values.is_set("once") {
-        let mut renewals = KeepAlive::new(client, lease);
-        let reply = renewals.renew(None).await.map_err(connection_failure)?;
+    if !invocation.is_long_running {
+        let deadline = client.command_deadline();
+        let reply = KeepAlive::new(client, lease).renew(deadline).await.map_err(connection_failure)?;
         if reply.ttl > 0 {
             return printer.print(Printable::LeaseKeepAlive(&reply));
         }

@@ -44,6 +44,7 @@ pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failur
     let keeps_no_prefix = values.is_set("no-dest-prefix");
     let operations_max = usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX);
     let start_revision = (values.int("rev") - 1).max(0);
+    invocation.is_long_running = true;
     let settings = invocation.settings()?;
     let destination = Client::new(&Arc::new(settings.of_cluster(vec![destination], tls, identity))).await?;
     let source = Client::new(&settings).await?;

@@ -27,6 +27,7 @@ pub(crate) mod maintenance;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod member_keep;
+pub(crate) mod only_cluster;
 pub(crate) mod pages;
 pub(crate) mod queue;
 pub(crate) mod register;

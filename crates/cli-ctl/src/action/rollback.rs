@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::change::{Change, transaction};
+use super::only_cluster::ensure_cluster;
 use super::pages::Pages;
 use super::revision::{point, revision_of, time_of};
 use super::server_error;
@@ -35,6 +36,8 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     let prefix = word::bytes(prefix);
     let (point, is_dry_run) = (point(invocation.values.text("to"))?, invocation.values.is_set("dry-run"));
     let (mut client, _) = invocation.client().await?;
+    ensure_cluster(&mut client, &invocation.values).await?;
+
     let (revision, mut earlier) = match invocation.values.text("backup") {
         "" => from_cluster(&mut client, &prefix, point).await?,
         _ => from_backup(&invocation, &mut client, &prefix, point).await?,

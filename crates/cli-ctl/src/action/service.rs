@@ -51,6 +51,7 @@ impl Listing {
 
     /// Shows the keys, and with `--watch` those that come and go.
     async fn show(mut self, mut invocation: Invocation) -> Result<(), Failure> {
+        invocation.is_long_running = invocation.values.is_set("watch");
         let (client, printer) = invocation.client().await?;
         let mut interrupt = Interrupt::listen()?;
         let (mut cache, mut read) = WatchCache::start(client, &self.prefix).await?;
@@ -161,6 +162,7 @@ pub(crate) async fn observe(mut invocation: Invocation) -> Result<(), Failure> {
         _ => return Err(Failure::arguments("observe takes a prefix of keys, and an optional command after --")),
     };
     let only_changes = invocation.values.is_set("changes-only");
+    invocation.is_long_running = true;
     let (client, printer) = invocation.client().await?;
     let mut interrupt = Interrupt::listen_for_all()?;
 

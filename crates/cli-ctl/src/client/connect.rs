@@ -27,8 +27,16 @@ pub(crate) async fn connect_any(
     mut should_retry: impl FnMut(DialError) -> bool,
 ) -> Option<(usize, Channel)> {
     let interval = settings.keepalive_time.max(KEEPALIVE_TIME_MIN);
-    let pings = Pings { interval, timeout: settings.keepalive_timeout, while_idle: false };
-    let settings = ChannelSettings::for_tool(endpoints.tls.clone(), settings.dial_timeout, Some(pings));
+    // On a slow link, a ping waits behind a large request. It must not end a call that is still within its timeout.
+    let timeout = settings.keepalive_timeout.max(settings.outage_limit().unwrap_or_default());
+    let pings = Pings { interval, timeout, while_idle: false };
+
+    // An endpoint that greets and then stays silent would take a request that another endpoint could serve.
+    let probes = endpoints.targets.len() > 1;
+    let settings = ChannelSettings {
+        probes,
+        ..ChannelSettings::for_tool(endpoints.tls.clone(), settings.dial_timeout, Some(pings))
+    };
     let targets = endpoints.targets.iter().cycle().skip(preferred).take(endpoints.targets.len());
     let channels: Vec<Channel> =
         targets.map(|target| Channel::new(target.clone(), target.name.clone(), settings.clone())).collect();

@@ -36,6 +36,8 @@ pub(crate) use quorate_net::client::call::{AUTH_IS_OFF, Call};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use watch::Watch;
 
+pub(crate) use recovery::is_lock_pause;
+
 use self::recovery::{Remedy, Setbacks, is_turned_away};
 use super::settings::{Identity, Settings};
 use quorate_cli_common::API_VERSION;
@@ -64,7 +66,8 @@ struct Unary {
     repeat: Retry,
     leader: Leader,
     framed: Bytes,
-    /// For a call without a deadline: how long it tries to connect, and how long it is repeated after its first error.
+    /// For a call without a deadline: how long it tries to connect, how long it is repeated after its first error, and how
+    /// long it waits for a server that does not respond.
     patience: Option<Duration>,
 }
 
@@ -195,6 +198,18 @@ impl Client {
         self.call_as(Retry::UntilDeadline, request, deadline).await
     }
 
+    /// Works like [`Client::insist`], but fails at once while a recovered cluster pauses new locks.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub(crate) async fn insist_unless_paused<Request: Call>(
+        &mut self,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
+        self.call_as(Retry::UnlessLocksPaused, request, deadline).await
+    }
+
     async fn call_as<Request: Call>(
         &mut self,
         repeat: Retry,
@@ -202,7 +217,8 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let call = Unary { repeat, ..Unary::of(&request) };
+        let patience = self.settings.outage_limit().filter(|_| deadline.is_none());
+        let call = Unary { repeat, patience, ..Unary::of(&request) };
         Ok(decode(self.exchange(call, deadline).await?)?)
     }
 
@@ -262,20 +278,25 @@ impl Client {
             }
 
             let attempt = channel.unary(call.method, metadata, call.framed.clone(), self.settings.receive_bytes_max);
-            let error = match before(deadline, attempt).await? {
-                Ok(reply) => {
-                    setbacks.end();
-                    return Ok(reply);
-                }
-                Err(fault) => self.classify(fault, deadline),
-            };
+            let (is_unprocessed, error) =
+                match before(deadline, while_responsive(&channel, call.patience, attempt)).await?? {
+                    Ok(reply) => {
+                        setbacks.end();
+                        return Ok(reply);
+                    }
+                    Err(fault) => (fault.is_unprocessed(), self.classify(fault, deadline)),
+                };
 
             retry_deadline = retry_deadline.or_else(end_of_patience);
             let may_repeat = match self.remedy(&error, retry_deadline) {
                 Some(Remedy::LogIn) => call.method != Method::Authenticate,
                 Some(Remedy::NextMember) => {
                     *refusal = Some(error.clone());
-                    call.repeat == Retry::UntilDeadline || endpoints > 1 && is_turned_away(&error)
+                    match call.repeat {
+                        Retry::UntilDeadline => true,
+                        Retry::UnlessLocksPaused => !is_lock_pause(&error),
+                        Retry::Never => is_unprocessed || endpoints > 1 && is_turned_away(&error),
+                    }
                 }
                 None => false,
             };
@@ -297,7 +318,7 @@ impl Client {
         request: Request,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let patience = Some(self.settings.command_timeout.max(self.settings.dial_timeout));
+        let patience = Some(self.settings.retry_timeout());
         Ok(decode(self.exchange(Unary { patience, ..Unary::of(&request) }, None).await?)?)
     }
 
@@ -306,6 +327,8 @@ impl Client {
         if let Some(channel) = &self.channel {
             return Ok(channel.clone());
         }
+
+        let deadline = deadline.or_else(|| self.settings.outage_limit().and_then(deadline_after));
         let (route, settings, asked) = (&self.route, &self.settings, Instant::now());
         let unreachable = &mut self.unreachable;
         let fails_fast = settings.fails_fast && deadline.is_some() && !self.was_connected;
@@ -364,8 +387,18 @@ impl Client {
     ) -> Result<Replies, CallError> {
         let channel = self.connection(deadline).await?;
         let (metadata, body) = (self.metadata(deadline), message_body(framed(request)));
-        let opened = before(deadline, channel.open(method, metadata, body, self.settings.receive_bytes_max)).await?;
+        let opening = channel.open(method, metadata, body, self.settings.receive_bytes_max);
+        let opened = self.wait_for(opening, deadline).await?;
         opened.map_err(|fault| self.classify(fault, deadline))
+    }
+
+    /// Waits for `work` on this client's connection until `deadline`. Without one, a command that is not long-running waits for as
+    /// long as the server responds to other calls.
+    pub(crate) async fn wait_for<T>(&self, work: impl Future<Output = T>, deadline: Deadline) -> Result<T, CallError> {
+        match (&self.channel, deadline) {
+            (Some(channel), None) => while_responsive(channel, self.settings.outage_limit(), work).await,
+            _ => before(deadline, work).await,
+        }
     }
 
     /// Starts a call with streams both ways. It is to end when its member has no leader, since another may have one.
@@ -373,7 +406,8 @@ impl Client {
         let channel = self.connection(None).await?;
         let mut metadata = self.metadata(None);
         metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
-        let opened = channel.open(method, metadata, requests, self.settings.receive_bytes_max).await;
+        let opening = channel.open(method, metadata, requests, self.settings.receive_bytes_max);
+        let opened = self.wait_for(opening, None).await?;
         opened.map_err(|fault| self.classify(fault, None))
     }
 
@@ -481,6 +515,20 @@ fn ascii(token: &str) -> Result<HeaderValue, Failure> {
 /// The deadline that lies this far ahead.
 fn deadline_after(duration: Duration) -> Deadline {
     Some(Instant::now() + duration)
+}
+
+/// Waits for `work`, which may take any time. With a `limit`, it fails if the server answers no other call within that time.
+async fn while_responsive<T>(
+    channel: &Channel,
+    limit: Option<Duration>,
+    work: impl Future<Output = T>,
+) -> Result<T, CallError> {
+    let Some(limit) = limit else { return Ok(work.await) };
+    tokio::select! {
+        biased;
+        done = work => Ok(done),
+        () = channel.until_unresponsive(limit) => Err(CallError::deadline()),
+    }
 }
 
 /// Waits for something until a deadline.

@@ -68,6 +68,11 @@ pub(super) fn is_turned_away(error: &CallError) -> bool {
     MEMBER_CANNOT_WRITE.iter().any(|start| error.message.starts_with(start))
 }
 
+/// Returns whether a recovered cluster has refused a transaction because it would attach a key to a lease.
+pub(crate) fn is_lock_pause(error: &CallError) -> bool {
+    error.message == quorate_store::error::Error::LocksPaused.to_string()
+}
+
 impl Client {
     /// Returns what helps against an error of work that has time until `deadline`, or `None` if the error is final.
     pub(super) fn remedy(&self, error: &CallError, deadline: Deadline) -> Option<Remedy> {
@@ -98,6 +103,11 @@ impl Client {
         setbacks: &mut Setbacks,
         deadline: Deadline,
     ) -> Result<(), CallError> {
+        let since = *setbacks.since.get_or_insert_with(Instant::now);
+        if deadline.is_none() && self.settings.outage_limit().is_some_and(|limit| since.elapsed() >= limit) {
+            return Err(error);
+        }
+
         let remedy = match self.remedy(&error, deadline) {
             Some(Remedy::LogIn) if setbacks.logins >= LOGINS_MAX => return Err(error),
             Some(remedy) => remedy,

@@ -24,6 +24,8 @@ use quorate_net::client::watch_cursor::WatchCursor;
 const REQUESTS_WAITING_MAX: usize = 4;
 /// A watch that keeps up asks for its revision after so long without a reply.
 const QUIET_MAX: Duration = Duration::from_secs(1);
+/// That time doubles up to this while no reply comes, because etcd's gRPC proxy logs an error for each such request.
+const UNANSWERED_QUIET_MAX: Duration = Duration::from_secs(600);
 /// The id in the answer to a request for progress.
 const ALL_WATCHES: i64 = -1;
 /// The reason for a watch that begins below the compaction.
@@ -133,11 +135,12 @@ impl Watch {
         }
 
         let (requests, replies) = self.stream.as_mut().expect("opened above");
+        let mut quiet_max = QUIET_MAX;
         let reply = loop {
             tokio::select! {
                 reply = replies.next::<pb::WatchResponse>() => break reply,
                 () = asked(&mut self.questions) => self.unanswered = self.unanswered.saturating_add(1),
-                () = sleep(QUIET_MAX), if self.keeps_up => {}
+                () = sleep(quiet_max), if self.keeps_up => quiet_max = (quiet_max * 2).min(UNANSWERED_QUIET_MAX),
             }
             let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             // A stream that has ended is noticed, and made again, by the next reading.

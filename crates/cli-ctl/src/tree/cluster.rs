@@ -1,6 +1,7 @@
 //! Commands about the whole cluster and its endpoints.
 
 use super::{Action, CLUSTER, leaf, topic};
+use crate::action::only_cluster::ONLY_CLUSTER;
 use crate::action::{alarm, backup, downgrade, endpoint, import, snapshot, top};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
@@ -12,11 +13,12 @@ pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related command
     leaf("list", "Lists all alarms", &alarm::list).example("PROGRAM alarm list"),
 ]);
 
-const BACKUP_START_FLAGS: [Flag; 4] = [
+const BACKUP_START_FLAGS: [Flag; 5] = [
     KEEP,
     KEEP_HOURLY,
     KEEP_DAILY,
     Flag::new("unencrypted", Kind::Bool, "Continue without encryption after the members' key file has been removed"),
+    ONLY_CLUSTER,
 ];
 
 pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Manages the continuous backup, for point-in-time recovery", &[])

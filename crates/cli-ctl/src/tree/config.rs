@@ -2,6 +2,7 @@
 
 use super::{Action, KEY_VALUE, QUIET_PERIOD, leaf};
 use crate::action::config;
+use crate::action::only_cluster::ONLY_CLUSTER;
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
@@ -34,6 +35,7 @@ The source is a directory, a YAML or JSON file, the output of `consul kv export`
     .flags(&[
         Flag::new("prune", Kind::Bool, "also delete the keys that are not in the source"),
         Flag::new("in-parts", Kind::Bool, "allow several revisions if the change does not fit into one transaction"),
+        ONLY_CLUSTER,
         STRIP,
         TRIM,
     ])

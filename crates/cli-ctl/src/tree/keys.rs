@@ -1,6 +1,7 @@
 //! The flags and help of the commands that read, write and watch keys and their history.
 
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
+use crate::action::only_cluster::ONLY_CLUSTER;
 use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_cli_common::restored::{BACKUP, BACKUP_SERIES, KEY_FILE};
@@ -163,6 +164,7 @@ client changes at the same time. `history` shows the revisions of a key. For com
 .flags(&[
     Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
+    ONLY_CLUSTER,
     BACKUP,
     KEY_FILE,
     BACKUP_SERIES,

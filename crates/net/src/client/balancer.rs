@@ -4,6 +4,7 @@
 //! Invariant: a request that a server may have received is sent again only if its caller declares that harmless.
 
 use super::channel::{Channel, ChannelSettings};
+use super::channel_error::is_refused_stream;
 use super::failover::connect_first;
 use super::http2::{
     Pings, RequestBody, STREAM_WINDOW_BYTES, WATCH_WINDOW_BYTES, Windows, framed_stream_body, message_body,
@@ -62,6 +63,8 @@ const REQUESTS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub enum Resend {
     Never,
+    /// The request is sent again only if the server says that it has not processed it. Holds its framed message.
+    IfUnprocessed(Bytes),
     /// The request changes nothing. Holds its framed message for the retry.
     Harmless(Bytes),
 }
@@ -84,7 +87,8 @@ impl Server {
                 dial_timeout: settings.dial_timeout,
                 pings: settings.keep_alive.map(pings),
                 windows: Windows::per_stream(stream_window_bytes),
-                detects_dead_server: true,
+                probes: true,
+                has_tcp_timeouts: true,
             };
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
@@ -198,7 +202,10 @@ impl Balancer {
             body = match (failure.take_message(), &resend) {
                 (Some(unsent), _) => unsent.into_body(),
                 (None, Resend::Harmless(message)) => message_body(message.clone()),
-                (None, Resend::Never) => {
+                (None, Resend::IfUnprocessed(message)) if is_refused_stream(failure.error()) => {
+                    message_body(message.clone())
+                }
+                (None, Resend::Never | Resend::IfUnprocessed(_)) => {
                     let text = format!("the connection to {} was lost: {last}", channel.label());
                     return Err(Status::new(Code::Unavailable, text));
                 }

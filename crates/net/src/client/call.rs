@@ -19,7 +19,9 @@ pub const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 pub enum Retry {
     /// The request only reads, or repeating it does no harm. The list is that of etcd's client.
     UntilDeadline,
-    /// The request is not repeated, because it may have taken effect.
+    /// The same, except that the caller has its own way around the pause of new locks after a recovery.
+    UnlessLocksPaused,
+    /// The request is not repeated if it may have taken effect.
     Never,
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quorate_proto::method::Method;
 use tokio::time::timeout;
 
-use super::channel_error::{ChannelError, first_cause};
+use super::channel_error::{ChannelError, first_cause, is_refused_stream};
 use super::connect::{CONNECT_TIMEOUT, set_socket_options};
 use super::dial::{DialError, Proxy, open_socket, socket_error, start_tls};
 use super::greeting::Greeted;
@@ -38,16 +38,18 @@ pub struct ChannelSettings {
     pub dial_timeout: Duration,
     pub pings: Option<Pings>,
     pub windows: Windows,
-    /// Whether the channel detects a dead server by itself, with TCP's timeouts and with a first call. A service needs this,
-    /// since its calls may have no deadline. A tool leaves the limits to its user's flags.
-    pub detects_dead_server: bool,
+    /// Whether a new connection counts only after the server has answered a call.
+    pub probes: bool,
+    /// Whether TCP's timeouts end a connection to a dead server. A service needs this, since its calls may have no deadline. A
+    /// tool leaves the limits to its user's flags.
+    pub has_tcp_timeouts: bool,
 }
 
 impl ChannelSettings {
     /// Returns the settings of a command-line tool. A `dial_timeout` of zero means no limit, as in etcdctl.
     pub fn for_tool(tls: Option<Tls>, dial_timeout: Duration, pings: Option<Pings>) -> Self {
         let dial_timeout = if dial_timeout.is_zero() { Duration::MAX } else { dial_timeout };
-        Self { tls, dial_timeout, pings, windows: TOOL_WINDOWS, detects_dead_server: false }
+        Self { tls, dial_timeout, pings, windows: TOOL_WINDOWS, probes: false, has_tcp_timeouts: false }
     }
 }
 
@@ -127,7 +129,31 @@ impl Channel {
         let user_agent = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().insert(USER_AGENT, user_agent);
         let mut sender = self.connect().await.map_err(ChannelError::Dial)?;
-        sender.send_request(request).await.map_err(ChannelError::Request)
+        sender.try_send_request(request).await.map_err(|mut failure| {
+            if failure.take_message().is_some() || is_refused_stream(failure.error()) {
+                ChannelError::Unprocessed(failure.into_error())
+            } else {
+                ChannelError::Request(failure.into_error())
+            }
+        })
+    }
+
+    /// Returns when the server has not answered a trivial call within `limit`. It is called at this interval. Unlike a ping, a
+    /// call also passes through a load balancer.
+    pub async fn until_unresponsive(&self, limit: Duration) {
+        loop {
+            tokio::time::sleep(limit).await;
+            // A connection that is closed or going away reports its end to the calls on it.
+            let Some(mut sender) = self.connected() else { continue };
+            if timeout(limit, sender.send_request(self.probe())).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns a request that any gRPC server answers, if only with an error.
+    fn probe(&self) -> Request<RequestBody> {
+        self.request(Method::HealthCheck, HeaderMap::new(), message_body(framed(&())))
     }
 
     /// Returns the open connection, or opens one.
@@ -176,10 +202,10 @@ impl Channel {
 
     async fn dial(&self) -> Result<Sender, DialError> {
         let Shared { target, label, settings, .. } = &*self.0;
-        let limit = if settings.detects_dead_server { CONNECT_TIMEOUT } else { Duration::MAX };
+        let limit = if settings.has_tcp_timeouts { CONNECT_TIMEOUT } else { Duration::MAX };
         let socket = timeout(limit, open_socket(target, Proxy::FromEnvironment)).await;
         let socket = socket.map_err(|_| DialError::timeout(target))??;
-        if settings.detects_dead_server {
+        if settings.has_tcp_timeouts {
             set_socket_options(&socket).map_err(|error| socket_error(target, &error))?;
         }
 
@@ -189,9 +215,8 @@ impl Channel {
         greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned())))?;
 
         // A load balancer without a backend also greets. Only a response proves that there is a server.
-        if settings.detects_dead_server {
-            let probe = self.request(Method::HealthCheck, HeaderMap::new(), message_body(framed(&())));
-            sender.send_request(probe).await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
+        if settings.probes {
+            sender.send_request(self.probe()).await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
         }
         Ok(sender)
     }

@@ -1,6 +1,6 @@
 //! The reasons why a call over a channel fails, and the error texts of `ctl` and `bench` for them.
 //!
-//! Scripts may compare these codes and texts, so they stay as they were released.
+//! Scripts may compare these codes and texts, so their beginnings stay as they were released.
 
 use std::error::Error;
 
@@ -21,6 +21,8 @@ pub enum ChannelError {
     Status(Status),
     /// The connection was closed, and could not be opened again.
     Dial(DialError),
+    /// The request was not sent, or the server has said that it has not processed it.
+    Unprocessed(hyper::Error),
     /// The connection or the stream broke before the response began.
     Request(hyper::Error),
     /// The connection or the stream broke during the response.
@@ -35,11 +37,17 @@ impl ChannelError {
         !matches!(self, Self::Status(_))
     }
 
+    /// Returns whether the request has certainly had no effect, so that even a write may be sent again.
+    pub fn is_unprocessed(&self) -> bool {
+        matches!(self, Self::Dial(_) | Self::Unprocessed(_))
+    }
+
     /// Returns the status as `ctl` reports it. Every error of the transport is `Unavailable`, so that `ctl` tries the next member.
     pub fn into_retryable_status(self) -> Status {
         let reason = match self {
             Self::Status(status) => return status,
-            Self::Dial(_) | Self::Request(_) => NO_RESPONSE.to_owned(),
+            Self::Dial(error) => format!("{NO_RESPONSE}: {}", error.reason()),
+            Self::Unprocessed(error) | Self::Request(error) => format!("{NO_RESPONSE}: {}", first_cause(&error)),
             Self::Response(error) => error.to_string(),
             Self::NoStatus => NO_STATUS.to_owned(),
         };
@@ -64,13 +72,26 @@ impl From<ChannelError> for Status {
             ChannelError::Status(status) => return status,
             ChannelError::Dial(error) => return Self::new(Code::Unavailable, error.to_string()),
             ChannelError::NoStatus => return Self::new(Code::Unavailable, NO_STATUS),
-            ChannelError::Request(error) if error.is_canceled() => (Code::Canceled, error.to_string(), error),
-            ChannelError::Request(error) => (Code::Unknown, NO_RESPONSE.to_owned(), error),
+            ChannelError::Unprocessed(error) | ChannelError::Request(error) if error.is_canceled() => {
+                (Code::Canceled, error.to_string(), error)
+            }
+            ChannelError::Unprocessed(error) | ChannelError::Request(error) => {
+                (Code::Unknown, NO_RESPONSE.to_owned(), error)
+            }
             ChannelError::Response(error) => (Code::Unknown, error.to_string(), error),
         };
         let cause = first_cause(&error);
         Self::new(code, if text.contains(&cause) { text } else { format!("{text}: {cause}") })
     }
+}
+
+/// Returns whether the server has refused a stream before it processed any of it (RFC 9113, section 8.7). h2 reports a GOAWAY
+/// only to the streams above its last stream id.
+pub(super) fn is_refused_stream(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
+    cause.is_some_and(|cause| {
+        cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
+    })
 }
 
 /// Returns the text of the error at the end of a chain of causes.

@@ -48,8 +48,8 @@ pub(super) async fn send(
     message: &Bytes,
 ) -> Result<CallResponse, Status> {
     let message = framed_bytes(message);
-    let resend = if method.has(Property::ReadOnly) { Resend::Harmless(message.clone()) } else { Resend::Never };
-    proxy.balancer.send(method, metadata, message_body(message), resend).await
+    let resend = if method.has(Property::ReadOnly) { Resend::Harmless } else { Resend::IfUnprocessed };
+    proxy.balancer.send(method, metadata, message_body(message.clone()), resend(message)).await
 }
 
 /// Returns the messages of a response that the proxy must buffer. They are charged to `connection`.

@@ -61,6 +61,14 @@ pub(super) fn node(out: &mut Exposition, server: &ServerState) {
     );
     out.gauge("quorate_build_info", "Which version of Quorate is running.")
         .show_each([(label("version", version::QUORATE), 1u64)]);
+    let timeline = server.handle.reader().cluster().timeline().id;
+    if timeline != 0 {
+        out.gauge(
+            "quorate_timeline_info",
+            "The random ID of the cluster's timeline, which tells clusters with equal flags apart.",
+        )
+        .show_each([(label("timeline", &format!("{timeline:016x}")), 1u64)]);
+    }
     let cluster_version = server.handle.reader().cluster().version();
     if !cluster_version.is_empty() {
         let seen = metrics.cluster_versions.record(&major_minor(&cluster_version));

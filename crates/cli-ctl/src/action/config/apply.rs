@@ -17,6 +17,7 @@ use super::guard::Guard;
 use super::source::Source;
 use super::{is_configuration, read_stored, warn};
 use crate::action::change::{Change, transaction};
+use crate::action::only_cluster::{ensure_cluster, flag_for};
 use crate::action::pages::{range_of, with_slash};
 use crate::action::server_error;
 use crate::client::Client;
@@ -117,6 +118,8 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
     let connection = connection_flags(&invocation.values);
     let desired = DesiredState::read(&prefix, &source, &invocation.values)?;
     let (mut client, _) = invocation.client().await?;
+    ensure_cluster(&mut client, &invocation.values).await?;
+    let connection = format!("{connection} {}", flag_for(&mut client).await?);
     let plan = desired.plan(&mut client).await?;
 
     let mut report = plan.lines();

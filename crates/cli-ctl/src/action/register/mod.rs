@@ -28,10 +28,9 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::lock::canceled;
-use super::queue::take;
 use super::server_error;
 use super::watch_cache::WatchCache;
-use crate::client::{Client, Session};
+use crate::client::{Client, Session, is_lock_pause};
 use crate::invocation::Invocation;
 use failing::Report;
 use health::{Checks, Health};
@@ -308,7 +307,12 @@ async fn put_on_lease<'a>(
 
     let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
     if takeover == Takeover::OwnValue {
-        match client.insist(put_unless_taken(&key, value.clone(), session.lease), client.command_deadline()).await {
+        match client
+            .insist_unless_paused(put_unless_taken(&key, value.clone(), session.lease), client.command_deadline())
+            .await
+        {
+            // A registration is no lock. The pause refuses only a transaction that would have written the key, and no plain put.
+            Err(error) if is_lock_pause(&error) => {}
             // A user who may only write the key cannot compare it.
             Err(error) if error.code == Code::PermissionDenied => {}
             written => return written.map(|_| session),
@@ -355,7 +359,13 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
             }
             // If another process is faster, the watch reports its key.
             None => {
-                take(client, word::bytes(key).into(), value, lease).await?;
+                let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
+                match client.insist_unless_paused(QueueEntry::create(&key, value.clone(), lease), None).await {
+                    Err(error) if is_lock_pause(&error) => {
+                        client.insist(pb::PutRequest { key, value, lease, ..Default::default() }, None).await?;
+                    }
+                    created => drop(created?),
+                }
             }
         }
 

@@ -99,6 +99,8 @@ pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
     let permissions = Permissions::load(target.staging(), mode);
     let mut job = Job { prefix, spec, target, permissions, commands };
 
+    invocation.is_long_running = !is_once;
+
     // The settings may ask for a password, which Ctrl-C must still be able to end.
     let settings = invocation.settings()?;
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.

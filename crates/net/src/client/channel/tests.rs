@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, yield_now};
 
@@ -117,12 +118,56 @@ async fn a_reset_is_a_transport_error() {
     let reset: Script = |_| Err(io::Error::other("reset"));
     let fault = error_of(reset).await;
     assert!(fault.is_transport_error());
-    let text = "error reading from server: transport error";
-    assert_eq!(fault.into_retryable_status(), Status::new(Code::Unavailable, text));
+    assert!(!fault.is_unprocessed(), "the server may have applied the request");
+    let status = fault.into_retryable_status();
+    assert_eq!(status.code, Code::Unavailable);
+    assert!(
+        status.message.starts_with("error reading from server: transport error: stream error received"),
+        "{status}"
+    );
 
     let status = Status::from(error_of(reset).await);
     assert_eq!(status.code, Code::Unknown);
     assert!(status.message.starts_with("transport error: stream error received"), "{status}");
+}
+
+/// Returns the error of a call to a server that greets, reads the request, and then sends these bytes and hangs up.
+async fn error_after(frames: &[u8]) -> ChannelError {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = Target::read(&listener.local_addr().unwrap().to_string()).unwrap();
+    let channel = Channel::new(target, String::new(), ChannelSettings::for_tool(None, Duration::ZERO, None));
+
+    let server = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
+        let mut received = Vec::new();
+        while !received.windows(MESSAGE.len()).any(|window| window == MESSAGE) {
+            assert!(stream.read_buf(&mut received).await.unwrap() > 0);
+        }
+        stream.write_all(frames).await.unwrap();
+        stream.shutdown().await.unwrap();
+        stream
+    };
+    let call = channel.unary(Method::Put, HeaderMap::new(), Bytes::from_static(MESSAGE), BYTES_MAX);
+    tokio::join!(call, server).0.unwrap_err()
+}
+
+#[tokio::test]
+async fn only_the_servers_word_makes_a_request_unprocessed() {
+    let go_away = |last_stream: u8, code: u8| vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, code];
+    let reset = |code: u8| vec![0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, code];
+    for (what, frames, is_unprocessed) in [
+        ("GOAWAY below the stream", go_away(0, 0), true),
+        ("GOAWAY with an error, below the stream", go_away(0, 11), true),
+        ("REFUSED_STREAM", reset(7), true),
+        ("GOAWAY that includes the stream", go_away(1, 0), false),
+        ("GOAWAY with an error that includes the stream", go_away(1, 2), false),
+        ("CANCEL", reset(8), false),
+        ("the end of the connection", Vec::new(), false),
+    ] {
+        let error = error_after(&frames).await;
+        assert_eq!(error.is_unprocessed(), is_unprocessed, "{what}: {error:?}");
+    }
 }
 
 #[tokio::test]
