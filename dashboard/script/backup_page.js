@@ -111,7 +111,8 @@ function drawTicks({ first, last }) {
 function showRestoreCommands({ url, encrypted }, time) {
   const from = shellWord(utf8(url));
   const key = encrypted ? " --key-file=KEY_FILE" : "";
-  renew($("restore-keys"), [commandBox(`quorate ctl rollback PREFIX --to=${time} --backup=${from}${key} --dry-run`)]);
+  const rollback = `quorate ctl rollback PREFIX --to=${time} --backup=${from}${key} ${onlyCluster()} --dry-run`;
+  renew($("restore-keys"), [commandBox(rollback)]);
   renew($("restore-drill"), [commandBox(`quorate recover --drill --from=${from} --to=${time}`)]);
   renew($("restore-cluster"), [commandBox(`quorate recover --to=${time}`)]);
 }
@@ -158,7 +159,8 @@ function showBackup(status) {
   if (status.oldest) hint = "This command lists all restore points:";
   if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts a backup:";
   say("backup-hint", hint);
-  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : "quorate ctl backup start s3://BUCKET/PREFIX";
+  const start = `quorate ctl backup start s3://BUCKET/PREFIX ${onlyCluster()}`;
+  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : start;
   renew($("backup-command"), [commandBox(command)]);
   showRestorePoints();
 }

@@ -2,6 +2,8 @@
 
 /** A poll waits this long for slow members before it shows the others. */
 const LOOK_WAIT_MS = 1500;
+/** The header shows this many digits of the cluster's ID. */
+const SHORT_ID_DIGITS = 8;
 
 /** @type {Record<string, string>} */
 const GONE = {
@@ -52,6 +54,15 @@ function alarmsOf(known) {
   ];
 }
 
+/** Names the cluster in the header by a host that it advertises, since a tunnel hides the host from the address bar. */
+function showClusterName() {
+  if (!timeline && !clusterId) return;
+
+  const [url] = urlsOf(members.get(homeId)?.member);
+  say("cluster-name", `${url?.host ?? location.host} · ${clusterName().slice(0, SHORT_ID_DIGITS)}`);
+  $("cluster-name").title = `Commands name this cluster with ${onlyCluster()}`;
+}
+
 function showCluster() {
   const all = sortedMembers();
   const known = all.filter(isAnswering);
@@ -82,6 +93,13 @@ function showCluster() {
   const rows = all.map(seen => memberRow(seen, leader));
   fill("members", rows, "no members");
   drawCharts();
+  showClusterName();
+
+  // A member that is slow to give its first status has not failed yet.
+  if (!known.length && all.some(seen => seen.isAsked && !seen.failure)) {
+    showState("connecting", "warn");
+    return;
+  }
   if (!known.length) {
     showState("no connection", "bad");
     say("failure", isHomeStrange ? STRANGE_HOME : "No member is responding. The dashboard keeps retrying.");

@@ -18,6 +18,9 @@ function shellWord(bytes) {
   return `$'${parts.join("")}'`;
 }
 
+/** Returns the flag that makes a command refuse every other cluster. The user's shell may point at any cluster. */
+const onlyCluster = () => `--only-cluster=${clusterName()}`;
+
 /**
  * Returns a command of `quorate ctl` that takes a prefix, or "" if no command line can hold that prefix.
  * @param {string} name
@@ -28,8 +31,9 @@ function prefixCommand(name, prefix, { flags = [], words = [] }) {
   if (prefix.includes(0)) return "";
 
   const all = [shellWord(prefix), ...words];
+  const options = [...flags, onlyCluster()];
   const isLikeFlag = startsWith(prefix, utf8("-"));
-  return ["quorate ctl", name, ...(isLikeFlag ? [...flags, "--", ...all] : [...all, ...flags])].join(" ");
+  return ["quorate ctl", name, ...(isLikeFlag ? [...options, "--", ...all] : [...all, ...options])].join(" ");
 }
 
 /**

@@ -36,6 +36,11 @@ let homeId = "";
 let isHomeStrange = false;
 /** @type {Int64 | undefined} */
 let clusterId = "";
+/** The ID of the cluster's timeline is random, so it differs between clusters with equal flags, and in a copy. */
+let timeline = "";
+
+/** Returns the ID by which `--only-cluster` names this cluster. */
+const clusterName = () => timeline || hex(clusterId);
 
 /** @type {Map<Int64, Seen>} */
 const members = new Map();
@@ -218,6 +223,7 @@ async function identify(base) {
   if (base === "") isHomeStrange = !isKnown;
   if (!isKnown) throw new Stranger();
   if (base === "") homeId = look.id;
+  timeline ||= look.metrics.timeline;
   return look;
 }
 

@@ -1,11 +1,53 @@
 // This file logs the user in and out.
 
+/** The tab keeps its login under this name, so that a reload does not log the user out. */
+const SAVED_LOGIN = "quorate-login";
+
 let lastUser = "";
+
+/** @param {{ cluster: string, name: string, token: string }} [login] Without it, the saved login is removed. */
+function saveLogin(login) {
+  try {
+    if (login) sessionStorage.setItem(SAVED_LOGIN, JSON.stringify(login));
+    else sessionStorage.removeItem(SAVED_LOGIN);
+  } catch {
+    // A browser that forbids storage asks for the password again after a reload.
+  }
+}
+
+/** Continues the tab's login, unless the page's address leads to another cluster than the one that issued the token. */
+async function resumeLogin() {
+  /** @type {{ cluster: string, name: string, token: string } | null} */
+  const login = JSON.parse(sessionStorage.getItem(SAVED_LOGIN) ?? "null");
+  if (!login) return;
+
+  await check("");
+  if (!timeline || timeline !== login.cluster) return;
+  token = login.token;
+  await showUser(login.name);
+}
+
+/** @param {string} name */
+async function showUser(name) {
+  // Without its roles the user can still type a prefix.
+  await readOwnPermissions(name).catch(() => {});
+  if (!token) return;
+  needsLogin = false;
+
+  // After an expired login, the same user finds unsaved texts again.
+  if (name !== lastUser) edits.clear();
+  lastUser = name;
+
+  $("login").hidden = true;
+  $("logout").hidden = false;
+  $("user").textContent = name;
+}
 
 /** Forgets the token, removes the user's keys and leases from the page, and shows the login form. */
 function askLogin() {
   if (needsLogin) return;
   token = "";
+  saveLogin();
   needsLogin = true;
 
   closeWatch();
@@ -59,6 +101,7 @@ function askLogin() {
   $("logout").hidden = true;
   $("login").hidden = false;
   showState("login required", "warn");
+  showClusterName();
   route();
   $("login-name").focus();
 }
@@ -72,17 +115,8 @@ $("login-form").onsubmit = async event => {
 
   try {
     token = (await askHome("/v3/auth/authenticate", { name, password })).token;
-    // Without its roles the user can still type a prefix.
-    await readOwnPermissions(name).catch(() => {});
-    needsLogin = false;
-
-    // After an expired login, the same user finds unsaved texts again.
-    if (name !== lastUser) edits.clear();
-    lastUser = name;
-
-    $("login").hidden = true;
-    $("logout").hidden = false;
-    $("user").textContent = name;
+    saveLogin({ cluster: timeline, name, token });
+    await showUser(name);
     route();
     await tick();
   } catch (error) {

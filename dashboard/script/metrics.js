@@ -6,6 +6,7 @@
  * @property {Record<string, Record<string, number>>} buckets Each histogram maps its upper bounds to counts.
  * @property {Set<string>} peers The member is connected to the members with these hexadecimal IDs.
  * @property {string} version
+ * @property {string} timeline The ID is hexadecimal, or empty if the member reports none.
  * @property {Int64} id
  */
 
@@ -32,7 +33,7 @@ const LINE = /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (\S+)$/;
 /** @param {string} text */
 function parseMetrics(text) {
   /** @type {Metrics} */
-  const found = { sums: {}, buckets: {}, peers: new Set(), version: "", id: "" };
+  const found = { sums: {}, buckets: {}, peers: new Set(), version: "", timeline: "", id: "" };
 
   for (const line of text.split("\n")) {
     const match = LINE.exec(line);
@@ -46,6 +47,7 @@ function parseMetrics(text) {
     } else {
       found.sums[name] = (found.sums[name] || 0) + Number(value);
       if (name === "quorate_build_info") found.version = present(/version="([^"]+)"/.exec(labels))[1];
+      if (name === "quorate_timeline_info") found.timeline = present(/timeline="(\w+)"/.exec(labels))[1];
       if (name === "etcd_server_id") found.id = String(BigInt(`0x${present(/server_id="(\w+)"/.exec(labels))[1]}`));
       if (name === "etcd_network_active_peers" && value === "1") {
         found.peers.add(present(/Remote="([^"]+)"/.exec(labels))[1]);

@@ -12,7 +12,12 @@ $("pause").onclick = () => {
   $("pause").setAttribute("aria-pressed", String(isPaused));
 };
 
-document.onvisibilitychange = tickIfSeen;
-setInterval(tickIfSeen, INTERVAL_MS);
-route();
-tick();
+// A call that is made before the saved login is back would show the login form.
+resumeLogin()
+  .catch(() => {})
+  .then(() => {
+    document.onvisibilitychange = tickIfSeen;
+    setInterval(tickIfSeen, INTERVAL_MS);
+    route();
+    tick();
+  });

@@ -152,6 +152,9 @@ func TestActions(t *testing.T) {
 		p.press("Delete 1 key")
 		p.await("#result", "Deleted 1 key")
 		rollback := p.command("#result")
+		if !strings.Contains(rollback, " --only-cluster="+do(p, chromedp.Evaluate[string]("timeline"))) {
+			t.Errorf("%s would run on any cluster", rollback)
+		}
 
 		put(t, client, "slow/b", "v")
 		do(p, chromedp.Evaluate[bool]("exportPrefix(utf8('slow/')), true"))

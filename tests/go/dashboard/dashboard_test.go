@@ -282,6 +282,32 @@ func TestACluster(t *testing.T) {
 	p.await("#state", "alarm")
 }
 
+// TestASlowFirstStatus holds back the member's status until the page has stopped waiting for it.
+func TestASlowFirstStatus(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	behind, err := url.Parse(s.ClientURL)
+	Must(t, err)
+	release, member := make(chan struct{}), httputil.NewSingleHostReverseProxy(behind)
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
+		if request.URL.Path == "/v3/maintenance/status" {
+			select {
+			case <-release:
+			case <-t.Context().Done():
+			}
+		}
+		member.ServeHTTP(w, request)
+	}))
+	t.Cleanup(front.Close)
+
+	p := openAt(t, front.URL+"/dashboard")
+	p.await("#cluster-name", s.Endpoint())
+	if failure := p.text("#failure"); failure != "" {
+		t.Errorf("the page says %q", failure)
+	}
+	close(release)
+	p.await("#state", "healthy")
+}
+
 // TestCharts shows what the member measured before the page was opened, over the chosen time.
 func TestCharts(t *testing.T) {
 	s := Single(t, Programs(t).Server)
@@ -521,6 +547,10 @@ func TestAuthAndTLS(t *testing.T) {
 	logIn("anna", "anna-password")
 	p.await("#user", "anna")
 	p.await("#state", "healthy")
+	do(p, chromedp.Reload())
+	p.await("#user", "anna")
+	p.await("#state", "healthy")
+	p.await("#cluster-name", s.Endpoint())
 	p.await("#crumbs", "mine/")
 	p.press("Clients")
 	p.await("#heaviest", "Only a user with the root role")
@@ -542,6 +572,8 @@ func TestAuthAndTLS(t *testing.T) {
 	if left := p.text("#keys") + p.text("#value") + p.text("#history") + p.text("#members"); left != "" {
 		t.Errorf("left behind after the logout: %q", left)
 	}
+	do(p, chromedp.Reload())
+	p.await("#state", "login required")
 	logIn("root", "root-password")
 	p.press("Keys")
 	p.await("#keys", "mine/ 1", "secret/ 1")
