@@ -30,7 +30,7 @@ pub const MEMBERS_REMOVED: &str = "members_removed";
 pub const META: &str = "meta";
 
 /// The tree of the v2 API: our own, which etcd passes over.
-pub const V2: &str = "quorate_api_v2";
+pub const V2: &str = "quorate_v2";
 
 /// All buckets, in the order of their names.
 pub const BUCKETS: [&str; 11] =
