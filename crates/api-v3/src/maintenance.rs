@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
     StatusResponse,
 };
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
+use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::meta::quota::QUOTA_ALARM;
 use quorate_store::meta::times::UnknownTime;
@@ -83,13 +83,13 @@ pub fn shown_size(bytes: u64) -> u64 {
 }
 
 /// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
-pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: StatusRequest) -> Result<Bytes, Status> {
-    let RevisionQuestion { unix_s, release, revision } = question;
+pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRequest) -> Result<Bytes, Status> {
+    let StatusQuery { unix_s, release, revision } = question;
     let reader = call.reader();
     if unix_s != 0 {
         // Without the barrier, a lagging member would return its own last revision for a later time.
         call.member().read_barrier().await?;
-        let mut answer = RevisionAnswer::default();
+        let mut answer = StatusQueryReply::default();
         match reader.times().revision_at(unix_s) {
             Ok(revision) => answer.revision = revision,
             Err(UnknownTime::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
@@ -101,9 +101,9 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
     }
 
     if revision != 0 {
-        return Ok(framed(&RevisionAnswer {
+        return Ok(framed(&StatusQueryReply {
             unix_s: reader.times().time_of(revision).unwrap_or(0),
-            ..RevisionAnswer::default()
+            ..StatusQueryReply::default()
         }));
     }
 
@@ -112,7 +112,7 @@ pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: Sta
         let peers = call.peers().config();
         let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
         let timeline = reader.cluster().timeline().id;
-        return Ok(framed(&RevisionAnswer { release, warnings, timeline, ..RevisionAnswer::default() }));
+        return Ok(framed(&StatusQueryReply { release, warnings, timeline, ..StatusQueryReply::default() }));
     }
 
     let stats = reader.stats();

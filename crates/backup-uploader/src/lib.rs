@@ -111,9 +111,9 @@ impl BackupService {
                 log.set(wanted.0, wanted.1);
             }
 
-            if let Some(trial) = view.state.trial.filter(|trial| trial.id != last_preflight_id) {
-                last_preflight_id = trial.id;
-                tokio::spawn(preflight::run_for_member(self.clone(), trial));
+            if let Some(preflight) = view.state.preflight.filter(|preflight| preflight.id != last_preflight_id) {
+                last_preflight_id = preflight.id;
+                tokio::spawn(preflight::run_for_member(self.clone(), preflight));
             }
             self.ensure_upload_thread();
 
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn the_log_after_the_mark_is_retained_within_the_flag_and_half_of_the_free_space() {
-        let view = |run| {
-            let series = Some(BackupSeries { run, ..BackupSeries::default() });
+        let view = |series_id| {
+            let series = Some(BackupSeries { series_id, ..BackupSeries::default() });
             let mark = Some(BackupMark { index: 40, ..BackupMark::default() });
             BackupView { state: BackupState { series, mark, ..BackupState::default() }, ..BackupView::default() }
         };

@@ -10,7 +10,7 @@ use quorate_backup::storage::ObjectStorage;
 use quorate_backup_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupReport, BackupTrial};
+use quorate_proto::quoratepb::{BackupPreflight, BackupReport};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,23 +41,23 @@ pub(super) async fn run_on_all_members(
 
 async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result<PreflightReports, DestinationError> {
     let (id, unix_s) = (rand::random::<u64>().max(1), backup.handle.unix_s());
-    let trial = BackupTrial { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
-    with_storage(&trial, preflight::begin).await?;
+    let preflight = BackupPreflight { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
+    with_storage(&preflight, preflight::begin).await?;
 
-    let outcome = collect(backup, &trial).await;
+    let outcome = collect(backup, &preflight).await;
     // Each member has tried to remove an object, and reports if it cannot.
-    let _ = with_storage(&trial, preflight::end).await;
+    let _ = with_storage(&preflight, preflight::end).await;
     outcome
 }
 
-async fn collect(backup: &BackupService, trial: &BackupTrial) -> Result<PreflightReports, DestinationError> {
+async fn collect(backup: &BackupService, preflight: &BackupPreflight) -> Result<PreflightReports, DestinationError> {
     let BackupService { handle, peers, member: own, .. } = backup;
-    handle.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await?;
+    handle.propose(None, Operation::BackupPreflight(Box::new(preflight.clone()))).await?;
     backup.poll_now.notify_one();
 
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
-        let newest = handle.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
+        let newest = handle.reader().backup().state.preflight.filter(|newest| newest.id == preflight.id);
         let reports = newest.ok_or(DestinationError::Replaced)?.reports;
         let report_of = |member: &Member| reports.iter().find(|report| report.member == member.id).cloned();
         let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
@@ -75,20 +75,22 @@ async fn collect(backup: &BackupService, trial: &BackupTrial) -> Result<Prefligh
 }
 
 /// Checks the destination, and proposes this member's report.
-pub(super) async fn run_for_member(backup: Arc<BackupService>, trial: BackupTrial) {
+pub(super) async fn run_for_member(backup: Arc<BackupService>, preflight: BackupPreflight) {
     let (handle, member) = (&backup.handle, backup.member.id);
-    let has_reported = trial.reports.iter().any(|report| report.member == member);
-    if has_reported || handle.unix_s() - trial.unix_s > AGE_S_MAX {
+    let has_reported = preflight.reports.iter().any(|report| report.member == member);
+    if has_reported || handle.unix_s() - preflight.unix_s > AGE_S_MAX {
         return;
     }
 
     let problem =
-        with_storage(&trial, move |storage, trial| preflight::run_for_member(storage, trial, member)).await.err();
+        with_storage(&preflight, move |storage, preflight| preflight::run_for_member(storage, preflight, member))
+            .await
+            .err();
     let in_use = handle.reader().backup().running().map_or(0, |(series, _)| series.key_id);
     let key = backup.member.key.as_ref().map(|key| key.for_id(in_use));
     let (problem, key_id) = (problem.map(|error| error.to_string()).unwrap_or_default(), id_of(key.as_ref()));
     let report = BackupReport {
-        subject: trial.id,
+        subject: preflight.id,
         member,
         unix_s: handle.unix_s(),
         problem,
@@ -102,9 +104,9 @@ pub(super) async fn run_for_member(backup: Arc<BackupService>, trial: BackupTria
 
 /// Runs `work` on the destination of a check, on a thread that may block.
 async fn with_storage(
-    trial: &BackupTrial,
-    work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), PreflightError> + Send + 'static,
+    preflight: &BackupPreflight,
+    work: impl FnOnce(&dyn ObjectStorage, &BackupPreflight) -> Result<(), PreflightError> + Send + 'static,
 ) -> Result<(), DestinationError> {
-    let trial = trial.clone();
-    Ok(tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await??)
+    let preflight = preflight.clone();
+    Ok(tokio::task::spawn_blocking(move || work(&open(&preflight.url, Purpose::Upload)?, &preflight)).await??)
 }

@@ -86,7 +86,7 @@ pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
             StopStep::Stop(shortfall) => break shortfall,
         }
     };
-    Ok((BackupSeries { run: 0, ..current(backup) }, shortfall))
+    Ok((BackupSeries { series_id: 0, ..current(backup) }, shortfall))
 }
 
 /// Checks that the stored objects can restore the entry `index`. No member checks a series after its end.
@@ -159,7 +159,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
             Ok(reports) => common_key(reports).err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         };
-        if last.run != 0
+        if last.series_id != 0
             && let Some(problem) = problem
         {
             tracing::warn!(

@@ -18,9 +18,9 @@ pub(super) fn current(state: BackupState) -> (BackupSeries, BackupMark) {
     (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
 }
 
-/// Returns the series after `last`, with the id `run`, at the destination `url`.
-pub(super) fn successor(last: &BackupSeries, url: &str, run: u64, unix_s: i64) -> BackupSeries {
-    let next = backup::successor(last, run, unix_s);
+/// Returns the series after `last`, with the id `series_id`, at the destination `url`.
+pub(super) fn successor(last: &BackupSeries, url: &str, series_id: u64, unix_s: i64) -> BackupSeries {
+    let next = backup::successor(last, series_id, unix_s);
     BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
 }
 
@@ -39,12 +39,12 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// `flag_url` is this member's `--quorate-backup-to`. `run` and `unix_s` are the id and the time for a new series.
+    /// `flag_url` is this member's `--quorate-backup-to`. `series_id` and `unix_s` are the id and the time for a new series.
     pub(super) fn new(
         state: BackupState,
         request: BackupRequest,
         flag_url: &str,
-        run: u64,
+        series_id: u64,
         unix_s: i64,
     ) -> Result<Self, SeriesError> {
         let (last, mark) = current(state);
@@ -56,7 +56,7 @@ impl Start {
         // The flag counts as followed, so that it does not take the backup back to its own destination.
         let flag_url = if last.flag_url.is_empty() { flag_url.to_owned() } else { last.flag_url.clone() };
         let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
-        Ok(Self { next: successor(&last, &url, run, unix_s), last, mark, request })
+        Ok(Self { next: successor(&last, &url, series_id, unix_s), last, mark, request })
     }
 
     /// The destination at which the backup is to run.
@@ -66,7 +66,7 @@ impl Start {
 
     /// Whether the backup does not run at that destination yet.
     pub(super) fn is_new_destination(&self) -> bool {
-        self.last.run == 0 || self.last.url != self.url()
+        self.last.series_id == 0 || self.last.url != self.url()
     }
 
     fn may_continue(&self) -> bool {
@@ -93,7 +93,7 @@ impl Start {
 
     /// Whether the destination has a later series of the lineage than this cluster's last. A clone or its original has made it.
     pub(super) fn is_overtaken(&self, all_series: &[StoredSeries]) -> bool {
-        let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..self.last.clone() });
+        let latest_own = names::directory(&BackupSeries { series_id: u64::MAX, ..self.last.clone() });
         all_series.iter().any(|stored| stored.lineage() == self.last.lineage && stored.directory > latest_own)
     }
 
@@ -117,7 +117,7 @@ impl Start {
         };
 
         let series = if is_shared {
-            BackupSeries { lineage: next.run, ..next.clone() }
+            BackupSeries { lineage: next.series_id, ..next.clone() }
         } else if self.may_continue() && is_same_key {
             last.clone()
         } else {

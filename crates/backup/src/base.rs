@@ -7,8 +7,8 @@ use crate::names::{BaseName, ObjectName, directory};
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::{BackupPiece, BackupRecord, BackupSeries, Checkpoint};
+use quorate_proto::quoratepb::backup_chunk_header::Kind;
+use quorate_proto::quoratepb::{BackupChunkHeader, BackupRecord, BackupSeries, Checkpoint};
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::export::PointInTime;
@@ -40,12 +40,21 @@ pub fn write(
     let checkpoint = point_in_time.checkpoint();
     let (index, revision, digest) = (checkpoint.applied_index, checkpoint.revision, checkpoint.digest);
     let mut upload = storage.begin(&ObjectName::Base(BaseName { index, revision, unix_s }).path(&directory(series)))?;
-    let (run, first, last) = (series.run, index, index);
-    let header = BackupPiece { run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
+    let (series_id, first, last) = (series.series_id, index, index);
+    let header = BackupChunkHeader {
+        series_id,
+        first,
+        last,
+        revision,
+        digest,
+        unix_s,
+        cluster_id,
+        ..BackupChunkHeader::default()
+    };
 
     let (mut number, mut bytes) = (0, 0);
     let mut put = |kind: Kind, raw: &[u8]| -> Result<(), StorageError> {
-        let chunk = encoder.encode(BackupPiece { kind: kind as i32, number, ..header.clone() }, raw);
+        let chunk = encoder.encode(BackupChunkHeader { kind: kind as i32, number, ..header.clone() }, raw);
         number += 1;
         bytes += chunk.len() as u64;
         upload.write(chunk)
@@ -79,7 +88,11 @@ pub(crate) struct BaseDecoder {
 
 impl BaseDecoder {
     /// Decodes the next chunk, and returns its records.
-    pub(crate) fn decode(&mut self, header: &BackupPiece, mut body: Bytes) -> Result<Vec<BackupRecord>, ChunkError> {
+    pub(crate) fn decode(
+        &mut self,
+        header: &BackupChunkHeader,
+        mut body: Bytes,
+    ) -> Result<Vec<BackupRecord>, ChunkError> {
         let mut records = Vec::new();
         match kind_of(header)? {
             Kind::Checkpoint => self.encoded.extend_from_slice(&body),

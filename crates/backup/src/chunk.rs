@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
 use prost::Message;
-use quorate_proto::quoratepb::BackupPiece;
-use quorate_proto::quoratepb::backup_piece::Kind;
+use quorate_proto::quoratepb::BackupChunkHeader;
+use quorate_proto::quoratepb::backup_chunk_header::Kind;
 use rand::rngs::StdRng;
 use std::io::Read;
 use thiserror::Error;
@@ -63,7 +63,7 @@ pub struct ChunkEncoder {
 
 impl ChunkEncoder {
     /// Encodes a chunk, and fills in the length, salt and key id of its header.
-    pub fn encode(&mut self, mut header: BackupPiece, raw: &[u8]) -> Bytes {
+    pub fn encode(&mut self, mut header: BackupChunkHeader, raw: &[u8]) -> Bytes {
         let mut body = Vec::new();
         let deflated = DeflateEncoder::new(raw, Compression::fast()).read_to_end(&mut body);
         deflated.expect("memory can be read");
@@ -110,7 +110,7 @@ impl ChunkDecoder {
     }
 
     /// Returns the header and body of the next chunk, or `None` if more bytes are needed.
-    pub fn next_chunk(&mut self) -> Result<Option<(BackupPiece, Bytes)>, ChunkError> {
+    pub fn next_chunk(&mut self) -> Result<Option<(BackupChunkHeader, Bytes)>, ChunkError> {
         let Some(frame) = self.pending.first_chunk::<FRAME_BYTES>() else { return Ok(None) };
         let number = |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| frame[offset + byte]));
         let (version, header_bytes, body_bytes) = (number(4), number(8) as usize, number(12) as usize);
@@ -129,7 +129,7 @@ impl ChunkDecoder {
         }
         let mut chunk = self.pending.split_to(header_end + body_bytes + TAG_BYTES);
         let (header, ciphertext) = chunk.split_at_mut(header_end);
-        let Ok(decoded) = BackupPiece::decode(&header[FRAME_BYTES..]) else {
+        let Ok(decoded) = BackupChunkHeader::decode(&header[FRAME_BYTES..]) else {
             return Err(ChunkError::Damaged("a piece has no head"));
         };
         let body = if decoded.salt.is_empty() {
@@ -193,7 +193,7 @@ pub(crate) fn take_message<M: Message + Default>(list: &mut Bytes) -> Result<M, 
 }
 
 /// Returns a chunk's kind. An unknown kind counts as damage.
-pub(crate) fn kind_of(header: &BackupPiece) -> Result<Kind, ChunkError> {
+pub(crate) fn kind_of(header: &BackupChunkHeader) -> Result<Kind, ChunkError> {
     Kind::try_from(header.kind).map_err(|_| ChunkError::Damaged("a piece is of no known kind"))
 }
 
@@ -209,7 +209,7 @@ mod tests {
 
     const SECRET: &[u8] = b" 0123456789abcdef0123456789abcdef\n";
 
-    fn read(key: Option<&[u8]>, bytes: &[u8]) -> Result<Vec<(BackupPiece, Bytes)>, ChunkError> {
+    fn read(key: Option<&[u8]>, bytes: &[u8]) -> Result<Vec<(BackupChunkHeader, Bytes)>, ChunkError> {
         let mut decoder = ChunkDecoder::new(encoder(key).key);
         let mut read = Vec::new();
         for part in bytes.chunks(7) {
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn concatenated_chunks_are_read_as_they_were_written() {
-        let header = |first| BackupPiece { first, run: 7, ..BackupPiece::default() };
+        let header = |first| BackupChunkHeader { first, series_id: 7, ..BackupChunkHeader::default() };
         let random: Vec<u8> = (0..999).map(|_| StdRng::seed_from_u64(3).random()).collect();
         for key in [None, Some(SECRET)] {
             let mut encoder = encoder(key);
@@ -240,7 +240,8 @@ mod tests {
     #[test]
     fn a_changed_byte_or_another_key_is_noticed() {
         for key in [None, Some(SECRET)] {
-            let chunk = encoder(key).encode(BackupPiece { first: 5, ..BackupPiece::default() }, &[b'y'; 300]);
+            let chunk =
+                encoder(key).encode(BackupChunkHeader { first: 5, ..BackupChunkHeader::default() }, &[b'y'; 300]);
             for position in 0..chunk.len() {
                 let mut changed = chunk.to_vec();
                 changed[position] ^= 1;
@@ -248,10 +249,10 @@ mod tests {
             }
             assert!(read(key, &chunk[..chunk.len() - 1]).is_err());
         }
-        let ciphertext = encoder(Some(SECRET)).encode(BackupPiece::default(), b"secret text, secret text");
+        let ciphertext = encoder(Some(SECRET)).encode(BackupChunkHeader::default(), b"secret text, secret text");
         assert!(!ciphertext.windows(6).any(|window| window == b"secret"));
         assert_eq!(read(None, &ciphertext), Err(ChunkError::NoKey));
-        let open = encoder(None).encode(BackupPiece::default(), b"forged");
+        let open = encoder(None).encode(BackupChunkHeader::default(), b"forged");
         assert_eq!(read(Some(SECRET), &open), Err(ChunkError::NotEncrypted));
         let other = read(Some(b"another key with thirty-two letters"), &ciphertext);
         assert!(matches!(other, Err(ChunkError::OtherKey { needed, .. }) if needed == Key::of(SECRET).unwrap().id()));
@@ -260,7 +261,7 @@ mod tests {
 
     #[test]
     fn the_length_that_a_header_claims_takes_no_memory() {
-        let header = BackupPiece { raw_bytes: 1 << 29, ..BackupPiece::default() };
+        let header = BackupChunkHeader { raw_bytes: 1 << 29, ..BackupChunkHeader::default() };
         let mut forged = Vec::from(MAGIC);
         for number in [FORMAT_VERSION, header.encoded_len() as u32, 2] {
             forged.extend_from_slice(&number.to_le_bytes());

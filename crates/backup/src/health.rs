@@ -98,8 +98,8 @@ mod tests {
         let mut reports = Vec::new();
         change(&mut mark, &mut reports);
 
-        let series = Some(BackupSeries { run: 5, ..BackupSeries::default() });
-        let state = BackupState { series, mark: Some(mark), reports, trial: None };
+        let series = Some(BackupSeries { series_id: 5, ..BackupSeries::default() });
+        let state = BackupState { series, mark: Some(mark), reports, preflight: None };
         Health::of(&BackupView { state, has_tokens: true, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
     }
 

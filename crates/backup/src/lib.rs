@@ -3,7 +3,7 @@
 //! **Contents.** A **base** (base backup) is a full copy of the store. A backup consists of bases and the log entries that
 //! follow them. The store is a function of its log, so a restore loads a base and replays the log up to the requested revision
 //! or time. A **series** is what a cluster uploads after one start of the backup. It has a directory of its own, and a random
-//! id that the messages call `run`. A **lineage** is all series of one timeline.
+//! id that the messages call `series_id`. A **lineage** is all series of one timeline.
 //!
 //! **Who uploads.** One member uploads, and commits its progress to the Raft log as a **mark** (`BackupMark`). The mark names
 //! the uploader and the last uploaded entry, and all members retain their log after that entry, up to a limit in bytes. The

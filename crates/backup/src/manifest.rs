@@ -6,8 +6,8 @@ use crate::chunk::{ChunkDecoder, ChunkEncoder};
 use crate::names::{self, series_id_of};
 use crate::storage::{ObjectStorage, StorageError};
 use prost::Message;
-use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::{BackupManifest, BackupPiece};
+use quorate_proto::quoratepb::backup_chunk_header::Kind;
+use quorate_proto::quoratepb::{BackupChunkHeader, BackupManifest};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -23,14 +23,14 @@ pub fn read(storage: &dyn ObjectStorage, directory: &str) -> Result<Option<Backu
     decoder.add(&bytes);
 
     let Ok(Some((header, body))) = decoder.next_chunk() else { return Ok(None) };
-    let is_its_own = header.kind == Kind::Manifest as i32 && Some(header.run) == series_id_of(directory);
+    let is_its_own = header.kind == Kind::Manifest as i32 && Some(header.series_id) == series_id_of(directory);
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
 /// Writes the manifest of a series.
 pub fn write(storage: &dyn ObjectStorage, directory: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
-    let (kind, run) = (Kind::Manifest as i32, series_id_of(directory).unwrap_or(0));
-    let header = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
+    let (kind, series_id) = (Kind::Manifest as i32, series_id_of(directory).unwrap_or(0));
+    let header = BackupChunkHeader { kind, series_id, cluster_id: manifest.cluster_id, ..BackupChunkHeader::default() };
     // Without a key, the encoder uses no random numbers.
     let mut encoder = ChunkEncoder { key: None, random: StdRng::seed_from_u64(0) };
     storage.put(&names::manifest(directory), encoder.encode(header, &manifest.encode_to_vec()))

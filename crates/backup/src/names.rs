@@ -56,12 +56,12 @@ pub enum ObjectName {
 
 /// The directory of a series.
 pub fn directory(series: &BackupSeries) -> String {
-    format!("{}-{:016x}", Timestamp::of_unix_s(series.unix_s).for_file_name(), series.run)
+    format!("{}-{:016x}", Timestamp::of_unix_s(series.unix_s).for_file_name(), series.series_id)
 }
 
 /// Returns the lineage of a series. A series of release 0.2.0 has none recorded, and begins its own.
 pub fn lineage(series: &BackupSeries) -> u64 {
-    if series.lineage == 0 { series.run } else { series.lineage }
+    if series.lineage == 0 { series.series_id } else { series.lineage }
 }
 
 /// The name of a series' manifest.
@@ -81,9 +81,9 @@ pub fn notice(timeline: u64) -> String {
 
 /// Parses the series' id from a directory's name. Returns `None` if the directory is not that of a series.
 pub fn series_id_of(directory: &str) -> Option<u64> {
-    let (begun, run) = directory.rsplit_once('-')?;
-    let is_run = run.len() == 16 && Timestamp::is_for_file_name(begun);
-    is_run.then(|| u64::from_str_radix(run, 16).ok())?
+    let (begun, series_id) = directory.rsplit_once('-')?;
+    let is_run = series_id.len() == 16 && Timestamp::is_for_file_name(begun);
+    is_run.then(|| u64::from_str_radix(series_id, 16).ok())?
 }
 
 impl ObjectName {
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn names_are_read_as_they_were_written_and_others_are_left_alone() {
-        let series = BackupSeries { run: 0xab, unix_s: 1_795_271_401, ..BackupSeries::default() };
+        let series = BackupSeries { series_id: 0xab, unix_s: 1_795_271_401, ..BackupSeries::default() };
         let directory = directory(&series);
         assert_eq!(
             (directory.as_str(), series_id_of(&directory)),

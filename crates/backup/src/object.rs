@@ -7,8 +7,8 @@ use crate::key::Key;
 use crate::names::{ObjectName, series_id_of};
 use crate::storage::{ObjectInfo, ObjectRange, ObjectStorage, StorageError};
 use bytes::Bytes;
-use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::{BackupPiece, LogEntry};
+use quorate_proto::quoratepb::backup_chunk_header::Kind;
+use quorate_proto::quoratepb::{BackupChunkHeader, LogEntry};
 
 /// Number of bytes of an object that one request reads.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
@@ -25,7 +25,7 @@ pub(crate) struct ObjectReader {
     name: ObjectName,
     decoder: ChunkDecoder,
     /// The header of the previous chunk.
-    previous: Option<BackupPiece>,
+    previous: Option<BackupChunkHeader>,
     /// Release 0.2.0 could merge chunks across a gap. The entries on either side can still be used.
     has_gap: bool,
 }
@@ -44,9 +44,9 @@ impl ObjectReader {
     }
 
     /// Returns the header and body of the next chunk, or `None` if more bytes are needed.
-    pub(crate) fn next_chunk(&mut self) -> Result<Option<(BackupPiece, Bytes)>, ChunkError> {
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<(BackupChunkHeader, Bytes)>, ChunkError> {
         let Some((header, body)) = self.decoder.next_chunk()? else { return Ok(None) };
-        if header.run != self.series_id {
+        if header.series_id != self.series_id {
             return Err(ChunkError::Damaged("it lies in the directory of another order"));
         }
 
@@ -71,7 +71,7 @@ impl ObjectReader {
 
     /// Checks that the object ends where it must.
     pub(crate) fn finish(&self) -> Result<(), ChunkError> {
-        let is_last = |header: &BackupPiece| match self.name {
+        let is_last = |header: &BackupChunkHeader| match self.name {
             ObjectName::Base(_) => header.kind == Kind::End as i32,
             ObjectName::Log(log) => header.last == log.last,
         };
@@ -85,7 +85,7 @@ pub(crate) fn log_chunks(
     storage: &dyn ObjectStorage,
     object: &ObjectInfo,
     key: Option<Key>,
-) -> Result<Vec<(BackupPiece, Vec<LogEntry>)>, StorageError> {
+) -> Result<Vec<(BackupChunkHeader, Vec<LogEntry>)>, StorageError> {
     let mut reader = ObjectReader::new(&object.name, key);
     for part in storage.read(parts(object).collect()) {
         reader.add(&part?);

@@ -1,9 +1,9 @@
-//! The preflight check of a backup destination (`BackupTrial`): each member must find what another member wrote there, and be
+//! The preflight check of a backup destination (`BackupPreflight`): each member must find what another member wrote there, and be
 //! able to write, list, read and remove objects.
 
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
-use quorate_proto::quoratepb::BackupTrial;
+use quorate_proto::quoratepb::BackupPreflight;
 use thiserror::Error;
 
 /// Why a member fails the check.
@@ -24,8 +24,8 @@ pub enum PreflightError {
 }
 
 /// The name of the object that the initiating member leaves for the others.
-fn marker_name(trial: &BackupTrial) -> String {
-    format!("{}/trial/{:016x}", trial.directory, trial.id)
+fn marker_name(preflight: &BackupPreflight) -> String {
+    format!("{}/trial/{:016x}", preflight.directory, preflight.id)
 }
 
 fn contents(name: &str) -> Bytes {
@@ -33,17 +33,21 @@ fn contents(name: &str) -> Bytes {
 }
 
 /// Leaves the object that all members must find.
-pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), PreflightError> {
-    Ok(storage.put(&marker_name(trial), contents(&marker_name(trial)))?)
+pub fn begin(storage: &dyn ObjectStorage, preflight: &BackupPreflight) -> Result<(), PreflightError> {
+    Ok(storage.put(&marker_name(preflight), contents(&marker_name(preflight)))?)
 }
 
 /// Runs the check for one member.
-pub fn run_for_member(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), PreflightError> {
-    if storage.get(&marker_name(trial))? != Some(contents(&marker_name(trial))) {
+pub fn run_for_member(
+    storage: &dyn ObjectStorage,
+    preflight: &BackupPreflight,
+    member: u64,
+) -> Result<(), PreflightError> {
+    if storage.get(&marker_name(preflight))? != Some(contents(&marker_name(preflight))) {
         return Err(PreflightError::NotShared);
     }
 
-    test_writes(storage, &trial.directory, &format!("{:016x}-{member:x}", trial.id))
+    test_writes(storage, &preflight.directory, &format!("{:016x}-{member:x}", preflight.id))
 }
 
 /// Writes, lists, reads and removes a test object in the subdirectory `trial` of a series.
@@ -61,6 +65,6 @@ pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &s
 }
 
 /// Removes what [`begin`] left.
-pub fn end(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), PreflightError> {
-    Ok(storage.remove(&[marker_name(trial)])?)
+pub fn end(storage: &dyn ObjectStorage, preflight: &BackupPreflight) -> Result<(), PreflightError> {
+    Ok(storage.remove(&[marker_name(preflight)])?)
 }

@@ -13,7 +13,7 @@ use prost::Message;
 use quorate_consensus::replay;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};
+use quorate_proto::quoratepb::{BackupChunkHeader, Command, CommandBatch, LeaseExpire, LogEntry};
 use quorate_store::error::DiskError;
 use quorate_store::meta::times::{SKEW_S_MAX, after};
 use quorate_store::store::Store;
@@ -137,7 +137,7 @@ impl Replay {
     /// Applies the entries of a log chunk, up to the restore point.
     pub(crate) fn apply_chunk(
         &mut self,
-        header: &BackupPiece,
+        header: &BackupChunkHeader,
         mut body: Bytes,
         store: &mut Store,
     ) -> Result<(), ReplayStop> {
@@ -255,7 +255,7 @@ impl Replay {
     }
 
     /// Compares the store's digest with the one that the uploader recorded after a chunk.
-    fn compare(&mut self, header: &BackupPiece, store: &Store) -> Result<(), ReplayStop> {
+    fn compare(&mut self, header: &BackupChunkHeader, store: &Store) -> Result<(), ReplayStop> {
         if header.digest == 0 || store.reader().applied_index() != header.last {
             return Ok(());
         }

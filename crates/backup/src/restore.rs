@@ -14,7 +14,7 @@ use crate::restore_plan::RestorePlan;
 use crate::storage::{ObjectInfo, ObjectStorage, StorageError};
 use crate::target::Target;
 use bytes::Bytes;
-use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint, LogEntry};
+use quorate_proto::quoratepb::{BackupChunkHeader, BackupRecord, Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::disk::Disk;
@@ -232,7 +232,7 @@ impl<'a> BackupReader<'a> {
         objects: &[&ObjectInfo],
         bytes_read: &mut u64,
         progress: &mut Progress<'_>,
-        mut consume: impl FnMut(&BackupPiece, Bytes) -> Result<(), ReplayStop>,
+        mut consume: impl FnMut(&BackupChunkHeader, Bytes) -> Result<(), ReplayStop>,
     ) -> Result<bool, ReadError> {
         let mut fetched = self.storage.read(objects.iter().flat_map(|object| parts(object)).collect());
         for object in objects {

@@ -43,7 +43,7 @@ pub(crate) fn words(LookupRequest { lookup, mut values, typed }: LookupRequest<'
         if lookup == Lookup::Key {
             return keys(&mut client, &word::bytes(typed)).await;
         }
-        let list = client.ask(pb::MemberListRequest { linearizable: false }).await.ok()?;
+        let list = client.call_with_timeout(pb::MemberListRequest { linearizable: false }).await.ok()?;
         Some(members(&list.members, lookup, &values.words, typed))
     };
 
@@ -71,7 +71,7 @@ async fn keys(client: &mut Client, prefix: &[u8]) -> Option<Vec<String>> {
         let range_end = range_end.clone();
         let range =
             pb::RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
-        let reply = client.ask(range).await.ok()?;
+        let reply = client.call_with_timeout(range).await.ok()?;
         entries.extend(reply.kvs.iter().map(|kv| entry_of(&kv.key, prefix.len()).to_vec()));
         entries.dedup();
         let (true, Some(first), Some(last)) = (reply.more, entries.first(), entries.last()) else { break };

@@ -53,12 +53,14 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
         Ok(())
     };
     let mut progress = Progress::new("records");
-    let backup = Some(NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
+    let backup = Some(NextSeries { series_id: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
     let timeline_start = TimelineStart { revision_bump, backup, ..TimelineStart::default() };
     let built = survivor.recover(&directories, &cluster, timeline_start, move |count| progress.update(count), agree)?;
 
     println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
-    if let Some(series) = built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.run != 0) {
+    if let Some(series) =
+        built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.series_id != 0)
+    {
         println!(
             "The backup continues in {}, as a new backup series. If this cluster is a copy, stop its backup with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
             series.url

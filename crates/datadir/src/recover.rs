@@ -12,7 +12,7 @@ pub use quorate_consensus::salvage::LogEnd;
 use quorate_consensus::salvage::SalvagedLog;
 use quorate_consensus::wal::Wal;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Checkpoint, Holding};
+use quorate_proto::quoratepb::{Checkpoint, DataSummary};
 use quorate_store::meta::timeline::{TimelineStart, timeline_id_in};
 use quorate_store::store::Store;
 use quorate_store::store::salvage::{Losses, Salvage};
@@ -116,7 +116,7 @@ impl Survivor {
     }
 
     /// Describes the data without applying the log.
-    pub fn holding(&self) -> Holding {
+    pub fn data_summary(&self) -> DataSummary {
         let (checkpoint, last) = (self.store.checkpoint(), self.log.entries.last());
         let mut timeline = checkpoint.timeline.unwrap_or_default();
         let naming = self.log.entries.iter().find_map(|entry| Some((timeline_id_in(entry.data.clone())?, entry.index)));
@@ -124,7 +124,7 @@ impl Survivor {
             (timeline.id, timeline.named_index) = naming;
         }
 
-        Holding {
+        DataSummary {
             timeline: Some(timeline),
             revision: checkpoint.revision,
             index: last.map_or(checkpoint.applied_index, |entry| entry.index),
@@ -132,7 +132,7 @@ impl Survivor {
             current_term: self.log.term,
             unapplied: self.log.entries.len() as u64,
             cluster_id: self.cluster_id(),
-            ..Holding::default()
+            ..DataSummary::default()
         }
     }
 

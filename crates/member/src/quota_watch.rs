@@ -1,6 +1,6 @@
 //! Warns before the store reaches its quota, and clears the NOSPACE alarm once there is space again.
 //!
-//! [`quorate_store::meta::quota`] defines the stages, and `api-core/space.rs` raises the alarm. Only alarms that the quota
+//! [`quorate_store::meta::quota`] defines the stages, and `api-core/quota.rs` raises the alarm. Only alarms that the quota
 //! raised are cleared: an alarm that an operator raised stays until it is disarmed. A member that is down or lags cannot see
 //! that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it has caught
 //! up.

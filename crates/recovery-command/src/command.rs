@@ -9,7 +9,7 @@ use quorate_backup::restore_plan::format_time;
 use quorate_backup::target::Target;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
-use quorate_proto::quoratepb::{Destination, Inquiry, RecoveryPlan, RecoverySource};
+use quorate_proto::quoratepb::{Destination, LivenessRequest, RecoveryPlan, RecoverySource};
 use quorate_recovery_rules::compare::sample_indexes;
 use quorate_recovery_rules::liveness::LivenessProbe;
 use quorate_recovery_rules::member_report::{MemberReport, foreign_members, is_settled, names, unregistered_members};
@@ -102,13 +102,13 @@ impl Recovery {
         }
 
         // The operator sees what the backup holds even if the recovery is then refused.
-        self.client.set_sample_indexes(sample_indexes(reports.iter().filter_map(MemberReport::holding)));
+        self.client.set_sample_indexes(sample_indexes(reports.iter().filter_map(MemberReport::data_summary)));
         let backup = if flags.is_undo { Ok(None) } else { self.inspect_backup(&reports).await };
         ensure_quorum_lost(&found, flags)?;
 
-        let of_backup = backup.iter().flatten().map(|backup| &backup.holding);
+        let of_backup = backup.iter().flatten().map(|backup| &backup.data_summary);
         self.client
-            .set_sample_indexes(sample_indexes(reports.iter().filter_map(MemberReport::holding).chain(of_backup)));
+            .set_sample_indexes(sample_indexes(reports.iter().filter_map(MemberReport::data_summary).chain(of_backup)));
         let sampled = self.client.with_samples(&reports).await;
         let plan = match flags.is_undo {
             true => plan::undo(&sampled, flags, self.inspect_kept(&sampled).await?),
@@ -176,12 +176,13 @@ impl Recovery {
             let inspection = self.client.call(&member.member, Some(Step::Inspect(source.clone())));
             match announcing(&format!("{} to read {destination}", member.name()), inspection).await {
                 Ok(reply) => {
-                    let (holding, label) = (reply.inspected.unwrap_or_default(), format!("{BACKUP}: {destination}"));
-                    match holding.index {
+                    let (data_summary, label) =
+                        (reply.inspected.unwrap_or_default(), format!("{BACKUP}: {destination}"));
+                    match data_summary.index {
                         0 => print_line(&format!("{label}: a snapshot file")),
-                        _ => print_lines(summary::data(&label, &holding)),
+                        _ => print_lines(summary::data(&label, &data_summary)),
                     }
-                    return Ok(Some(Candidate { member, source: Some(source), holding }));
+                    return Ok(Some(Candidate { member, source: Some(source), data_summary }));
                 }
                 Err(reason) => {
                     first_failure.get_or_insert(format!("{} cannot use {destination}: {reason}", member.name()));
@@ -199,9 +200,9 @@ impl Recovery {
         for member in reports.iter().filter(|member| member.timeline().is_recovery && !member.is_fenced()) {
             let reply = self.client.call(&member.member, Some(Step::Inspect(source.clone()))).await;
             let failed = |error| CommandError::KeptDataUnreadable { member: member.name().to_owned(), error };
-            if let Some(holding) = reply.map_err(failed)?.inspected {
-                print_lines(summary::data(&format!("{} keeps", member.name()), &holding));
-                kept.push(Candidate { member, source: Some(source.clone()), holding });
+            if let Some(data_summary) = reply.map_err(failed)?.inspected {
+                print_lines(summary::data(&format!("{} keeps", member.name()), &data_summary));
+                kept.push(Candidate { member, source: Some(source.clone()), data_summary });
             }
         }
         Ok(kept)
@@ -211,7 +212,7 @@ impl Recovery {
     async fn begin(&self, reports: &[MemberReport], plan: &Plan<'_>) -> Result<(), CommandError> {
         let (flags, builder) = (&self.options.flags, plan.chosen.member);
         let prober = plan.prober();
-        let claim = Inquiry { claim: self.client.run_id(), ..plan.probe_request.clone() };
+        let claim = LivenessRequest { claim: self.client.run_id(), ..plan.probe_request.clone() };
         let mut probe =
             LivenessProbe::new(reports, flags, &claim, self.probe_destinations(prober, &plan.probe_request).await?);
         // A cluster that `--fence` names gets no claim, because it would ignore the notice if it had failed to write its
@@ -249,12 +250,12 @@ impl Recovery {
     async fn probe_destinations(
         &self,
         prober: &MemberReport,
-        probe_request: &Inquiry,
+        probe_request: &LivenessRequest,
     ) -> Result<Vec<Destination>, CommandError> {
         if probe_request.urls.is_empty() {
             return Ok(Vec::new());
         }
-        let probe = self.client.call(&prober.member, Some(Step::Inquire(probe_request.clone())));
+        let probe = self.client.call(&prober.member, Some(Step::ProbeLiveness(probe_request.clone())));
         let reply = announcing(&format!("{} to read {}", prober.name(), probe_request.urls.join(", ")), probe).await;
         let failed = |error| CommandError::ProbeFailed { member: prober.name().to_owned(), error };
         Ok(reply.map_err(failed)?.destinations)
@@ -288,7 +289,7 @@ impl Recovery {
         // A member on which another run has begun a timeline may not have its leader yet.
         for (then, now) in earlier.iter().zip(&found).filter(|(then, _)| then.answer.is_ok()) {
             let job = now.reply().and_then(|reply| reply.job.as_ref());
-            let has_moved_on = now.holding().is_some() && now.timeline().first_term != then.timeline().first_term;
+            let has_moved_on = now.data_summary().is_some() && now.timeline().first_term != then.timeline().first_term;
             if has_moved_on || job.is_some_and(|job| job.run != self.client.run_id()) {
                 return Err(CommandError::ConcurrentRecovery { member: now.name().to_owned() });
             }
@@ -373,7 +374,7 @@ impl Recovery {
 
         // They switch at the same time, or the first one could rejoin the old quorum that the others still form.
         let foreign = foreign_members(reports, serving);
-        let switched = join_all(foreign.iter().map(|member| self.switch(member, Step::GiveWay(true)))).await;
+        let switched = join_all(foreign.iter().map(|member| self.switch(member, Step::SetDataAside(true)))).await;
         for (member, result) in foreign.iter().zip(switched) {
             let (member, serving) = (member.name().to_owned(), serving.name().to_owned());
             result.map_err(|error| CommandError::RejoinFailed { member, error, serving })?;
@@ -429,7 +430,9 @@ fn backup_source<'a>(options: &'a Options, reports: &'a [MemberReport]) -> Optio
     let is_url_or_path = |from: &&String| from.contains('/') && reports.iter().all(|member| member.name() != *from);
     // A member with data knows where the backup went, even if that is not in its flags.
     let mut knowing: Vec<&MemberReport> = reports.iter().collect();
-    knowing.sort_by_key(|member| std::cmp::Reverse(member.holding().map(|holding| (holding.term, holding.index))));
+    knowing.sort_by_key(|member| {
+        std::cmp::Reverse(member.data_summary().map(|data_summary| (data_summary.term, data_summary.index)))
+    });
     // An earlier drill knows at most a backup of its own, so its source is the one in the configuration.
     let url_of = |member: &&'a MemberReport| match flags.replaces_drill_of(member) {
         true => Some(configured_backup),
@@ -449,12 +452,12 @@ fn backup_source<'a>(options: &'a Options, reports: &'a [MemberReport]) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::{Holding, RecoveryReply};
+    use quorate_proto::quoratepb::{DataSummary, RecoveryReply};
 
     /// `last_entry` is the term and the index of the member's data, if it has any.
     fn report(name: &str, backup_url: &str, last_entry: Option<(u64, u64)>) -> MemberReport {
-        let holding = last_entry.map(|(term, index)| Holding { term, index, ..Holding::default() });
-        let reply = RecoveryReply { holding, backup_url: backup_url.to_owned(), ..RecoveryReply::default() };
+        let data_summary = last_entry.map(|(term, index)| DataSummary { term, index, ..DataSummary::default() });
+        let reply = RecoveryReply { data_summary, backup_url: backup_url.to_owned(), ..RecoveryReply::default() };
         MemberReport { member: Member { name: name.to_owned(), ..Member::default() }, answer: Ok(reply) }
     }
 

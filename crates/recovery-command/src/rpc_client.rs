@@ -60,10 +60,10 @@ impl RecoveryClient {
     pub(super) async fn with_samples(&self, reports: &[MemberReport]) -> Vec<MemberReport> {
         let sample = async |member: &MemberReport| {
             let mut sampled = member.clone();
-            if let Ok(RecoveryReply { holding: Some(holding), .. }) = &mut sampled.answer
+            if let Ok(RecoveryReply { data_summary: Some(data_summary), .. }) = &mut sampled.answer
                 && let Ok(reply) = self.call(&member.member, Some(Step::Inspect(RecoverySource::default()))).await
             {
-                holding.samples = reply.inspected.unwrap_or_default().samples;
+                data_summary.samples = reply.inspected.unwrap_or_default().samples;
             }
             sampled
         };

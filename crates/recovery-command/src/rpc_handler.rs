@@ -17,7 +17,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::recovery_request::Step;
 use quorate_proto::quoratepb::{
-    BackupSeries, Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest,
+    BackupSeries, DataSummary, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest,
 };
 use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::member_report::{committed, fence_id};
@@ -109,7 +109,7 @@ impl RecoveryHandler {
                 let confirmed_unix_s =
                     confirmed.map_or(0, |at| source::now_s() - at.elapsed().as_secs().cast_signed() - 1);
                 let mut reply = handler.answer(request, Some(&handle), handle.reader().cluster().members()).await;
-                reply.holding.iter_mut().for_each(|holding| holding.confirmed_unix_s = confirmed_unix_s);
+                reply.data_summary.iter_mut().for_each(|data_summary| data_summary.confirmed_unix_s = confirmed_unix_s);
                 reply
             })
         })
@@ -123,12 +123,14 @@ impl RecoveryHandler {
         members: Vec<Member>,
     ) -> RecoveryReply {
         let mut reply = self.describe(handle, members);
-        let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
+        let last_index = reply.data_summary.as_ref().map_or(0, |data_summary| data_summary.index);
         // The store of a cluster with a clone may have been repaired from that clone, and then the log proves nothing.
-        let applied_index = reply.holding.as_ref().filter(|_| !handle.is_some_and(has_clone)).map_or(0, committed);
-        let own_id =
-            |holding: &Holding| fence_id(holding.timeline.map_or(0, |timeline| timeline.id), holding.cluster_id);
-        let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
+        let applied_index = reply.data_summary.as_ref().filter(|_| !handle.is_some_and(has_clone)).map_or(0, committed);
+        let own_id = |data_summary: &DataSummary| {
+            fence_id(data_summary.timeline.map_or(0, |timeline| timeline.id), data_summary.cluster_id)
+        };
+        let is_fenced =
+            reply.data_summary.as_ref().is_some_and(|data_summary| request.fenced.contains(&own_id(data_summary)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
         let last_index = (!is_fenced).then_some(last_index);
         let has_drill = reply.succession.as_ref().is_some_and(|succession| succession.is_drill);
@@ -142,15 +144,15 @@ impl RecoveryHandler {
             Some(Step::Inspect(source)) => {
                 let work =
                     move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);
-                self.run_blocking(work).await.map(|holding| reply.inspected = holding)
+                self.run_blocking(work).await.map(|data_summary| reply.inspected = data_summary)
             }
-            Some(Step::Inquire(inquiry)) => {
-                let work = move |config: &Config| Ok(source::probe_destinations(config, &inquiry));
+            Some(Step::ProbeLiveness(probe_request)) => {
+                let work = move |config: &Config| Ok(source::probe_destinations(config, &probe_request));
                 self.run_blocking(work).await.map(|destinations| reply.destinations = destinations)
             }
             Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
             Some(Step::Begin(true)) => self.begin(request.run, last_index, keep).map(|kept_in| reply.kept_in = kept_in),
-            Some(Step::GiveWay(_)) => self.set_data_aside(keep).map(|kept_in| reply.kept_in = kept_in),
+            Some(Step::SetDataAside(_)) => self.set_data_aside(keep).map(|kept_in| reply.kept_in = kept_in),
         };
 
         if let Some(job) = &mut self.state.lock().job {
@@ -172,13 +174,13 @@ impl RecoveryHandler {
         RecoveryReply {
             member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, is_replica, ..Member::default() }),
             members,
-            holding: handle.map(holding),
+            data_summary: handle.map(data_summary),
             has_leader: status.leader != 0,
             is_superseded: status.is_superseded,
             leader_priority: config.consensus.leader_priority,
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
-            can_inquire: true,
+            can_probe: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
             ..backup_report(series, &config.backup.to)
         }
@@ -275,7 +277,7 @@ fn backup_report(series: Option<BackupSeries>, flag_url: &str) -> RecoveryReply 
 
     let series = series.filter(|series| !series.url.is_empty());
     RecoveryReply {
-        is_backup_running: series.as_ref().is_some_and(|series| series.run != 0),
+        is_backup_running: series.as_ref().is_some_and(|series| series.series_id != 0),
         configured_backup_url: flag_url.clone(),
         backup_url: series.map_or(flag_url, |series| series.url),
         ..RecoveryReply::default()
@@ -307,7 +309,7 @@ fn has_clone(handle: &MemberHandle) -> bool {
     handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_taken_over)
 }
 
-fn holding(handle: &MemberHandle) -> Holding {
+fn data_summary(handle: &MemberHandle) -> DataSummary {
     let (reader, status) = (handle.reader(), handle.status());
     let stats = reader.stats();
     let damage = reader
@@ -319,7 +321,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
     });
     let notes: Vec<String> = [damage, superseded, clone_note].into_iter().flatten().collect();
-    Holding {
+    DataSummary {
         timeline: Some(reader.cluster().timeline()),
         revision: stats.revision,
         index: status.last_index.max(stats.applied_index),
@@ -331,7 +333,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         uploaded_index: reader.backup().running().map_or(0, |(_, mark)| mark.index),
         is_doubtful: !notes.is_empty(),
         notes,
-        ..Holding::default()
+        ..DataSummary::default()
     }
 }
 
@@ -366,8 +368,8 @@ mod tests {
     #[test]
     fn a_member_offers_the_destination_of_its_data_before_that_of_its_flag() {
         let offer = |series: Option<(u64, &str, &str)>| {
-            let series = series.map(|(run, url, flag_url)| BackupSeries {
-                run,
+            let series = series.map(|(series_id, url, flag_url)| BackupSeries {
+                series_id,
                 url: url.to_owned(),
                 flag_url: flag_url.to_owned(),
                 ..BackupSeries::default()
@@ -414,11 +416,11 @@ mod tests {
     fn a_member_that_cannot_rejoin_keeps_its_data_and_says_why() {
         let directory = TempDirectory::new("rejoin");
         let handler = handler_with_job(&directory, "--name=m1", true);
-        let request = RecoveryRequest { step: Some(Step::GiveWay(true)), ..RecoveryRequest::default() };
+        let request = RecoveryRequest { step: Some(Step::SetDataAside(true)), ..RecoveryRequest::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
         let reply = runtime.block_on(handler.answer(request, None, Vec::new()));
         assert_eq!(reply.refusal, "it cannot join by itself: restart it with --initial-cluster-state=auto");
-        assert_eq!((reply.member.unwrap().name.as_str(), reply.is_auto, reply.holding), ("m1", false, None));
+        assert_eq!((reply.member.unwrap().name.as_str(), reply.is_auto, reply.data_summary), ("m1", false, None));
     }
 }

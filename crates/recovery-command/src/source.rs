@@ -18,7 +18,7 @@ use quorate_go_compat::counted;
 use quorate_member::peer::Token;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{
-    BackupManifest, Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource,
+    BackupManifest, DataSummary, Destination, EntrySample, LivenessRequest, RecoveryPlan, RecoverySource,
 };
 use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
 use quorate_recovery_rules::{liveness, plan, votes};
@@ -37,7 +37,7 @@ pub(super) fn now_s() -> i64 {
 
 /// The series with which the backup continues in a new timeline.
 pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
-    NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
+    NextSeries { series_id: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
 
 fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> Result<RestorePoint, StepError> {
@@ -65,12 +65,12 @@ pub(super) fn inspect(
     source: &RecoverySource,
     indexes: &[u64],
     applied_index: u64,
-) -> Result<Option<Holding>, StepError> {
+) -> Result<Option<DataSummary>, StepError> {
     let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
     if source.is_kept {
-        Ok(open_kept(config)?.map(|kept| kept.holding()))
+        Ok(open_kept(config)?.map(|kept| kept.data_summary()))
     } else if source.destination.is_empty() {
-        Ok(Some(Holding { samples: own_samples(config, indexes, applied_index), ..Holding::default() }))
+        Ok(Some(DataSummary { samples: own_samples(config, indexes, applied_index), ..DataSummary::default() }))
     } else {
         inspect_backup(config, source, indexes).map(Some)
     }
@@ -119,7 +119,7 @@ fn is_own(config: &Config, manifest: &BackupManifest) -> bool {
 }
 
 /// Reads the signs of life in the backup destinations, and leaves the claims.
-pub(super) fn probe_destinations(config: &Config, probe_request: &Inquiry) -> Vec<Destination> {
+pub(super) fn probe_destinations(config: &Config, probe_request: &LivenessRequest) -> Vec<Destination> {
     let is_own = |manifest: &BackupManifest| is_own(config, manifest);
     probe_request
         .urls
@@ -131,10 +131,10 @@ pub(super) fn probe_destinations(config: &Config, probe_request: &Inquiry) -> Ve
 }
 
 /// Describes the newest end of the backup that holds the wanted restore point. Of a file it only checks that it can be opened.
-fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> Result<Holding, StepError> {
+fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> Result<DataSummary, StepError> {
     if is_snapshot_file(source)? {
         std::fs::File::open(&source.destination).map_err(StepError::SnapshotFileUnreadable)?;
-        return Ok(Holding::default());
+        return Ok(DataSummary::default());
     }
 
     let found = find(config, source, Purpose::Inspect)?;
@@ -158,7 +158,7 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     // The backup series of its own ancestors are no surprise.
     let others =
         found.plan.other_cluster_note.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
-    Ok(Holding {
+    Ok(DataSummary {
         timeline: manifest.and_then(|manifest| manifest.timeline),
         revision,
         index,
@@ -169,7 +169,7 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
         samples,
         highest_revision: ranges.map(|range| range.revision).max().unwrap_or(0),
         notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
-        ..Holding::default()
+        ..DataSummary::default()
     })
 }
 
@@ -295,7 +295,7 @@ fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String
     }
     let series = checkpoint.backup.as_ref().and_then(|backup| backup.series.as_ref());
     lines.push(match series {
-        Some(series) if series.run != 0 => format!("Backup: goes on in {}, with its retention", series.url),
+        Some(series) if series.series_id != 0 => format!("Backup: goes on in {}, with its retention", series.url),
         _ if !config.backup.to.is_empty()
             && series.is_none_or(|series| series.url.is_empty() && series.flag_url.is_empty()) =>
         {
@@ -323,7 +323,7 @@ mod tests {
         std::fs::create_dir(&backup).unwrap();
         let inspected = |source| inspect(&directory.config(""), &source, &[], 0);
 
-        assert_eq!(inspected(source_at(&file)).unwrap(), Some(Holding::default()));
+        assert_eq!(inspected(source_at(&file)).unwrap(), Some(DataSummary::default()));
         assert!(matches!(
             inspected(RecoverySource { revision: 5, ..source_at(&file) }),
             Err(StepError::TargetOfSnapshotFile)

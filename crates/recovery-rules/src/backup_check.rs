@@ -54,7 +54,7 @@ mod tests {
             |cluster_id: u64| ensure_not_backed_up(&storage, "/b", |manifest| manifest.cluster_id == cluster_id);
         let holds = Err(BackupObjection::HoldsCluster { url: "/b".to_owned() });
 
-        let directory = names::directory(&BackupSeries { run: 1, ..BackupSeries::default() });
+        let directory = names::directory(&BackupSeries { series_id: 1, ..BackupSeries::default() });
         manifest::write(&storage, &directory, &BackupManifest { cluster_id: 7, ..BackupManifest::default() }).unwrap();
         assert_eq!(check(7), Ok(()));
 

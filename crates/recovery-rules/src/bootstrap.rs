@@ -13,7 +13,7 @@
 use crate::peer_error::PeerError;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::join_reply::State;
-use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
+use quorate_proto::quoratepb::{EmptyReport, JoinReply, RunningCluster};
 use quorate_store::meta::members::share_url;
 
 /// The maximum number of peers that are polled. A member that knows of so many never bootstraps.
@@ -133,24 +133,24 @@ impl BootstrapPoll {
     }
 
     /// This member's report that it has no data, or `None` while it has an objection.
-    pub fn emptiness(&self) -> Option<Emptiness> {
-        self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: self.members() })
+    pub fn emptiness(&self) -> Option<EmptyReport> {
+        self.objection.is_none().then(|| EmptyReport { cluster_id: self.cluster_id, members: self.members() })
     }
 
     /// The report that this member's requests carry. A replica sends none, because the receiver may have it listed as a voter.
-    pub fn offered_emptiness(&self) -> Option<Emptiness> {
+    pub fn offered_emptiness(&self) -> Option<EmptyReport> {
         self.emptiness().filter(|_| !self.own.is_replica)
     }
 
     /// Whether this member asks the leader to add it. A member that may still bootstrap must not ask: its request could arrive
     /// after it has bootstrapped, and the leader would then remove it as the sender's predecessor. A replica uses
-    /// `JoinRequest::wants_replica_place` instead.
+    /// `JoinRequest::wants_to_be_replica` instead.
     pub fn wants_to_join(&self) -> bool {
         !self.own.is_replica && (!self.is_initial || self.running().next().is_some())
     }
 
     /// Answers the request of another member without data.
-    pub fn receive_request(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
+    pub fn receive_request(&mut self, sender: &Member, emptiness: Option<EmptyReport>) -> JoinReply {
         let is_own = |member: &Member| member.id != 0 && share_url(member, &self.own);
         let is_taken_for_voter = emptiness.as_ref().is_some_and(|emptiness| emptiness.members.iter().any(is_own));
         let state = match self.emptiness() {
@@ -201,7 +201,7 @@ impl BootstrapPoll {
         }
     }
 
-    fn receive_emptiness(&mut self, index: usize, emptiness: Emptiness) {
+    fn receive_emptiness(&mut self, index: usize, emptiness: EmptyReport) {
         let Peer { member, status } = &mut self.peers[index];
         // A member lists only the other members. So if the reply lists the peer that was polled, it came from another member.
         *status = if member.id != 0 && emptiness.members.iter().any(|other| other.id == member.id) {

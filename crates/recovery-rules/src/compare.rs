@@ -5,7 +5,7 @@
 //! committed entry of an older one, and both must have the same entries where they overlap.
 
 use crate::member_report::{committed, identity};
-use quorate_proto::quoratepb::{EntrySample, Holding, LogEntry};
+use quorate_proto::quoratepb::{DataSummary, EntrySample, LogEntry};
 use std::cmp::Ordering;
 
 /// The maximum number of entries that a member is asked to sample.
@@ -17,8 +17,8 @@ pub fn sample(entry: &LogEntry) -> EntrySample {
 }
 
 /// Returns the entries to compare. The last committed entry of each log is where it overlaps with all longer ones.
-pub fn sample_indexes<'a>(holdings: impl IntoIterator<Item = &'a Holding>) -> Vec<u64> {
-    let mut indexes: Vec<u64> = holdings.into_iter().map(committed).filter(|index| *index > 0).collect();
+pub fn sample_indexes<'a>(summaries: impl IntoIterator<Item = &'a DataSummary>) -> Vec<u64> {
+    let mut indexes: Vec<u64> = summaries.into_iter().map(committed).filter(|index| *index > 0).collect();
     indexes.sort_unstable_by(|one, other| other.cmp(one));
     indexes.dedup();
     indexes.truncate(SAMPLES_MAX);
@@ -26,7 +26,7 @@ pub fn sample_indexes<'a>(holdings: impl IntoIterator<Item = &'a Holding>) -> Ve
 }
 
 /// Returns which data is newer, or `None` if each may have changes that the other lacks.
-pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
+pub fn compare(one: &DataSummary, other: &DataSummary) -> Option<Ordering> {
     if is_child(one, other) {
         return continues(one, other).then_some(Ordering::Greater);
     }
@@ -48,21 +48,21 @@ pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
 
 /// Whether a member is past a backup's end, but can show neither that entry nor that its own cluster uploaded it. It keeps its
 /// log from its last upload on, unless it got a snapshot, which may have come from members that were rolled back.
-fn lacks_proof(member: &Holding, backup: &Holding) -> bool {
-    let has_end = |holding: &Holding| holding.samples.iter().any(|sample| sample.index == backup.index);
+fn lacks_proof(member: &DataSummary, backup: &DataSummary) -> bool {
+    let has_end = |data_summary: &DataSummary| data_summary.samples.iter().any(|sample| sample.index == backup.index);
     let is_beyond_upload = (1..backup.index).contains(&member.uploaded_index) && backup.index <= committed(member);
     backup.unix_s != 0 && is_beyond_upload && has_end(backup) && !has_end(member)
 }
 
-fn is_child(child: &Holding, parent: &Holding) -> bool {
+fn is_child(child: &DataSummary, parent: &DataSummary) -> bool {
     let parent_id = child.timeline.map_or(0, |timeline| timeline.parent);
     parent_id != 0 && parent.timeline.is_some_and(|timeline| timeline.id == parent_id)
 }
 
 /// Whether a child has all that its parent has. That is known only of a member whose new timeline is not in the backup yet. A child
 /// in the backup may be a copy's, and a member of the parent may have gone on, or have been rolled back.
-fn continues(child: &Holding, parent: &Holding) -> bool {
-    let is_backup = |holding: &Holding| holding.unix_s != 0;
+fn continues(child: &DataSummary, parent: &DataSummary) -> bool {
+    let is_backup = |data_summary: &DataSummary| data_summary.unix_s != 0;
     !is_backup(child)
         && is_backup(parent)
         && child.timeline.is_some_and(|timeline| parent.revision <= timeline.parted_revision)
@@ -74,26 +74,28 @@ mod tests {
     use quorate_proto::quoratepb::Timeline;
     use std::cmp::Ordering::{Equal, Greater, Less};
 
-    fn holding(id: u64, parent: u64, term: u64, index: u64) -> Holding {
+    fn data_summary(id: u64, parent: u64, term: u64, index: u64) -> DataSummary {
         let timeline = Some(Timeline { id, parent, named_index: 3, parted_revision: 30, ..Timeline::default() });
-        Holding { timeline, term, index, revision: 30, ..Holding::default() }
+        DataSummary { timeline, term, index, revision: 30, ..DataSummary::default() }
     }
 
     #[test]
     fn data_is_newer_only_if_it_has_every_committed_entry_of_the_other() {
-        let sampled =
-            |checksum, holding| Holding { samples: vec![EntrySample { index: 40, term: 2, checksum }], ..holding };
-        let own = sampled(1, Holding { unapplied: 10, ..holding(7, 0, 2, 50) });
+        let sampled = |checksum, data_summary| DataSummary {
+            samples: vec![EntrySample { index: 40, term: 2, checksum }],
+            ..data_summary
+        };
+        let own = sampled(1, DataSummary { unapplied: 10, ..data_summary(7, 0, 2, 50) });
         for (other, wanted) in [
-            (holding(7, 0, 2, 50), Some(Equal)),
-            (holding(7, 0, 2, 51), Some(Greater)),
-            (holding(7, 0, 2, 20), Some(Less)),
-            (holding(7, 0, 3, 40), Some(Greater)),
-            (sampled(1, holding(7, 0, 3, 90)), Some(Greater)),
+            (data_summary(7, 0, 2, 50), Some(Equal)),
+            (data_summary(7, 0, 2, 51), Some(Greater)),
+            (data_summary(7, 0, 2, 20), Some(Less)),
+            (data_summary(7, 0, 3, 40), Some(Greater)),
+            (sampled(1, data_summary(7, 0, 3, 90)), Some(Greater)),
             // These two were rolled back.
-            (holding(7, 0, 3, 39), None),
-            (sampled(2, holding(7, 0, 3, 90)), None),
-            (holding(8, 0, 9, 99), None),
+            (data_summary(7, 0, 3, 39), None),
+            (sampled(2, data_summary(7, 0, 3, 90)), None),
+            (data_summary(8, 0, 9, 99), None),
         ] {
             assert_eq!(
                 (compare(&other, &own), compare(&own, &other)),
@@ -106,9 +108,10 @@ mod tests {
     #[test]
     fn a_member_covers_a_backup_only_if_it_has_the_last_entry_or_has_uploaded_it() {
         let samples = vec![EntrySample { index: 40, term: 2, checksum: 1 }];
-        let backup = Holding { unix_s: 100, samples: samples.clone(), ..holding(7, 0, 2, 40) };
-        let order =
-            |uploaded_index, samples| compare(&Holding { uploaded_index, samples, ..holding(7, 0, 3, 90) }, &backup);
+        let backup = DataSummary { unix_s: 100, samples: samples.clone(), ..data_summary(7, 0, 2, 40) };
+        let order = |uploaded_index, samples| {
+            compare(&DataSummary { uploaded_index, samples, ..data_summary(7, 0, 3, 90) }, &backup)
+        };
         assert_eq!(
             [order(30, samples), order(40, Vec::new()), order(30, Vec::new())],
             [Some(Greater), Some(Greater), None]
@@ -117,10 +120,10 @@ mod tests {
 
     #[test]
     fn a_child_replaces_only_its_parents_backup_and_only_up_to_where_they_parted() {
-        let (parent, child) = (holding(7, 0, 2, 50), holding(8, 7, 9, 5));
-        let backup = |holding: &Holding| Holding { unix_s: 100, ..holding.clone() };
+        let (parent, child) = (data_summary(7, 0, 2, 50), data_summary(8, 7, 9, 5));
+        let backup = |data_summary: &DataSummary| DataSummary { unix_s: 100, ..data_summary.clone() };
         assert_eq!(compare(&child, &backup(&parent)), Some(Greater));
-        assert_eq!(compare(&child, &Holding { revision: 31, ..backup(&parent) }), None);
+        assert_eq!(compare(&child, &DataSummary { revision: 31, ..backup(&parent) }), None);
         assert_eq!((compare(&child, &parent), compare(&backup(&child), &parent)), (None, None));
     }
 }

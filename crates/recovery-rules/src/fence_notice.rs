@@ -322,7 +322,7 @@ mod tests {
         let storage = MemoryStorage::default();
         let timeline = Some(Timeline { id: OLD, ..Timeline::default() });
         let ended = BackupManifest { timeline, has_ended: true, ..BackupManifest::default() };
-        manifest::write(&storage, &names::directory(&BackupSeries { run: 1, ..BackupSeries::default() }), &ended)
+        manifest::write(&storage, &names::directory(&BackupSeries { series_id: 1, ..BackupSeries::default() }), &ended)
             .unwrap();
 
         recovered_cluster(false).poll(0, NEW, true, &storage);

@@ -13,7 +13,7 @@ use crate::refusal::{Refusal, SignOfLife};
 use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_backup::upload::{listing_interval_ms, send_probe};
-use quorate_proto::quoratepb::{BackupManifest, Destination, Inquiry, LifeSign, Notice};
+use quorate_proto::quoratepb::{BackupManifest, Destination, LifeSign, LivenessRequest, Notice};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of notices that a recovered cluster remembers.
@@ -40,7 +40,7 @@ pub fn related_timelines(all_series: &[StoredSeries], ids: impl IntoIterator<Ite
 pub fn probe_destination(
     storage: &dyn ObjectStorage,
     url: &str,
-    probe_request: &Inquiry,
+    probe_request: &LivenessRequest,
     is_own: &dyn Fn(&BackupManifest) -> bool,
 ) -> Destination {
     let mut destination = Destination { url: url.to_owned(), ..Destination::default() };
@@ -61,7 +61,7 @@ pub fn probe_destination(
 
 fn read_signs(
     storage: &dyn ObjectStorage,
-    probe_request: &Inquiry,
+    probe_request: &LivenessRequest,
     is_own: &dyn Fn(&BackupManifest) -> bool,
 ) -> Result<Vec<LifeSign>, StorageError> {
     let all_series = list_all(storage)?;
@@ -103,7 +103,7 @@ fn may_answer(sign: &LifeSign) -> bool {
 pub struct LivenessProbe<'a> {
     reports: &'a [MemberReport],
     flags: &'a RecoveryFlags,
-    probe_request: &'a Inquiry,
+    probe_request: &'a LivenessRequest,
     first: Vec<Destination>,
 }
 
@@ -113,14 +113,14 @@ impl<'a> LivenessProbe<'a> {
     pub fn new(
         reports: &'a [MemberReport],
         flags: &'a RecoveryFlags,
-        probe_request: &'a Inquiry,
+        probe_request: &'a LivenessRequest,
         first: Vec<Destination>,
     ) -> Self {
         Self { reports, flags, probe_request, first }
     }
 
     fn members_of(&self, timeline: u64) -> impl Iterator<Item = &'a MemberReport> {
-        self.reports.iter().filter(move |member| member.holding().is_some() && member.timeline().id == timeline)
+        self.reports.iter().filter(move |member| member.data_summary().is_some() && member.timeline().id == timeline)
     }
 
     /// Whether a member of this timeline has reported a leader, so that the recovery stops the timeline through the peer ports.
@@ -168,7 +168,10 @@ impl<'a> LivenessProbe<'a> {
 
     fn sign_of_life(&self, before: &LifeSign, after: &LifeSign) -> Option<SignOfLife> {
         // A survivor without a quorum may still upload what it has.
-        let held = self.members_of(before.timeline).filter_map(MemberReport::holding).map(|holding| holding.index);
+        let held = self
+            .members_of(before.timeline)
+            .filter_map(MemberReport::data_summary)
+            .map(|data_summary| data_summary.index);
         if after.answer != before.answer {
             Some(SignOfLife::AnsweredClaim)
         } else if after.index > held.fold(before.index, u64::max) {
@@ -257,7 +260,7 @@ impl<'a> LivenessProbe<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
+    use quorate_proto::quoratepb::{DataSummary, RecoveryReply, Succession, Timeline};
 
     #[test]
     fn recoveries_relate_timelines_and_a_restore_does_not() {
@@ -278,13 +281,16 @@ mod tests {
     fn a_notice_is_certain_only_after_a_claim_or_with_fence_and_outlives_a_second_recovery() {
         let earlier = Notice { timeline: 6, is_certain: true, id: 1, ..Notice::default() };
         let reply = RecoveryReply {
-            holding: Some(Holding { timeline: Some(Timeline { id: 7, ..Timeline::default() }), ..Holding::default() }),
+            data_summary: Some(DataSummary {
+                timeline: Some(Timeline { id: 7, ..Timeline::default() }),
+                ..DataSummary::default()
+            }),
             succession: Some(Succession { notices: vec![earlier], ..Succession::default() }),
             is_backup_running: true,
             ..RecoveryReply::default()
         };
         let reports = [MemberReport { member: Default::default(), answer: Ok(reply) }];
-        let probe_request = Inquiry { timelines: vec![7], claim: 2, ..Inquiry::default() };
+        let probe_request = LivenessRequest { timelines: vec![7], claim: 2, ..LivenessRequest::default() };
         let notices = |destination, fenced| {
             let flags = RecoveryFlags { fenced, ..RecoveryFlags::default() };
             let notices = LivenessProbe::new(&reports, &flags, &probe_request, vec![destination]).notices();
@@ -308,7 +314,7 @@ mod tests {
         let at = |sign: LifeSign| {
             vec![Destination { signs: vec![LifeSign { timeline: 7, ..sign }], ..Destination::default() }]
         };
-        let (flags, probe_request) = (RecoveryFlags::default(), Inquiry::default());
+        let (flags, probe_request) = (RecoveryFlags::default(), LivenessRequest::default());
         let probe = LivenessProbe::new(&[], &flags, &probe_request, at(LifeSign::default()));
 
         assert_eq!(probe.ensure_silent(&at(LifeSign::default())), Ok(()));

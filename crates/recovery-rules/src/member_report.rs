@@ -2,7 +2,7 @@
 
 use crate::peer_error::PeerError;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
+use quorate_proto::quoratepb::{DataSummary, RecoveryReply, Succession, Timeline};
 use quorate_store::meta::timeline::TimelineId;
 
 /// Members with data connect to one that has started within this time, s.
@@ -25,13 +25,13 @@ impl MemberReport {
         self.answer.as_ref().ok()
     }
 
-    pub fn holding(&self) -> Option<&Holding> {
-        self.reply()?.holding.as_ref()
+    pub fn data_summary(&self) -> Option<&DataSummary> {
+        self.reply()?.data_summary.as_ref()
     }
 
     /// The timeline of the member's data. The id is 0 if it has none.
     pub fn timeline(&self) -> Timeline {
-        self.holding().and_then(|holding| holding.timeline).unwrap_or_default()
+        self.data_summary().and_then(|data_summary| data_summary.timeline).unwrap_or_default()
     }
 
     /// The member's id, or 0 if it does not answer or has no data.
@@ -41,7 +41,7 @@ impl MemberReport {
 
     /// The id by which `--fence` names the member's cluster, or 0 if it has none.
     pub fn fence_id(&self) -> u64 {
-        self.holding().map_or(0, |holding| fence_id(self.timeline().id, holding.cluster_id))
+        self.data_summary().map_or(0, |data_summary| fence_id(self.timeline().id, data_summary.cluster_id))
     }
 
     /// The members that this member knows of.
@@ -84,8 +84,8 @@ impl MemberReport {
     /// Whether this member has data that does not belong to the cluster of `member`.
     pub fn is_foreign_to(&self, member: &Self) -> bool {
         let is_listed = member.member_list().iter().any(|listed| listed.id == self.id());
-        self.holding()
-            .zip(member.holding())
+        self.data_summary()
+            .zip(member.data_summary())
             .is_some_and(|(its, own)| !is_listed || !identity(its).may_equal(identity(own)))
     }
 }
@@ -97,12 +97,12 @@ pub fn fence_id(timeline: u64, cluster_id: u64) -> u64 {
 }
 
 /// Returns the last entry that the data has applied, and so knows to be committed.
-pub fn committed(holding: &Holding) -> u64 {
-    holding.index.saturating_sub(holding.unapplied)
+pub fn committed(data_summary: &DataSummary) -> u64 {
+    data_summary.index.saturating_sub(data_summary.unapplied)
 }
 
-pub(crate) fn identity(holding: &Holding) -> TimelineId {
-    TimelineId::of(&holding.timeline.unwrap_or_default(), committed(holding))
+pub(crate) fn identity(data_summary: &DataSummary) -> TimelineId {
+    TimelineId::of(&data_summary.timeline.unwrap_or_default(), committed(data_summary))
 }
 
 /// Returns the members' names in order.
@@ -127,6 +127,6 @@ pub fn unregistered_members<'a>(reports: &'a [MemberReport], serving: &MemberRep
 /// needs its listening period to learn of members that its configuration does not name, such as replicas.
 pub fn is_settled(reports: &[MemberReport]) -> bool {
     let followers = reports.iter().filter(|member| member.has_leader()).count();
-    let is_listening = |reply: &RecoveryReply| reply.holding.is_none() && reply.leaderless_s < LISTENING_S;
+    let is_listening = |reply: &RecoveryReply| reply.data_summary.is_none() && reply.leaderless_s < LISTENING_S;
     followers > reports.len() / 2 || followers == 0 && !reports.iter().filter_map(MemberReport::reply).any(is_listening)
 }

@@ -10,7 +10,7 @@ use crate::refusal::{Refusal, UnusableBackup};
 use crate::votes;
 use quorate_backup::catalog::StoredSeries;
 use quorate_go_compat::Timestamp;
-use quorate_proto::quoratepb::{Holding, Inquiry, RecoveryPlan, RecoverySource, Replaced, Succession};
+use quorate_proto::quoratepb::{DataSummary, LivenessRequest, RecoveryPlan, RecoverySource, Replaced, Succession};
 use quorate_store::meta::timeline::{DataLoss, NextSeries, TimelineStart};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub struct Candidate<'a> {
     pub member: &'a MemberReport,
     /// `None` stands for the member's current data.
     pub source: Option<RecoverySource>,
-    pub holding: Holding,
+    pub data_summary: DataSummary,
 }
 
 impl Candidate<'_> {
@@ -43,7 +43,7 @@ impl Candidate<'_> {
     }
 
     pub fn timeline(&self) -> u64 {
-        self.holding.timeline.map_or(0, |timeline| timeline.id)
+        self.data_summary.timeline.map_or(0, |timeline| timeline.id)
     }
 }
 
@@ -57,7 +57,7 @@ pub struct Plan<'a> {
     /// The instructions for that member, without the results of the liveness probe.
     instructions: RecoveryPlan,
     /// The timelines and destinations to probe first. A drill replaces no real cluster, so it probes nothing.
-    pub probe_request: Inquiry,
+    pub probe_request: LivenessRequest,
     /// The names of the new voters.
     pub voters: BTreeSet<&'a str>,
 }
@@ -103,7 +103,7 @@ pub fn undo<'a>(
     let is_fenced = |timeline: u64| reports.iter().any(|member| member.is_fenced() && member.timeline().id == timeline);
     let mut candidates = current_data(reports);
     candidates.retain(|candidate| is_fenced(candidate.timeline()));
-    candidates.iter_mut().for_each(|candidate| candidate.holding.is_doubtful = false);
+    candidates.iter_mut().for_each(|candidate| candidate.data_summary.is_doubtful = false);
 
     // A member that joined after the recovery keeps data of the parent timeline, which is not listed as given up. If all
     // members keep such data, one of them took part without data, so the kept data is from an earlier recovery.
@@ -130,11 +130,11 @@ fn current_data(reports: &[MemberReport]) -> Vec<Candidate<'_>> {
     let (replicas, others): (Vec<&MemberReport>, Vec<&MemberReport>) =
         reports.iter().partition(|member| member.is_replica());
     let holders = others.into_iter().chain(replicas);
-    let holders =
-        holders.filter_map(|member| Some(Candidate { member, source: None, holding: member.holding()?.clone() }));
+    let holders = holders
+        .filter_map(|member| Some(Candidate { member, source: None, data_summary: member.data_summary()?.clone() }));
 
     // A member that still waits for its first snapshot has an empty store, without users.
-    holders.filter(|holder| holder.holding.index > 0).collect()
+    holders.filter(|holder| holder.data_summary.index > 0).collect()
 }
 
 fn named<'a>(candidates: &[Candidate<'a>], name: &str) -> Result<Candidate<'a>, Refusal> {
@@ -145,16 +145,16 @@ fn named<'a>(candidates: &[Candidate<'a>], name: &str) -> Result<Candidate<'a>, 
 /// Returns the first candidate that is not doubtful, and is at least as new as all others.
 fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, Refusal> {
     let covers_all = |one: &&Candidate<'_>| {
-        candidates.iter().all(|other| compare(&one.holding, &other.holding).is_some_and(Ordering::is_ge))
+        candidates.iter().all(|other| compare(&one.data_summary, &other.data_summary).is_some_and(Ordering::is_ge))
     };
-    if let Some(newest) = candidates.iter().filter(|candidate| !candidate.holding.is_doubtful).find(covers_all) {
+    if let Some(newest) = candidates.iter().filter(|candidate| !candidate.data_summary.is_doubtful).find(covers_all) {
         return Ok(newest.clone());
     }
 
     let choices =
         Vec::from_iter(candidates.iter().map(|candidate| format!("--from={}", candidate.name()))).join(" or ");
     let mut pairs = candidates.iter().flat_map(|one| candidates.iter().map(move |other| (one, other)));
-    Err(match pairs.find(|(one, other)| compare(&one.holding, &other.holding).is_none()) {
+    Err(match pairs.find(|(one, other)| compare(&one.data_summary, &other.data_summary).is_none()) {
         Some((one, other)) => Refusal::Diverged { one: one.name().to_owned(), other: other.name().to_owned(), choices },
         None if candidates.is_empty() => Refusal::NoData,
         None => Refusal::Doubtful(choices),
@@ -169,18 +169,18 @@ impl<'a> Plan<'a> {
         chosen: Candidate<'a>,
     ) -> Result<Self, Refusal> {
         let builder = chosen.member;
-        if !builder.reply().is_some_and(|reply| reply.can_inquire) {
+        if !builder.reply().is_some_and(|reply| reply.can_probe) {
             return Err(Refusal::EarlierRelease(builder.name().to_owned()));
         }
 
         let voters = votes::voters(reports, [builder.name()]);
         let displaced =
             reports.iter().filter(|member| member.answer.is_err() && votes::include_replica(reports, &voters));
-        let holdings = || {
+        let summaries = || {
             reports
                 .iter()
-                .filter_map(MemberReport::holding)
-                .chain(candidates.iter().map(|candidate| &candidate.holding))
+                .filter_map(MemberReport::data_summary)
+                .chain(candidates.iter().map(|candidate| &candidate.data_summary))
         };
         let of_members = candidates.iter().filter(|candidate| !candidate.is_backup()).map(Candidate::timeline);
         let witnessed = BTreeSet::from_iter(current_data(reports).iter().map(Candidate::timeline).chain(of_members));
@@ -195,8 +195,14 @@ impl<'a> Plan<'a> {
 
         let instructions = RecoveryPlan {
             source: chosen.source.clone(),
-            known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
-            known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),
+            known_revision: summaries()
+                .map(|data_summary| data_summary.revision.max(data_summary.highest_revision))
+                .max()
+                .unwrap_or(0),
+            known_term: summaries()
+                .map(|data_summary| data_summary.term.max(data_summary.current_term))
+                .max()
+                .unwrap_or(0),
             lock_pause_s: (flags.lock_pause_s - proven_outage_s(reports, flags)).max(0),
             witnessed: witnessed.into_iter().collect(),
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
@@ -204,30 +210,28 @@ impl<'a> Plan<'a> {
             taken_timeline: chosen.timeline(),
             cluster_id: reports
                 .iter()
-                .filter_map(MemberReport::holding)
-                .map(|holding| holding.cluster_id)
+                .filter_map(MemberReport::data_summary)
+                .map(|data_summary| data_summary.cluster_id)
                 .next()
                 .unwrap_or(0),
             is_drill: flags.is_drill,
             earlier_drills,
-            drill_cluster_id: drills().find_map(MemberReport::holding).map_or(0, |holding| holding.cluster_id),
+            drill_cluster_id: drills()
+                .find_map(MemberReport::data_summary)
+                .map_or(0, |data_summary| data_summary.cluster_id),
             is_undo: flags.is_undo,
             ..RecoveryPlan::default()
         };
 
-        let probe_request = if flags.is_drill { Inquiry::default() } else { probe_request_for(reports, &candidates) };
+        let probe_request =
+            if flags.is_drill { LivenessRequest::default() } else { probe_request_for(reports, &candidates) };
         Ok(Self { candidates, chosen, instructions, probe_request, voters })
     }
 
     /// The member that probes the backup destinations: the one that could read the backup, if any could.
     pub fn prober(&self) -> &'a MemberReport {
-        let can_inquire = |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.can_inquire);
-        self.candidates
-            .iter()
-            .filter(can_inquire)
-            .find(|candidate| candidate.is_backup())
-            .unwrap_or(&self.chosen)
-            .member
+        let can_probe = |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.can_probe);
+        self.candidates.iter().filter(can_probe).find(|candidate| candidate.is_backup()).unwrap_or(&self.chosen).member
     }
 
     /// Returns the instructions for the building member, with the results of the liveness probe.
@@ -243,10 +247,10 @@ impl<'a> Plan<'a> {
     /// The time before which every acknowledged write is in the chosen data, or `None` if that is unknown.
     pub fn kept_until_unix_s(&self) -> Option<i64> {
         let mut until_s = 0;
-        for Candidate { holding, .. } in &self.candidates {
+        for Candidate { data_summary, .. } in &self.candidates {
             // Nobody knows when two candidates diverged.
-            if compare(holding, &self.chosen.holding)?.is_le() {
-                until_s = until_s.max(holding.confirmed_unix_s).max(holding.unix_s - BACKUP_TIME_MARGIN_S);
+            if compare(data_summary, &self.chosen.data_summary)?.is_le() {
+                until_s = until_s.max(data_summary.confirmed_unix_s).max(data_summary.unix_s - BACKUP_TIME_MARGIN_S);
             }
         }
         (until_s > 0).then_some(until_s)
@@ -266,16 +270,16 @@ fn proven_outage_s(reports: &[MemberReport], flags: &RecoveryFlags) -> i64 {
 }
 
 /// Names every timeline that the recovery knows of, and every destination in which one of them may back up.
-fn probe_request_for(reports: &[MemberReport], candidates: &[Candidate<'_>]) -> Inquiry {
+fn probe_request_for(reports: &[MemberReport], candidates: &[Candidate<'_>]) -> LivenessRequest {
     let replies = reports.iter().filter_map(MemberReport::reply);
     let known = replies.flat_map(|reply| [&reply.backup_url, &reply.configured_backup_url]);
-    let backups = candidates.iter().filter(|candidate| candidate.holding.unix_s != 0);
+    let backups = candidates.iter().filter(|candidate| candidate.data_summary.unix_s != 0);
     let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.destination));
     let urls = BTreeSet::from_iter(known.chain(sources).filter(|url| !url.is_empty()).cloned());
 
     let timelines = reports.iter().map(|member| member.timeline().id).chain(candidates.iter().map(Candidate::timeline));
     let timelines = BTreeSet::from_iter(timelines.filter(|timeline| *timeline != 0));
-    Inquiry { urls: urls.into_iter().collect(), timelines: timelines.into_iter().collect(), claim: 0 }
+    LivenessRequest { urls: urls.into_iter().collect(), timelines: timelines.into_iter().collect(), claim: 0 }
 }
 
 /// Returns how the new timeline starts. Only the data comes from the source: the series that are `known` in the backup
@@ -334,30 +338,34 @@ mod tests {
     use quorate_proto::etcdserverpb::Member;
     use quorate_proto::quoratepb::{RecoveryReply, Timeline};
 
-    fn holding(id: u64, term: u64, index: u64) -> Holding {
-        Holding {
+    fn data_summary(id: u64, term: u64, index: u64) -> DataSummary {
+        DataSummary {
             timeline: Some(Timeline { id, named_index: 3, ..Timeline::default() }),
             term,
             index,
-            ..Holding::default()
+            ..DataSummary::default()
         }
     }
 
-    fn member(name: &str, is_replica: bool, holding: Holding) -> MemberReport {
+    fn member(name: &str, is_replica: bool, data_summary: DataSummary) -> MemberReport {
         let member = Member { name: name.to_owned(), is_replica, ..Member::default() };
         let reply = RecoveryReply {
             member: Some(member.clone()),
-            holding: Some(holding),
-            can_inquire: true,
+            data_summary: Some(data_summary),
+            can_probe: true,
             ..RecoveryReply::default()
         };
         MemberReport { member, answer: Ok(reply) }
     }
 
     /// Returns the name of the chosen data, and until when it has every write.
-    fn choice(reports: &[MemberReport], backup: Holding, from: Option<&str>) -> Result<(String, Option<i64>), Refusal> {
-        let backup = Holding { unix_s: 110, ..backup };
-        let backup = Candidate { member: &reports[0], source: Some(RecoverySource::default()), holding: backup };
+    fn choice(
+        reports: &[MemberReport],
+        backup: DataSummary,
+        from: Option<&str>,
+    ) -> Result<(String, Option<i64>), Refusal> {
+        let backup = DataSummary { unix_s: 110, ..backup };
+        let backup = Candidate { member: &reports[0], source: Some(RecoverySource::default()), data_summary: backup };
         let plan = recovery(
             reports,
             &RecoveryFlags { from: from.map(str::to_owned), ..RecoveryFlags::default() },
@@ -369,31 +377,31 @@ mod tests {
     #[test]
     fn a_replica_is_the_last_source_and_none_before_its_first_copy() {
         let reports = [
-            member("a", true, holding(7, 2, 9)),
-            member("b", true, holding(7, 0, 0)),
-            member("c", false, holding(7, 2, 9)),
+            member("a", true, data_summary(7, 2, 9)),
+            member("b", true, data_summary(7, 0, 0)),
+            member("c", false, data_summary(7, 2, 9)),
         ];
         assert_eq!(Vec::from_iter(current_data(&reports).iter().map(Candidate::name)), ["c", "a"]);
     }
 
     #[test]
     fn only_data_that_the_chosen_data_covers_tells_what_is_kept() {
-        let replica = Holding { confirmed_unix_s: 100, ..holding(7, 2, 40) };
-        let reports = [member("replica", true, replica), member("restarted", false, holding(7, 2, 30))];
-        let kept =
-            [None, Some("replica"), Some("restarted")].map(|from| choice(&reports, holding(7, 2, 50), from).unwrap().1);
+        let replica = DataSummary { confirmed_unix_s: 100, ..data_summary(7, 2, 40) };
+        let reports = [member("replica", true, replica), member("restarted", false, data_summary(7, 2, 30))];
+        let kept = [None, Some("replica"), Some("restarted")]
+            .map(|from| choice(&reports, data_summary(7, 2, 50), from).unwrap().1);
         assert_eq!(kept, [Some(108), Some(100), None]);
     }
 
     #[test]
     fn diverged_data_is_taken_only_by_its_name_and_promises_nothing() {
-        let rolled_back = Holding { confirmed_unix_s: 200, ..holding(7, 3, 20) };
-        let fenced = Holding { is_doubtful: true, ..holding(6, 2, 20) };
+        let rolled_back = DataSummary { confirmed_unix_s: 200, ..data_summary(7, 3, 20) };
+        let fenced = DataSummary { is_doubtful: true, ..data_summary(6, 2, 20) };
         for own in [rolled_back, fenced] {
             let reports = [member("m1", false, own)];
-            assert!(matches!(choice(&reports, holding(7, 2, 70), None), Err(Refusal::Diverged { .. })));
+            assert!(matches!(choice(&reports, data_summary(7, 2, 70), None), Err(Refusal::Diverged { .. })));
             for name in ["m1", BACKUP] {
-                assert_eq!(choice(&reports, holding(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
+                assert_eq!(choice(&reports, data_summary(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
             }
         }
     }
@@ -402,15 +410,18 @@ mod tests {
     fn an_undo_takes_the_data_of_members_that_joined_later_but_none_from_an_earlier_recovery() {
         let reports = ["m1", "m2"].map(|name| {
             let timeline = Some(Timeline { id: 8, parent: 7, is_recovery: true, ..Timeline::default() });
-            let mut recovered = member(name, false, Holding { timeline, ..holding(8, 9, 9) });
+            let mut recovered = member(name, false, DataSummary { timeline, ..data_summary(8, 9, 9) });
             recovered.answer.as_mut().unwrap().succession =
                 Some(Succession { knows_given_up: true, ..Succession::default() });
             recovered
         });
         let source = Some(RecoverySource { is_kept: true, ..RecoverySource::default() });
         let chosen = |keepers: &[MemberReport]| {
-            let kept =
-                keepers.iter().map(|member| Candidate { member, source: source.clone(), holding: holding(7, 2, 50) });
+            let kept = keepers.iter().map(|member| Candidate {
+                member,
+                source: source.clone(),
+                data_summary: data_summary(7, 2, 50),
+            });
             undo(&reports, &RecoveryFlags::default(), kept.collect()).map(|plan| plan.chosen.name().to_owned())
         };
         assert_eq!((chosen(&reports[1..]), chosen(&reports)), (Ok("m2".to_owned()), Err(Refusal::NothingToUndo)));
@@ -418,16 +429,20 @@ mod tests {
 
     fn from_backup<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> Plan<'a> {
         let source = Some(RecoverySource::default());
-        recovery(reports, flags, Ok(Some(Candidate { member: &reports[0], source, holding: holding(7, 2, 50) })))
-            .unwrap()
+        recovery(
+            reports,
+            flags,
+            Ok(Some(Candidate { member: &reports[0], source, data_summary: data_summary(7, 2, 50) })),
+        )
+        .unwrap()
     }
 
     #[test]
     fn the_lock_pause_is_shortened_only_by_an_outage_that_a_member_with_data_has_seen() {
         let pause_s = |has_data: bool, fenced: &[u64]| {
-            let mut reports = [member("m1", false, holding(7, 2, 9))];
+            let mut reports = [member("m1", false, data_summary(7, 2, 9))];
             let reply = reports[0].answer.as_mut().unwrap();
-            (reply.leaderless_s, reply.holding) = (45, reply.holding.take().filter(|_| has_data));
+            (reply.leaderless_s, reply.data_summary) = (45, reply.data_summary.take().filter(|_| has_data));
             let flags = RecoveryFlags { lock_pause_s: 60, fenced: fenced.to_vec(), ..RecoveryFlags::default() };
             from_backup(&reports, &flags).instructions.lock_pause_s
         };
@@ -439,7 +454,7 @@ mod tests {
 
     #[test]
     fn a_drill_replaces_earlier_drills_and_takes_their_cluster_id_but_not_their_data() {
-        let mut reports = [member("m1", false, Holding { cluster_id: 3, ..holding(9, 5, 900) })];
+        let mut reports = [member("m1", false, DataSummary { cluster_id: 3, ..data_summary(9, 5, 900) })];
         let timelines = vec![Replaced { id: 8, is_witnessed: true }];
         reports[0].answer.as_mut().unwrap().succession =
             Some(Succession { is_drill: true, timelines, ..Succession::default() });
@@ -452,8 +467,8 @@ mod tests {
 
     #[test]
     fn doubtful_data_is_neither_taken_nor_dropped_unasked() {
-        let damaged = |index| [member("m1", false, Holding { is_doubtful: true, ..holding(7, 2, index) })];
-        assert_eq!(choice(&damaged(50), holding(7, 2, 50), None).unwrap().0, BACKUP);
-        assert!(matches!(choice(&damaged(51), holding(7, 2, 50), None), Err(Refusal::Doubtful(_))));
+        let damaged = |index| [member("m1", false, DataSummary { is_doubtful: true, ..data_summary(7, 2, index) })];
+        assert_eq!(choice(&damaged(50), data_summary(7, 2, 50), None).unwrap().0, BACKUP);
+        assert!(matches!(choice(&damaged(51), data_summary(7, 2, 50), None), Err(Refusal::Doubtful(_))));
     }
 }

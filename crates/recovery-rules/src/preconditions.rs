@@ -44,7 +44,7 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
             Refusal::Unfinished { id }
         } else if repeats_undo || has_stale_id && !flags.is_undo {
             Refusal::Replaced { id }
-        } else if id != 0 && serving.reply().is_some_and(|reply| reply.can_inquire) {
+        } else if id != 0 && serving.reply().is_some_and(|reply| reply.can_probe) {
             Refusal::NotFenced { name, id }
         } else {
             Refusal::Serves(name)
@@ -80,7 +80,7 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
         return Err(Refusal::NoMember);
     }
 
-    for survivor in protected().filter(|member| member.holding().is_some()) {
+    for survivor in protected().filter(|member| member.data_summary().is_some()) {
         let voters: Vec<u64> =
             survivor.member_list().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
         let can_vote = |other: &&MemberReport| {
@@ -107,7 +107,7 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
 /// Refuses a drill that would put a real cluster's data aside unasked, or that would leave a part of a cluster serving.
 fn ensure_drill_is_harmless(found: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
     let reports = flags.without_lost(found.to_vec());
-    let mut holders = reports.iter().filter(|member| member.holding().is_some());
+    let mut holders = reports.iter().filter(|member| member.data_summary().is_some());
 
     // A drill fences nobody, so these would keep their quorum beside the copy.
     let is_replaced = |member: &MemberReport| holders.clone().any(|holder| holder.fence_id() == member.fence_id());
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
     use crate::peer_error::PeerError;
     use quorate_proto::etcdserverpb::Member;
-    use quorate_proto::quoratepb::{Holding, RecoveryReply, Replaced, Succession, Timeline};
+    use quorate_proto::quoratepb::{DataSummary, RecoveryReply, Replaced, Succession, Timeline};
 
     /// A letter for each member: `d` has data, `l` also a leader, `o` has the data of another timeline, `e` is empty, and `s` is silent.
     fn cluster(states: &str) -> Vec<MemberReport> {
@@ -142,10 +142,10 @@ mod tests {
             let reply = RecoveryReply {
                 member: Some(Member { id: if state == 'e' { 0 } else { own.id }, ..own.clone() }),
                 members: members.clone(),
-                holding: (state != 'e').then(|| Holding { timeline, index: 9, ..Holding::default() }),
+                data_summary: (state != 'e').then(|| DataSummary { timeline, index: 9, ..DataSummary::default() }),
                 has_leader: state == 'l',
                 is_auto: true,
-                can_inquire: true,
+                can_probe: true,
                 ..RecoveryReply::default()
             };
             MemberReport { member: own.clone(), answer: if state == 's' { Err(PeerError::NoUrl) } else { Ok(reply) } }
@@ -182,7 +182,7 @@ mod tests {
             for reply in
                 reports.iter_mut().filter_map(|member| member.answer.as_mut().ok()).filter(|reply| reply.has_leader)
             {
-                reply.holding.as_mut().unwrap().timeline.as_mut().unwrap().is_recovery = true;
+                reply.data_summary.as_mut().unwrap().timeline.as_mut().unwrap().is_recovery = true;
                 reply.succession = Some(Succession {
                     timelines: vec![Replaced { id: 8, is_witnessed: true }],
                     ..Succession::default()

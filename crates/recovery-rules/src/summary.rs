@@ -7,38 +7,38 @@ use crate::plan::Plan;
 use crate::votes::include_replica;
 use quorate_backup::restore_plan::format_time;
 use quorate_go_compat::counted;
-use quorate_proto::quoratepb::Holding;
+use quorate_proto::quoratepb::DataSummary;
 use std::collections::BTreeSet;
 
 /// Describes a member's or a backup's data in one line.
-fn describe(holding: &Holding) -> String {
-    let mut text = format!("revision {}", holding.revision);
-    if holding.unix_s != 0 {
-        text += &format!(" as of {}", format_time(holding.unix_s));
-    } else if holding.keys != 0 {
-        text += &format!(", {}", counted(holding.keys, "key"));
+fn describe(data_summary: &DataSummary) -> String {
+    let mut text = format!("revision {}", data_summary.revision);
+    if data_summary.unix_s != 0 {
+        text += &format!(" as of {}", format_time(data_summary.unix_s));
+    } else if data_summary.keys != 0 {
+        text += &format!(", {}", counted(data_summary.keys, "key"));
     }
-    if holding.unapplied > 0 {
-        text += &format!(", and {} more in its log", counted(holding.unapplied, "change"));
+    if data_summary.unapplied > 0 {
+        text += &format!(", and {} more in its log", counted(data_summary.unapplied, "change"));
     }
-    match holding.timeline.filter(|timeline| timeline.id != 0) {
-        Some(timeline) => format!("{text} (history {:016x}, entry {})", timeline.id, holding.index),
-        None => format!("{text} (entry {})", holding.index),
+    match data_summary.timeline.filter(|timeline| timeline.id != 0) {
+        Some(timeline) => format!("{text} (history {:016x}, entry {})", timeline.id, data_summary.index),
+        None => format!("{text} (entry {})", data_summary.index),
     }
 }
 
 /// Describes data under a label, with its notes.
-pub fn data(label: &str, holding: &Holding) -> Vec<String> {
-    let notes = holding.notes.iter().map(|note| format!("  {note}"));
-    std::iter::once(format!("{label}: {}", describe(holding))).chain(notes).collect()
+pub fn data(label: &str, data_summary: &DataSummary) -> Vec<String> {
+    let notes = data_summary.notes.iter().map(|note| format!("  {note}"));
+    std::iter::once(format!("{label}: {}", describe(data_summary))).chain(notes).collect()
 }
 
 /// Describes each member's data.
 pub fn members(reports: &[MemberReport]) -> Vec<String> {
-    let lines = |member: &MemberReport| match (&member.answer, member.holding()) {
+    let lines = |member: &MemberReport| match (&member.answer, member.data_summary()) {
         (Err(reason), _) => vec![format!("{}: {}: {reason}", member.name(), member.member.peer_ur_ls.join(","))],
         (Ok(_), None) => vec![format!("{}: no data", member.name())],
-        (Ok(_), Some(holding)) => data(member.name(), holding),
+        (Ok(_), Some(data_summary)) => data(member.name(), data_summary),
     };
     reports.iter().flat_map(lines).collect()
 }
@@ -110,10 +110,10 @@ fn losses(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan<'_>) -> V
 
     for other in &plan.candidates {
         let name = other.name();
-        match compare(&other.holding, &plan.chosen.holding) {
+        match compare(&other.data_summary, &plan.chosen.data_summary) {
             Some(order) if order.is_le() => {}
             Some(_) => {
-                lines.push(format!("Lost: the later changes that {name} has, up to {}", describe(&other.holding)))
+                lines.push(format!("Lost: the later changes that {name} has, up to {}", describe(&other.data_summary)))
             }
             None => lines.push(format!("Lost: the data of {name}, which the taken data does not continue")),
         }
@@ -121,7 +121,7 @@ fn losses(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan<'_>) -> V
 
     let is_unseen = |member: &&MemberReport| match flags.is_undo {
         true => plan.candidates.iter().all(|other| other.name() != member.name()),
-        false => member.holding().is_none(),
+        false => member.data_summary().is_none(),
     };
     let unseen = names(reports.iter().filter(is_unseen), ", ");
     if !unseen.is_empty() && !flags.goes_back {
@@ -155,7 +155,7 @@ pub fn absent(reports: &[MemberReport], voters: &BTreeSet<&str>) -> Option<Strin
 pub fn later_writes(foreign_members: &[&MemberReport], serving: &MemberReport) -> Vec<String> {
     let child = serving.timeline();
     let line = |member: &&MemberReport| {
-        let (first, last) = (child.parted_revision + 1, member.holding()?.revision);
+        let (first, last) = (child.parted_revision + 1, member.data_summary()?.revision);
         let has_more = member.timeline().id == child.parent && first <= last;
         has_more.then(|| format!("Only in the old data of {}: the revisions {first} to {last}", member.name()))
     };

@@ -15,7 +15,7 @@ pub fn voters<'a>(reports: &'a [MemberReport], present: impl IntoIterator<Item =
 
     // Without any data, the settings are all that tells the size of the cluster.
     let size_of = |member: &MemberReport| member.member_list().iter().filter(|listed| !listed.is_learner).count();
-    let size = reports.iter().filter(|member| member.holding().is_some()).map(size_of).max();
+    let size = reports.iter().filter(|member| member.data_summary().is_some()).map(size_of).max();
     let size = size.unwrap_or_else(|| reports.iter().filter(|member| !member.is_replica()).count());
 
     // A member keeps its flag when a recovery gives it a vote, so a later recovery must not take that vote away.
@@ -67,7 +67,7 @@ pub fn include_replica(reports: &[MemberReport], voters: &BTreeSet<&str>) -> boo
 mod tests {
     use super::*;
     use crate::peer_error::PeerError;
-    use quorate_proto::quoratepb::{Holding, RecoveryReply};
+    use quorate_proto::quoratepb::{DataSummary, RecoveryReply};
 
     /// A letter for each member: `v` is a voter that answers, `s` a silent one, `r` a replica, and `R` one of high priority.
     fn voters_of(states: &str, builder: &str) -> String {
@@ -80,7 +80,7 @@ mod tests {
             let reply = RecoveryReply {
                 member: Some(own.clone()),
                 members: members.clone(),
-                holding: Some(Holding::default()),
+                data_summary: Some(DataSummary::default()),
                 leader_priority: i64::from(state == 'R'),
                 ..RecoveryReply::default()
             };
@@ -97,7 +97,7 @@ mod tests {
             let reply = RecoveryReply {
                 member: Some(own.clone()),
                 members,
-                holding: Some(Holding::default()),
+                data_summary: Some(DataSummary::default()),
                 ..RecoveryReply::default()
             };
             MemberReport { member: own, answer: Ok(reply) }

@@ -15,7 +15,7 @@ const KEPT: Option<BackupRetention> = Some(BackupRetention { all_s: 5, hourly_s:
 fn running() -> BackupState {
     let series = BackupSeries {
         url: "/old".to_owned(),
-        run: RUNNING,
+        series_id: RUNNING,
         lineage: LINEAGE,
         unix_s: 1_000,
         retention: KEPT,
@@ -42,7 +42,7 @@ fn start(state: BackupState, request: BackupRequest) -> Start {
 /// Returns the id and the lineage of the series that follows.
 fn ids(state: BackupState, url: &str, key_id: u64) -> (u64, u64) {
     let series = start(state, to(url)).series(key_id, false).unwrap();
-    (series.run, series.lineage)
+    (series.series_id, series.lineage)
 }
 
 fn report(name: &str, key_id: u64, problem: &str) -> (String, Option<BackupReport>) {
@@ -59,7 +59,7 @@ fn the_first_series_needs_a_destination_and_gets_the_default_retention() {
 
     let wanted = BackupSeries {
         url: "/new".to_owned(),
-        run: NEW,
+        series_id: NEW,
         lineage: NEW,
         unix_s: 2_000,
         retention: Some(retention::DEFAULT),
@@ -75,7 +75,7 @@ fn only_a_change_of_the_retention_alone_skips_the_preflight_check() {
     let wanted = BackupSeries { retention, ..running().series.unwrap() };
     assert_eq!(start(running(), request.clone()).retention_change(), Some(wanted));
 
-    let stopped = changed(|series, _| series.run = 0);
+    let stopped = changed(|series, _| series.series_id = 0);
     for (state, request) in [
         (running(), to("")),
         (running(), BackupRequest { retention, ..to("/old") }),
@@ -91,7 +91,7 @@ fn a_series_continues_only_with_the_same_destination_and_key() {
     assert_eq!([ids(running(), "", 0), ids(running(), "/old", 0)], [(RUNNING, LINEAGE); 2]);
     assert_eq!(ids(running(), "/new", 0), (NEW, LINEAGE));
     assert_eq!(ids(running(), "", KEY), (NEW, LINEAGE));
-    assert_eq!(ids(changed(|series, _| series.run = 0), "", 0), (NEW, LINEAGE));
+    assert_eq!(ids(changed(|series, _| series.series_id = 0), "", 0), (NEW, LINEAGE));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn encryption_ends_only_on_request_and_only_without_a_key() {
     assert!(matches!(series(false, 0), Err(SeriesError::KeyMissing)));
     assert!(matches!(series(true, KEY), Err(SeriesError::KeyUnwanted)));
 
-    let summary = |series: BackupSeries| (series.run, series.encrypted, series.key_id);
+    let summary = |series: BackupSeries| (series.series_id, series.encrypted, series.key_id);
     assert_eq!(summary(series(true, 0).unwrap()), (NEW, false, 0));
     assert_eq!(summary(series(false, KEY).unwrap()), (RUNNING, true, KEY));
     assert_eq!(summary(series(false, KEY + 1).unwrap()), (NEW, true, KEY + 1));
@@ -150,7 +150,7 @@ fn a_cluster_that_may_be_a_clone_begins_a_lineage_of_its_own() {
     assert_eq!(ids(with_problem(UploadError::LogGap), "", 0), (RUNNING, LINEAGE));
 
     let shared = start(running(), to("")).series(0, true).unwrap();
-    assert_eq!((shared.run, shared.lineage), (NEW, NEW));
+    assert_eq!((shared.series_id, shared.lineage), (NEW, NEW));
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn only_the_uploaders_new_location_counts_as_a_move() {
 #[test]
 fn only_a_later_series_of_the_same_lineage_overtakes() {
     let is_overtaken_by = |lineage, unix_s| {
-        let directory = names::directory(&BackupSeries { run: 77, unix_s, ..BackupSeries::default() });
+        let directory = names::directory(&BackupSeries { series_id: 77, unix_s, ..BackupSeries::default() });
         let manifest = Some(BackupManifest { lineage, ..BackupManifest::default() });
         start(running(), to("")).is_overtaken(&[StoredSeries { directory, manifest, ..StoredSeries::default() }])
     };

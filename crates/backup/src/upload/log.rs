@@ -6,8 +6,8 @@ use crate::names::{LogName, ObjectName};
 use crate::object::ReadBack;
 use crate::storage::ObjectInfo;
 use bytes::Bytes;
-use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::{BackupMark, BackupPiece};
+use quorate_proto::quoratepb::backup_chunk_header::Kind;
+use quorate_proto::quoratepb::{BackupChunkHeader, BackupMark};
 use quorate_store::meta::backup::Boundary;
 
 /// Small objects are merged when there are this many, or when their size reaches the budget of a tick.
@@ -61,10 +61,19 @@ impl LogUpload {
 
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
-        let (kind, run, cluster_id, unix_s) =
-            (Kind::Log as i32, context.series.run, context.member.cluster_id, context.input.unix_s);
-        let header =
-            BackupPiece { kind, run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
+        let (kind, series_id, cluster_id, unix_s) =
+            (Kind::Log as i32, context.series.series_id, context.member.cluster_id, context.input.unix_s);
+        let header = BackupChunkHeader {
+            kind,
+            series_id,
+            first,
+            last,
+            revision,
+            digest,
+            unix_s,
+            cluster_id,
+            ..BackupChunkHeader::default()
+        };
         let chunk = context.encoder.encode(header, &raw);
 
         // No entry is later than the time in the name. A revision there adds that no earlier change is missing, which a member

@@ -163,7 +163,7 @@ impl SeriesWorker {
 
     /// Whether the worker's series still runs.
     pub fn is_series_running(&self, view: &BackupView) -> bool {
-        view.running().is_some_and(|(series, _)| series.run == self.series.run)
+        view.running().is_some_and(|(series, _)| series.series_id == self.series.series_id)
     }
 
     /// Performs the uploads and checks that are due. `storage` must be opened at the series' URL.

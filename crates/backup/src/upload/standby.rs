@@ -148,7 +148,8 @@ impl Standby {
         }
 
         let (problem, is_apart) = (self.problem.as_ref().map(problem_text).unwrap_or_default(), self.is_apart());
-        let (subject, member, key_id) = (context.series.run, context.member.id, id_of(context.member.key.as_ref()));
+        let (subject, member, key_id) =
+            (context.series.series_id, context.member.id, id_of(context.member.key.as_ref()));
         let report = BackupReport {
             subject,
             member,

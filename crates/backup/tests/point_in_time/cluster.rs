@@ -130,7 +130,7 @@ impl TestCluster {
     pub(crate) fn new(seed: u64, encrypted: bool) -> Self {
         let key = encrypted.then(key);
         let series = BackupSeries {
-            run: seed + 1,
+            series_id: seed + 1,
             unix_s: 1_000,
             encrypted,
             key_id: id_of(key.as_ref()),

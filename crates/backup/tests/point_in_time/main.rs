@@ -13,7 +13,7 @@ use quorate_backup::storage::ObjectStorage;
 use quorate_backup::target::Target;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest, PutRequest};
-use quorate_proto::quoratepb::BackupPiece;
+use quorate_proto::quoratepb::BackupChunkHeader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_testing::SeededRandom;
 use rand::SeedableRng;
@@ -149,10 +149,12 @@ fn a_digest_of_the_last_release_may_be_from_the_middle_of_an_entry() {
 
         let (first, last) = (cluster.mark().index + 1, cluster.entries.len() as u64);
         for (first, last, noted) in [(first, last - 1, halfway.newest()), (last, last, cluster.newest())] {
-            let (run, revision, digest, unix_s) = (cluster.series.run, noted.revision, noted.digest, cluster.unix_s);
+            let (series_id, revision, digest, unix_s) =
+                (cluster.series.series_id, noted.revision, noted.digest, cluster.unix_s);
             let entries = &cluster.entries[first as usize - 1..last as usize];
             let body: Vec<u8> = entries.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
-            let header = BackupPiece { run, first, last, revision, digest, unix_s, ..BackupPiece::default() };
+            let header =
+                BackupChunkHeader { series_id, first, last, revision, digest, unix_s, ..BackupChunkHeader::default() };
             let chunk = ChunkEncoder { key: None, random: StdRng::seed_from_u64(0) }.encode(header, &body);
             cluster
                 .storage

@@ -218,8 +218,8 @@ fn a_cluster_prunes_nothing_of_another() {
     let (mut cluster, mut random) = running(1, false);
     let begun_s = cluster.unix_s;
     cluster.advance(200, &mut random);
-    let series = |run, lineage, unix_s| BackupSeries {
-        run,
+    let series = |series_id, lineage, unix_s| BackupSeries {
+        series_id,
         lineage,
         unix_s,
         retention: Some(BackupRetention::default()),
@@ -236,12 +236,12 @@ fn a_cluster_prunes_nothing_of_another() {
     let is_there = || !cluster.storage.list(&directory(&cluster.series)).unwrap().is_empty();
 
     // The second shares the lineage, as a clone does that was given a series of its own.
-    for other in [series(97, 97, begun_s), series(98, cluster.series.run, begun_s)] {
+    for other in [series(97, 97, begun_s), series(98, cluster.series.series_id, begun_s)] {
         copy(&other);
         assert_eq!(prune(&other, cluster.unix_s + 10).objects, 0);
     }
 
-    let successor = series(99, cluster.series.run, cluster.unix_s);
+    let successor = series(99, cluster.series.series_id, cluster.unix_s);
     prune(&successor, cluster.unix_s + 1_000);
     assert!(is_there(), "the successor has no copy yet");
     copy(&successor);

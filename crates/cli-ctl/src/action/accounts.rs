@@ -55,20 +55,20 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
     }
 
     let mut client = Client::new(&settings).await?;
-    let is_enabled = client.ask(pb::AuthStatusRequest {}).await?.enabled;
-    let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
-    let mut users = client.ask(pb::AuthUserListRequest {}).await?.users;
+    let is_enabled = client.call_with_timeout(pb::AuthStatusRequest {}).await?.enabled;
+    let roles = client.call_with_timeout(pb::AuthRoleListRequest {}).await?.roles;
+    let mut users = client.call_with_timeout(pb::AuthUserListRequest {}).await?.users;
 
     // The API does not show whether root has a password. A root without one locks everybody out, so the command recreates it.
     if !is_enabled && users.iter().any(|name| name == ROOT) {
-        client.ask(pb::AuthUserDeleteRequest { name: ROOT.to_owned() }).await?;
+        client.call_with_timeout(pb::AuthUserDeleteRequest { name: ROOT.to_owned() }).await?;
         users.retain(|name| name != ROOT);
     }
 
     for account in &accounts {
         let name = || account.name.clone();
         if !roles.contains(&account.name) {
-            client.ask(pb::AuthRoleAddRequest { name: name() }).await?;
+            client.call_with_timeout(pb::AuthRoleAddRequest { name: name() }).await?;
         }
         if account.name != ROOT {
             set_permissions(&mut client, account).await?;
@@ -77,19 +77,25 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
         let (password, is_new) = (account.password.clone(), !users.contains(&account.name));
         if is_new {
             client
-                .ask(pb::AuthUserAddRequest { name: name(), password: password.clone(), ..Default::default() })
+                .call_with_timeout(pb::AuthUserAddRequest {
+                    name: name(),
+                    password: password.clone(),
+                    ..Default::default()
+                })
                 .await?;
         }
-        if !client.ask(pb::AuthUserGetRequest { name: name() }).await?.roles.contains(&account.name) {
-            client.ask(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
+        if !client.call_with_timeout(pb::AuthUserGetRequest { name: name() }).await?.roles.contains(&account.name) {
+            client.call_with_timeout(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
         }
         if !is_new && (!is_enabled || !has_password(&mut client, account).await?) {
-            client.ask(pb::AuthUserChangePasswordRequest { name: name(), password, ..Default::default() }).await?;
+            client
+                .call_with_timeout(pb::AuthUserChangePasswordRequest { name: name(), password, ..Default::default() })
+                .await?;
         }
     }
 
     if !is_enabled {
-        client.ask(pb::AuthEnableRequest {}).await?;
+        client.call_with_timeout(pb::AuthEnableRequest {}).await?;
     }
     // A user that was made with --no-password takes a new password, but cannot log in with it.
     for account in accounts.iter().filter(|account| users.contains(&account.name)) {
@@ -107,7 +113,7 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Returns whether authentication is enabled. The caller need not be logged in.
 async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
-    match Client::new(settings).await?.ask(pb::AuthStatusRequest {}).await {
+    match Client::new(settings).await?.call_with_timeout(pb::AuthStatusRequest {}).await {
         Ok(status) => Ok(status.enabled),
         Err(error) if server_error::implies_auth_is_enabled(&error) => Ok(true),
         Err(error) => Err(error.into()),
@@ -116,7 +122,10 @@ async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
 
 /// Tests the password with a login. Setting a password revokes the user's tokens, even if the password is unchanged.
 async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Failure> {
-    match client.ask(pb::AuthenticateRequest { name: account.name.clone(), password: account.password.clone() }).await {
+    match client
+        .call_with_timeout(pb::AuthenticateRequest { name: account.name.clone(), password: account.password.clone() })
+        .await
+    {
         Ok(_) => Ok(true),
         Err(error) if server_error::is_wrong_password(&error) => Ok(false),
         Err(error) => Err(error.into()),
@@ -126,16 +135,18 @@ async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Fa
 /// Grants before it revokes, so that a client never loses a permission that both the old and the new set contain.
 async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), Failure> {
     let role = || account.name.clone();
-    let present = client.ask(pb::AuthRoleGetRequest { role: role() }).await?.perm;
+    let present = client.call_with_timeout(pb::AuthRoleGetRequest { role: role() }).await?.perm;
     for wanted in account.permissions.iter().filter(|wanted| !present.contains(wanted)) {
-        client.ask(pb::AuthRoleGrantPermissionRequest { name: role(), perm: Some(wanted.clone()) }).await?;
+        client
+            .call_with_timeout(pb::AuthRoleGrantPermissionRequest { name: role(), perm: Some(wanted.clone()) })
+            .await?;
     }
 
     // A grant has replaced a permission with the same range.
     let is_wanted =
         |old: &Permission| account.permissions.iter().any(|new| new.key == old.key && new.range_end == old.range_end);
     for Permission { key, range_end, .. } in present.into_iter().filter(|old| !is_wanted(old)) {
-        client.ask(pb::AuthRoleRevokePermissionRequest { role: role(), key, range_end }).await?;
+        client.call_with_timeout(pb::AuthRoleRevokePermissionRequest { role: role(), key, range_end }).await?;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use quorate_cli_common::print::Printable;
 pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
     let [] = invocation.exact_arguments("alarm list command accepts no arguments")?;
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(request(AlarmAction::Get, pb::AlarmMember::default())).await?;
+    let reply = client.call_with_timeout(request(AlarmAction::Get, pb::AlarmMember::default())).await?;
     printer.print(Printable::AlarmList(&reply))
 }
 

@@ -16,7 +16,7 @@ const ROOT: &str = "root";
 pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
     let [] = invocation.exact_arguments("auth status command does not accept any arguments")?;
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(pb::AuthStatusRequest {}).await?;
+    let reply = client.call_with_timeout(pb::AuthStatusRequest {}).await?;
     printer.print(Printable::AuthStatus(&reply))
 }
 
@@ -46,6 +46,6 @@ async fn grant_root_role(client: &mut Client, deadline: Deadline) -> Result<(), 
 pub(crate) async fn disable(mut invocation: Invocation) -> Result<(), Failure> {
     let [] = invocation.exact_arguments("auth disable command does not accept any arguments")?;
     let (mut client, _) = invocation.client().await?;
-    client.ask(pb::AuthDisableRequest {}).await?;
+    client.call_with_timeout(pb::AuthDisableRequest {}).await?;
     write_out(b"Authentication Disabled\n")
 }

@@ -58,7 +58,7 @@ async fn send(
     }
 
     // The status request comes first and has the usual short timeout, so an unreachable cluster is reported early.
-    let mut reply = client.ask(BackupRequest::default()).await?;
+    let mut reply = client.call_with_timeout(BackupRequest::default()).await?;
     if action != Action::Status {
         let current = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
         request.retention = flags.filter(|flags| !flags.is_empty()).map(|flags| flags.apply_to(current));
@@ -90,7 +90,7 @@ fn status_text(reply: &BackupResponse, action: Action) -> String {
             mark.member
         ));
     }
-    if series.run != 0 && action == Action::Status {
+    if series.series_id != 0 && action == Action::Status {
         lines.extend(progress_lines(reply, &mark));
     }
     lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
@@ -99,7 +99,7 @@ fn status_text(reply: &BackupResponse, action: Action) -> String {
 
 /// Describes the configuration of the backup series.
 fn configuration_lines(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
-    if series.run == 0 {
+    if series.series_id == 0 {
         return vec![format!("Backup to {}: stopped", series.url)];
     }
     let encryption = match (series.encrypted, series.key_id) {
@@ -157,7 +157,7 @@ mod tests {
     fn the_status_text_describes_the_backup() {
         let series = BackupSeries {
             url: "/backup".to_owned(),
-            run: 5,
+            series_id: 5,
             unix_s: 60,
             encrypted: true,
             key_id: 2,

@@ -38,6 +38,6 @@ fn version(invocation: &Invocation) -> Result<String, Failure> {
 async fn send(mut invocation: Invocation, action: DowngradeAction, name: &str, version: String) -> Result<(), Failure> {
     let (mut client, printer) = invocation.client().await?;
     check_names(&[&version])?;
-    let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
+    let reply = client.call_with_timeout(pb::DowngradeRequest { action: action.into(), version }).await?;
     printer.print_with_text(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))
 }

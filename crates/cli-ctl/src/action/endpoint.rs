@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
+use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 use tokio::time::Instant;
 
 use super::member::MemberArgument;
@@ -65,7 +65,7 @@ async fn endpoints(invocation: &Invocation, settings: &Arc<Settings>) -> Result<
     }
     let client = Client::new(settings).await;
     let mut client = client.map_err(|failure| Failure::failed(failure.message))?;
-    let members = client.ask(pb::MemberListRequest { linearizable: true }).await.map_err(|error| {
+    let members = client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::failed(message)
     })?;
@@ -87,7 +87,7 @@ async fn call_endpoint<Request: Call>(
     request: Request,
 ) -> Result<Request::Reply, Failure> {
     let mut client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await?;
-    Ok(client.ask(request).await?)
+    Ok(client.call_with_timeout(request).await?)
 }
 
 /// `endpoint health`
@@ -177,7 +177,7 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
 /// Fetches the current members from these endpoints. Returns `None` if no quorum answers.
 async fn members(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<pb::Member>> {
     let mut client = Client::of_endpoints(settings, endpoints.to_vec()).await.ok()?;
-    Some(client.ask(pb::MemberListRequest { linearizable: true }).await.ok()?.members)
+    Some(client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await.ok()?.members)
 }
 
 /// Reports a voter that has never started as unhealthy. It has no endpoint yet, but counts toward the quorum.
@@ -280,8 +280,8 @@ pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// Returns the suffix for the version in the status table: Quorate's release, or nothing for another server.
 async fn release(settings: &Arc<Settings>, endpoint: &str) -> String {
-    match call_endpoint(settings, endpoint, RevisionQuestion { release: true, ..Default::default() }).await {
-        Ok(RevisionAnswer { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
+    match call_endpoint(settings, endpoint, StatusQuery { release: true, ..Default::default() }).await {
+        Ok(StatusQueryReply { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
         _ => String::new(),
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
     }
 
     let (mut client, printer) = invocation.client().await?;
-    match read_pages(&key, async |request| client.ask(request).await).await {
+    match read_pages(&key, async |request| client.call_with_timeout(request).await).await {
         Err(CallError { code: Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
         history => print(printer, &key, &history?),
     }
@@ -116,7 +116,7 @@ async fn read(
 ) -> Result<Result<(), i64>, Failure> {
     let (request_progress, progress_requests) = broadcast::channel(1);
     let create = pb::WatchCreateRequest { key: range.key.clone(), start_revision, ..Default::default() };
-    let mut watch = Watch::new(client.clone(), create).asked_by(progress_requests);
+    let mut watch = Watch::new(client.clone(), create).with_progress_requests(progress_requests);
     loop {
         let reply = tokio::select! {
             reply = watch.next() => reply,

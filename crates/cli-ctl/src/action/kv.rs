@@ -216,7 +216,7 @@ pub(crate) enum ValueSource {
 pub(crate) async fn put(mut invocation: Invocation) -> Result<(), Failure> {
     let request = put_request(&invocation.values, ValueSource::StandardInput)?;
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(request).await?;
+    let reply = client.call_with_timeout(request).await?;
     printer.print(Printable::Put(&reply))
 }
 
@@ -263,7 +263,7 @@ pub(crate) async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
     let request = delete_request(&invocation.values)?;
     delay_range_delete(&invocation.values);
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(request).await?;
+    let reply = client.call_with_timeout(request).await?;
     printer.print(Printable::Delete(&reply))
 }
 

@@ -22,7 +22,7 @@ pub(crate) async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
     let [ttl] = invocation.words() else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
     let ttl = parse_int(ttl, 10).map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(pb::LeaseGrantRequest { ttl, id: 0 }).await;
+    let reply = client.call_with_timeout(pb::LeaseGrantRequest { ttl, id: 0 }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to grant lease ({error})")))?;
     printer.print(Printable::LeaseGrant(&reply))
 }
@@ -31,7 +31,7 @@ pub(crate) async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
 pub(crate) async fn revoke(mut invocation: Invocation) -> Result<(), Failure> {
     let lease = lease_argument(&invocation, "lease revoke command needs 1 argument")?;
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(pb::LeaseRevokeRequest { id: lease }).await;
+    let reply = client.call_with_timeout(pb::LeaseRevokeRequest { id: lease }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to revoke lease ({error})")))?;
     printer.print(Printable::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }

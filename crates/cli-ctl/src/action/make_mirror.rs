@@ -121,7 +121,7 @@ impl Mirror<'_> {
         let revision = if start_revision == 0 { self.copy_all().await? } else { start_revision };
         let (key, range_end) = range_of(&self.mapping.prefix);
         let create = pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
-        let mut watch = Watch::new(self.source.clone(), create).keeping_up();
+        let mut watch = Watch::new(self.source.clone(), create).tracking_progress();
         loop {
             let reply = watch.next().await;
             if let Some(reason) = reply.ended {
@@ -165,7 +165,7 @@ impl Mirror<'_> {
 
     /// Writes to the destination, and retries without a deadline. The writes are idempotent.
     async fn write<R: Call + Clone>(&mut self, request: R) -> Result<(), CallError> {
-        self.destination.insist(request, None).await.map(drop)
+        self.destination.call_idempotent(request, None).await.map(drop)
     }
 
     /// Makes changes in one transaction, or in as few as the destination takes.

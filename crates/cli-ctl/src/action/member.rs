@@ -26,7 +26,7 @@ pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_urls)?;
     let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, auto_promote, replaces: 0 };
-    let reply = client.ask(request).await?;
+    let reply = client.call_with_timeout(request).await?;
     printer.print(Printable::MemberAdd { name: &name, reply: &reply })
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
         _ => return Err(Failure::new(failure::FEATURE, "unknown consistency flag \"l\"")),
     };
     let (mut client, printer) = invocation.client().await?;
-    let reply = client.ask(pb::MemberListRequest { linearizable }).await?;
+    let reply = client.call_with_timeout(pb::MemberListRequest { linearizable }).await?;
     printer.print(Printable::MemberList(&reply))
 }
 
@@ -56,7 +56,8 @@ pub(crate) async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
     let member = member_argument(&invocation)?;
     let (mut client, printer) = invocation.client().await?;
     let member = member.id(&mut client).await?;
-    let pb::MemberPromoteResponse { header, members } = client.ask(pb::MemberPromoteRequest { id: member }).await?;
+    let pb::MemberPromoteResponse { header, members } =
+        client.call_with_timeout(pb::MemberPromoteRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
 
@@ -65,7 +66,8 @@ pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let member = member_argument(&invocation)?;
     let (mut client, printer) = invocation.client().await?;
     let member = member.id(&mut client).await?;
-    let pb::MemberRemoveResponse { header, members } = client.ask(pb::MemberRemoveRequest { id: member }).await?;
+    let pb::MemberRemoveResponse { header, members } =
+        client.call_with_timeout(pb::MemberRemoveRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
 
@@ -77,7 +79,7 @@ pub(crate) async fn update(mut invocation: Invocation) -> Result<(), Failure> {
     check_urls(&peer_ur_ls)?;
     let member = member.id(&mut client).await?;
     let pb::MemberUpdateResponse { header, members } =
-        client.ask(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
+        client.call_with_timeout(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
     printer.print(Printable::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 
@@ -112,7 +114,7 @@ impl MemberArgument {
             Self::Id(id) => Ok(*id),
             Self::NameOrId(word) => {
                 // A member that lags could still have the name for a member that was replaced.
-                let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+                let list = client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await?;
                 resolve(word, &list.members).map_err(Failure::from)
             }
         }

@@ -25,7 +25,8 @@ pub(crate) async fn keep(mut invocation: Invocation) -> Result<(), Failure> {
     }
     let sets = invocation.values.texts("only-pods-of");
     let (mut client, printer) = invocation.client().await?;
-    let pb::MemberListResponse { header, members } = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+    let pb::MemberListResponse { header, members } =
+        client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await?;
     let is_exempt = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
     let (kept, leaving): (Vec<_>, Vec<_>) =
         members.iter().partition(|member| names.contains(&member.name) || is_exempt(&member.name));
@@ -77,7 +78,7 @@ fn is_pod_of(set: &str, name: &str) -> bool {
 async fn is_reachable(settings: &Arc<Settings>, member: &pb::Member) -> bool {
     let list = async {
         let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_ur_ls.clone()).await.ok()?;
-        client.ask(pb::MemberListRequest { linearizable: false }).await.ok()?.header
+        client.call_with_timeout(pb::MemberListRequest { linearizable: false }).await.ok()?.header
     };
     timeout(PROBE_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)
 }

@@ -6,7 +6,7 @@
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::quoratepb::RevisionQuestion;
+use quorate_proto::quoratepb::StatusQuery;
 
 use crate::client::Client;
 
@@ -17,7 +17,7 @@ pub(crate) const ONLY_CLUSTER: Flag =
 
 /// Returns the ID that names the client's cluster.
 async fn cluster_name(client: &mut Client) -> Result<u64, CallError> {
-    match client.ask(RevisionQuestion { release: true, ..RevisionQuestion::default() }).await {
+    match client.call_with_timeout(StatusQuery { release: true, ..StatusQuery::default() }).await {
         Ok(answer) if answer.timeline != 0 => Ok(answer.timeline),
         Err(error) if !super::server_error::is_permission_denied(&error) => Err(error),
         // etcd shows its status only to root.
@@ -26,7 +26,7 @@ async fn cluster_name(client: &mut Client) -> Result<u64, CallError> {
 }
 
 async fn cluster_id(client: &mut Client) -> Result<u64, CallError> {
-    Ok(client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id)
+    Ok(client.call_with_timeout(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id)
 }
 
 /// Returns the flag that binds a command to the client's cluster.

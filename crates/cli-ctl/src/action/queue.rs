@@ -126,7 +126,7 @@ pub(crate) fn await_deletion(
 /// # Errors
 /// The server refuses the request, or does not answer.
 pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i64) -> Result<QueueEntry, CallError> {
-    let reply = client.insist(QueueEntry::create(&key, word::bytes(value).into(), lease), None).await?;
+    let reply = client.call_idempotent(QueueEntry::create(&key, word::bytes(value).into(), lease), None).await?;
     Ok(QueueEntry::from_response(key, &reply).0)
 }
 
@@ -135,5 +135,5 @@ pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i6
 /// # Errors
 /// The server refuses the request, or does not answer.
 pub(crate) async fn leave(client: &mut Client, place: &QueueEntry) -> Result<(), CallError> {
-    client.insist(place.leave(), client.command_deadline()).await.map(drop)
+    client.call_idempotent(place.leave(), client.command_deadline()).await.map(drop)
 }

@@ -48,7 +48,7 @@ pub(crate) async fn replace(mut invocation: Invocation) -> Result<(), Failure> {
 
     let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_urls)?;
-    let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+    let list = client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await?;
     let has_successor = list.members.iter().any(|member| has_any_peer_url(member, &peer_urls));
     let id = match resolve(&old, &list.members) {
         // The earlier run has removed the old member. No member has the ID 0.
@@ -116,7 +116,7 @@ impl Replacement {
             ))),
             // A learner has no vote to hand on, and an address belongs to one member.
             (Some(old), None) if old.is_learner || has_any_peer_url(old, &self.peer_urls) => {
-                self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+                self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
                 self.remove().await?;
                 // The removed member may be the current endpoint and still answer briefly, but the next change must go
                 // to another.
@@ -164,13 +164,13 @@ impl Replacement {
     /// Fetches the member list, and adds all members as fallback endpoints. The old member may be the only endpoint so
     /// far.
     async fn poll_members(&mut self) -> Result<pb::MemberListResponse, CallError> {
-        let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
+        let list = self.client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await?;
         if list.header.unwrap_or_default().cluster_id != self.cluster_id {
             // From this machine, an advertised URL such as localhost can lead to another cluster.
             let message = "another cluster answers where a member should".to_owned();
             return Err(CallError { code: Code::Unavailable, message });
         }
-        self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+        self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
         Ok(list)
     }
 
@@ -283,7 +283,7 @@ pub(super) async fn change_membership<Request: Call>(
 ) -> Result<Request::Reply, CallError> {
     let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {
-        match client.ask(request.clone()).await {
+        match client.call_with_timeout(request.clone()).await {
             Err(error) if server_error::is_unhealthy_cluster(&error) && Instant::now() < until => {
                 sleep(POLL_INTERVAL).await
             }

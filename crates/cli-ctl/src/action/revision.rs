@@ -4,7 +4,7 @@
 //! Invariant: the revision of a time never includes a later write.
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
+use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 
 use crate::client::Client;
 use crate::invocation::Invocation;
@@ -51,24 +51,24 @@ pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64
 /// Returns the newest revision, with a linearizable read.
 pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
     let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
-    Ok(client.ask(any).await?.header.unwrap_or_default().revision)
+    Ok(client.call_with_timeout(any).await?.header.unwrap_or_default().revision)
 }
 
 /// The first time at which the cluster had a revision, if it knows.
 pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
-    let answer = client.ask(RevisionQuestion { revision, ..Default::default() }).await.ok()?;
+    let answer = client.call_with_timeout(StatusQuery { revision, ..Default::default() }).await.ok()?;
     Some(answer.unix_s).filter(|&unix_s| unix_s != 0)
 }
 
 async fn revision_at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
-    let message = match client.ask(RevisionQuestion { unix_s, ..Default::default() }).await? {
-        RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
-        RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
+    let message = match client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await? {
+        StatusQueryReply { revision: revision @ 1.., .. } => return Ok(revision),
+        StatusQueryReply { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
             "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
             format_time(earlier),
             format_time(later)
         ),
-        RevisionAnswer { oldest_unix_s: oldest @ 1.., .. } => {
+        StatusQueryReply { oldest_unix_s: oldest @ 1.., .. } => {
             format!("the oldest revision whose time is known is from {}", Timestamp::of_unix_s(oldest).for_line())
         }
         _ => "the server does not know when its revisions were written".to_owned(),

@@ -92,7 +92,7 @@ async fn from_cluster(client: &mut Client, prefix: &[u8], point: Point) -> Resul
         Point::Time { unix_s } => Some(unix_s.min(now_s())),
         Point::Revision(_) => time_of(client, revision).await,
     };
-    let header = client.ask(pb::StatusRequest {}).await.ok().and_then(|status| status.header);
+    let header = client.call_with_timeout(pb::StatusRequest {}).await.ok().and_then(|status| status.header);
 
     let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", format_time(unix_s)));
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
@@ -118,7 +118,8 @@ async fn from_backup(
 
     let (series, is_chosen) = (&outcome.plan.series, !invocation.values.text("backup-order").is_empty());
     if let (Some(manifest), Some(others), false) = (&series.manifest, &outcome.plan.other_cluster_note, is_chosen) {
-        let own_id = client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
+        let own_id =
+            client.call_with_timeout(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
         if manifest.cluster_id != own_id {
             return Err(Failure::failed(format!(
                 "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}. {others} To write \
@@ -257,7 +258,7 @@ impl WriteProgress {
     async fn write_large(&mut self, client: &mut Client) -> Result<(), CallError> {
         for change in mem::take(&mut self.large) {
             let read = pb::RangeRequest { key: change.key.clone(), keys_only: true, ..Default::default() };
-            if client.ask(read).await?.kvs.first().map_or(0, |kv| kv.mod_revision) != change.revision {
+            if client.call_with_timeout(read).await?.kvs.first().map_or(0, |kv| kv.mod_revision) != change.revision {
                 self.conflicts.push(change.key);
                 continue;
             }

@@ -13,7 +13,7 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::{since_1970_ns, time_text, word};
 use quorate_net::tls::CertificateNames;
 use quorate_proto::etcdserverpb::StatusRequest;
-use quorate_proto::quoratepb::{BackupRequest, BackupResponse, RevisionQuestion};
+use quorate_proto::quoratepb::{BackupRequest, BackupResponse, StatusQuery};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -58,7 +58,7 @@ async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
     let deadline = client.command_deadline();
 
     // The calls come first, because they renew the token if that is needed.
-    let config_warnings = client.call(RevisionQuestion { release: true, ..Default::default() }, deadline).await;
+    let config_warnings = client.call(StatusQuery { release: true, ..Default::default() }, deadline).await;
     let status = client.call(StatusRequest {}, deadline).await;
     let backup = client.call(BackupRequest::default(), deadline).await.ok();
     let (page, metrics) =
@@ -107,7 +107,7 @@ fn backup(reports: &[Report]) -> Vec<String> {
     let state = status.state.clone().unwrap_or_default();
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     let url = series.url.escape_debug();
-    if series.run == 0 {
+    if series.series_id == 0 {
         let text = format!("the backup to {url} is stopped: `quorate ctl backup start` starts it again");
         return (!series.url.is_empty()).then_some(text).into_iter().collect();
     }

@@ -64,7 +64,7 @@ pub(crate) async fn watch(mut invocation: Invocation) -> Result<(), Failure> {
     };
     let (client, printer) = invocation.waiting_client(None).await?;
     let request = request?;
-    let watch = Watch::new(client, request.create).keeping_up();
+    let watch = Watch::new(client, request.create).tracking_progress();
     follow(watch, printer, &request.command).await
 }
 
@@ -196,7 +196,9 @@ async fn interactive(
         let line = line.map_err(|error| Failure::input(format!("error reading watch request line: {error}")))?;
         match InteractiveCommand::read(&line, flags, variable)? {
             InteractiveCommand::Watch(request) => {
-                let watch = Watch::new(client.clone(), request.create).keeping_up().asked_by(progress.subscribe());
+                let watch = Watch::new(client.clone(), request.create)
+                    .tracking_progress()
+                    .with_progress_requests(progress.subscribe());
                 watches.push(async move { follow(watch, printer, &request.command).await });
             }
             // The send fails if there is no watch yet.

@@ -5,7 +5,7 @@
 
 mod connect;
 mod metrics;
-mod recovery;
+mod retry;
 mod session;
 mod watch;
 
@@ -36,9 +36,9 @@ pub(crate) use quorate_net::client::call::{AUTH_IS_OFF, Call};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use watch::Watch;
 
-pub(crate) use recovery::is_lock_pause;
+pub(crate) use retry::is_lock_pause;
 
-use self::recovery::{Remedy, Setbacks, is_turned_away};
+use self::retry::{RetryAction, RetryState, is_rejected_unapplied};
 use super::settings::{Identity, Settings};
 use quorate_cli_common::API_VERSION;
 use quorate_cli_common::failure::{self, CallError, Failure, NO_ANSWER};
@@ -63,18 +63,18 @@ pub(crate) type Deadline = Option<Instant>;
 /// for all types of requests.
 struct Unary {
     method: Method,
-    repeat: Retry,
+    retry: Retry,
     leader: Leader,
     framed: Bytes,
     /// For a call without a deadline: how long it tries to connect, how long it is repeated after its first error, and how
     /// long it waits for a server that does not respond.
-    patience: Option<Duration>,
+    retry_timeout: Option<Duration>,
 }
 
 impl Unary {
     fn of<Request: Call>(request: &Request) -> Self {
-        let (method, repeat) = (Request::METHOD, Request::RETRY);
-        Self { method, repeat, leader: request.leader(), framed: framed(request), patience: None }
+        let (method, retry) = (Request::METHOD, Request::RETRY);
+        Self { method, retry, leader: request.leader(), framed: framed(request), retry_timeout: None }
     }
 }
 
@@ -87,9 +87,9 @@ pub(crate) struct Client {
     preferred: usize,
     channel: Option<Channel>,
     token: Option<HeaderValue>,
-    /// Why there is no connection; for the user, if there is none to the end.
+    /// The last error of connecting, which is reported if the deadline passes.
     unreachable: Option<DialError>,
-    /// Whether there was a connection once: a cluster that was there comes back.
+    /// Whether this client has ever connected. If so, a refused connection is probably a restart, and is retried.
     was_connected: bool,
 }
 
@@ -147,7 +147,10 @@ impl Client {
     }
 
     /// Works like [`Self::call`], with the command timeout as its deadline.
-    pub(crate) async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
+    pub(crate) async fn call_with_timeout<Request: Call>(
+        &mut self,
+        request: Request,
+    ) -> Result<Request::Reply, CallError> {
         self.call(request, self.command_deadline()).await
     }
 
@@ -190,7 +193,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub(crate) async fn insist<Request: Call>(
+    pub(crate) async fn call_idempotent<Request: Call>(
         &mut self,
         request: Request,
         deadline: Deadline,
@@ -198,11 +201,11 @@ impl Client {
         self.call_as(Retry::UntilDeadline, request, deadline).await
     }
 
-    /// Works like [`Client::insist`], but fails at once while a recovered cluster pauses new locks.
+    /// Works like [`Client::call_idempotent`], but fails at once while a recovered cluster pauses new locks.
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub(crate) async fn insist_unless_paused<Request: Call>(
+    pub(crate) async fn call_idempotent_unless_paused<Request: Call>(
         &mut self,
         request: Request,
         deadline: Deadline,
@@ -212,39 +215,39 @@ impl Client {
 
     async fn call_as<Request: Call>(
         &mut self,
-        repeat: Retry,
+        retry: Retry,
         request: Request,
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let patience = self.settings.outage_limit().filter(|_| deadline.is_none());
-        let call = Unary { repeat, patience, ..Unary::of(&request) };
+        let retry_timeout = self.settings.outage_limit().filter(|_| deadline.is_none());
+        let call = Unary { retry, retry_timeout, ..Unary::of(&request) };
         Ok(decode(self.exchange(call, deadline).await?)?)
     }
 
     /// Returns the encoded reply to a call. The future is boxed, since it is large and may log in with another call.
     fn exchange(&mut self, call: Unary, deadline: Deadline) -> BoxFuture<'_, Result<Bytes, CallError>> {
         Box::pin(async move {
-            let (mut refusal, is_patient) = (None, call.patience.is_some());
-            let result = self.repeat(call, deadline, &mut refusal).await;
-            self.explain_timeout(result, refusal, is_patient)
+            let (mut refusal, has_retry_timeout) = (None, call.retry_timeout.is_some());
+            let result = self.call_with_retries(call, deadline, &mut refusal).await;
+            self.explain_timeout(result, refusal, has_retry_timeout)
         })
     }
 
-    /// Tells the last refusal of a call that was repeated until its deadline, or until its patience was over.
+    /// Reports the last error of a call that was retried until its time was over.
     fn explain_timeout(
         &self,
         result: Result<Bytes, CallError>,
         refusal: Option<CallError>,
-        is_patient: bool,
+        has_retry_timeout: bool,
     ) -> Result<Bytes, CallError> {
         let Some(refusal) = refusal.filter(|_| matches!(result, Err(CallError { code: Code::DeadlineExceeded, .. })))
         else {
             return result;
         };
 
-        // A timeout would make the user look for a fault of the cluster.
-        if is_patient || refusal.message.starts_with(OWN_ERROR) {
+        // A timeout would make the user look for a error of the cluster.
+        if has_retry_timeout || refusal.message.starts_with(OWN_ERROR) {
             return Err(refusal);
         }
         if !self.settings.is_quiet {
@@ -253,58 +256,58 @@ impl Client {
         result
     }
 
-    /// Sends a request until it has a reply that counts. What was answered last instead is left in `refusal`.
-    async fn repeat(
+    /// Sends a request until it succeeds, or may not be retried. The last transient error is left in `refusal`.
+    async fn call_with_retries(
         &mut self,
         call: Unary,
         deadline: Deadline,
         refusal: &mut Option<CallError>,
     ) -> Result<Bytes, CallError> {
-        let mut setbacks = Setbacks::default();
+        let mut retries = RetryState::default();
         let mut retry_deadline = deadline;
-        let end_of_patience = || call.patience.and_then(deadline_after);
+        let retry_timeout_end = || call.retry_timeout.and_then(deadline_after);
         loop {
-            let channel = self.connection(retry_deadline.or_else(end_of_patience)).await?;
+            let channel = self.connection(retry_deadline.or_else(retry_timeout_end)).await?;
             let mut metadata = self.metadata(deadline);
             // A member that is cut off would keep the request until its time is over, although another one could serve it.
             let endpoints = self.route.targets.len();
-            let asks_for_leader = match call.leader {
+            let requires_leader = match call.leader {
                 Leader::Needed => endpoints > 1,
-                Leader::Preferred => setbacks.count() + 1 < endpoints,
+                Leader::Preferred => retries.count() + 1 < endpoints,
                 Leader::Needless => false,
             };
-            if asks_for_leader {
+            if requires_leader {
                 metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
             }
 
             let attempt = channel.unary(call.method, metadata, call.framed.clone(), self.settings.receive_bytes_max);
             let (is_unprocessed, error) =
-                match before(deadline, while_responsive(&channel, call.patience, attempt)).await?? {
+                match before(deadline, while_responsive(&channel, call.retry_timeout, attempt)).await?? {
                     Ok(reply) => {
-                        setbacks.end();
+                        retries.end();
                         return Ok(reply);
                     }
-                    Err(fault) => (fault.is_unprocessed(), self.classify(fault, deadline)),
+                    Err(error) => (error.is_unprocessed(), self.classify(error, deadline)),
                 };
 
-            retry_deadline = retry_deadline.or_else(end_of_patience);
-            let may_repeat = match self.remedy(&error, retry_deadline) {
-                Some(Remedy::LogIn) => call.method != Method::Authenticate,
-                Some(Remedy::NextMember) => {
+            retry_deadline = retry_deadline.or_else(retry_timeout_end);
+            let may_retry = match self.retry_action(&error, retry_deadline) {
+                Some(RetryAction::LogIn) => call.method != Method::Authenticate,
+                Some(RetryAction::NextMember) => {
                     *refusal = Some(error.clone());
-                    match call.repeat {
+                    match call.retry {
                         Retry::UntilDeadline => true,
                         Retry::UnlessLocksPaused => !is_lock_pause(&error),
-                        Retry::Never => is_unprocessed || endpoints > 1 && is_turned_away(&error),
+                        Retry::Never => is_unprocessed || endpoints > 1 && is_rejected_unapplied(&error),
                     }
                 }
                 None => false,
             };
-            if !may_repeat {
+            if !may_retry {
                 refusal.take_if(|refusal| *refusal == error);
                 return Err(error);
             }
-            self.recover(error, &mut setbacks, retry_deadline).await?;
+            self.prepare_retry(error, &mut retries, retry_deadline).await?;
         }
     }
 
@@ -318,8 +321,8 @@ impl Client {
         request: Request,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let patience = Some(self.settings.retry_timeout());
-        Ok(decode(self.exchange(Unary { patience, ..Unary::of(&request) }, None).await?)?)
+        let retry_timeout = Some(self.settings.retry_timeout());
+        Ok(decode(self.exchange(Unary { retry_timeout, ..Unary::of(&request) }, None).await?)?)
     }
 
     /// The connection, made if there is none.
@@ -329,21 +332,21 @@ impl Client {
         }
 
         let deadline = deadline.or_else(|| self.settings.outage_limit().and_then(deadline_after));
-        let (route, settings, asked) = (&self.route, &self.settings, Instant::now());
+        let (route, settings, started) = (&self.route, &self.settings, Instant::now());
         let unreachable = &mut self.unreachable;
         let fails_fast = settings.fails_fast && deadline.is_some() && !self.was_connected;
-        let mut is_told = self.settings.is_quiet;
-        // Who waits without end is told why, too.
+        let mut is_reported = self.settings.is_quiet;
+        // A command that waits without a deadline says once why it waits.
         let fail = |error: DialError| {
-            if deadline.is_none() && !is_told && asked.elapsed() >= self.settings.command_timeout {
+            if deadline.is_none() && !is_reported && started.elapsed() >= self.settings.command_timeout {
                 match settings.is_quorate_ctl {
                     true => notice::warn(format!("{}; waiting", no_answer(route, &error))),
                     false => log_unreachable(route, &error),
                 }
-                is_told = true;
+                is_reported = true;
             }
-            // Somebody looks at a command that says nothing.
-            let is_over = fails_fast && error.is_connection_refused() && asked.elapsed() >= REFUSED_TIMEOUT;
+            // A user at a terminal should not wait for the whole timeout if no server runs at all.
+            let is_over = fails_fast && error.is_connection_refused() && started.elapsed() >= REFUSED_TIMEOUT;
             *unreachable = Some(error);
             !is_over
         };
@@ -389,7 +392,7 @@ impl Client {
         let (metadata, body) = (self.metadata(deadline), message_body(framed(request)));
         let opening = channel.open(method, metadata, body, self.settings.receive_bytes_max);
         let opened = self.wait_for(opening, deadline).await?;
-        opened.map_err(|fault| self.classify(fault, deadline))
+        opened.map_err(|error| self.classify(error, deadline))
     }
 
     /// Waits for `work` on this client's connection until `deadline`. Without one, a command that is not long-running waits for as
@@ -402,25 +405,24 @@ impl Client {
     }
 
     /// Starts a call with streams both ways. It is to end when its member has no leader, since another may have one.
-    async fn converse(&mut self, method: Method, requests: RequestBody) -> Result<Replies, CallError> {
+    async fn open_stream(&mut self, method: Method, requests: RequestBody) -> Result<Replies, CallError> {
         let channel = self.connection(None).await?;
         let mut metadata = self.metadata(None);
         metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
         let opening = channel.open(method, metadata, requests, self.settings.receive_bytes_max);
         let opened = self.wait_for(opening, None).await?;
-        opened.map_err(|fault| self.classify(fault, None))
+        opened.map_err(|error| self.classify(error, None))
     }
 
-    /// Reads the fault of a call that had until `deadline`; a connection that broke is given up, so that the next call
-    /// makes another.
-    pub(crate) fn classify(&mut self, fault: ChannelError, deadline: Deadline) -> CallError {
-        if !fault.is_transport_error() {
-            return fault.into();
+    /// Converts the error of a call with this `deadline`. After a transport error, the next call uses the next endpoint.
+    pub(crate) fn classify(&mut self, error: ChannelError, deadline: Deadline) -> CallError {
+        if !error.is_transport_error() {
+            return error.into();
         }
         self.leave_endpoint();
-        // The server keeps the time as well, and breaks off what is late.
+        // The server knows the deadline, too, and resets the stream when it passes.
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if is_late { CallError::deadline() } else { fault.into() }
+        if is_late { CallError::deadline() } else { error.into() }
     }
 
     /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses
@@ -431,7 +433,7 @@ impl Client {
     }
 
     /// Adds fallback endpoints, which use the same TLS settings as the others.
-    pub(crate) fn reach_also<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
+    pub(crate) fn add_fallback_endpoints<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
         // What members advertise need not be anything that can be reached.
         for target in endpoints.filter_map(|endpoint| Target::read(endpoint).ok()) {
             if self.route.targets.iter().all(|known| known.location != target.location) {

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::recovery::Setbacks;
+use super::retry::RetryState;
 use super::{Client, Deadline, before};
 use quorate_cli_common::failure::CallError;
 use quorate_net::client::http2::stream_body;
@@ -49,17 +49,17 @@ impl KeepAlive {
     /// # Errors
     /// The server returns an error, or the deadline passes.
     pub(crate) async fn renew(&mut self, deadline: Deadline) -> Result<pb::LeaseKeepAliveResponse, CallError> {
-        let mut setbacks = Setbacks::default();
+        let mut retries = RetryState::default();
         loop {
             let error = match before(deadline, self.renew_over_stream()).await.and_then(|renewed| renewed) {
                 Ok(reply) => {
-                    setbacks.end();
+                    retries.end();
                     return Ok(reply);
                 }
                 Err(error) => error,
             };
             self.stream = None;
-            self.client.recover(error, &mut setbacks, deadline).await?;
+            self.client.prepare_retry(error, &mut retries, deadline).await?;
         }
     }
 
@@ -102,14 +102,14 @@ impl KeepAlive {
             None => {
                 let (mut requests, outgoing) = mpsc::channel(RENEWALS_IN_FLIGHT_MAX);
                 requests.send(request).await.expect("the receiver is held here");
-                let replies = self.client.converse(Method::LeaseKeepAlive, stream_body(outgoing)).await?;
+                let replies = self.client.open_stream(Method::LeaseKeepAlive, stream_body(outgoing)).await?;
                 self.stream.insert((requests, replies))
             }
         };
         match replies.next().await {
             Ok(Some(reply)) => Ok(reply),
             Ok(None) => Err(ended_error()),
-            Err(fault) => Err(self.client.classify(fault, None)),
+            Err(error) => Err(self.client.classify(error, None)),
         }
     }
 }

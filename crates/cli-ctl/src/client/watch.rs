@@ -13,7 +13,7 @@ use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use super::Client;
-use super::recovery::Setbacks;
+use super::retry::RetryState;
 use quorate_cli_common::failure::CallError;
 use quorate_cli_common::watch_reply::WatchReply;
 use quorate_net::client::http2::stream_body;
@@ -22,10 +22,10 @@ use quorate_net::client::watch_cursor::WatchCursor;
 
 /// How many requests of one watch may wait to be sent.
 const REQUESTS_WAITING_MAX: usize = 4;
-/// A watch that keeps up asks for its revision after so long without a reply.
-const QUIET_MAX: Duration = Duration::from_secs(1);
+/// A watch that tracks progress requests a progress notification after so long without a reply.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// That time doubles up to this while no reply comes, because etcd's gRPC proxy logs an error for each such request.
-const UNANSWERED_QUIET_MAX: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The id in the answer to a request for progress.
 const ALL_WATCHES: i64 = -1;
 /// The reason for a watch that begins below the compaction.
@@ -42,18 +42,18 @@ pub(crate) struct Watch {
     create: pb::WatchCreateRequest,
     cursor: WatchCursor,
     stream: Option<Stream>,
-    /// Each message asks how far the watch is.
-    questions: Option<broadcast::Receiver<()>>,
+    /// Each message asks for a progress notification.
+    progress_requests: Option<broadcast::Receiver<()>>,
     /// How many of them wait for an answer.
     unanswered: u32,
-    keeps_up: bool,
+    tracks_progress: bool,
     repeats_last: bool,
     reports_resumption: bool,
     was_created: bool,
     /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped
     /// meanwhile.
     error: Option<CallError>,
-    setbacks: Setbacks,
+    retries: RetryState,
 }
 
 impl Watch {
@@ -64,27 +64,27 @@ impl Watch {
             cursor: WatchCursor::at(create.start_revision),
             create,
             stream: None,
-            questions: None,
+            progress_requests: None,
             unanswered: 0,
-            keeps_up: false,
+            tracks_progress: false,
             repeats_last: false,
             reports_resumption: false,
             was_created: false,
             error: None,
-            setbacks: Setbacks::default(),
+            retries: RetryState::default(),
         }
     }
 
-    /// Makes the watch request a progress notification for each message on `questions`. A request waits while there is
+    /// Makes the watch request a progress notification for each message on `progress_requests`. A request waits while there is
     /// no stream.
-    pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
-        Self { questions: Some(questions), ..self }
+    pub(crate) fn with_progress_requests(self, progress_requests: broadcast::Receiver<()>) -> Self {
+        Self { progress_requests: Some(progress_requests), ..self }
     }
 
     /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at
     /// its last event, which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
-    pub(crate) fn keeping_up(self) -> Self {
-        Self { keeps_up: self.client.settings().is_quorate_ctl, ..self }
+    pub(crate) fn tracking_progress(self) -> Self {
+        Self { tracks_progress: self.client.settings().is_quorate_ctl, ..self }
     }
 
     /// The same watch, which delivers its last revision again after each broken connection, so that its reader can
@@ -110,7 +110,7 @@ impl Watch {
         loop {
             if let Some(error) = self.error.clone() {
                 self.stream = None;
-                if let Err(error) = self.client.recover(error, &mut self.setbacks, None).await {
+                if let Err(error) = self.client.prepare_retry(error, &mut self.retries, None).await {
                     return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() };
                 }
                 self.error = None;
@@ -127,20 +127,20 @@ impl Watch {
         }
     }
 
-    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an
-    /// error.
+    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a retry can fix is
+    /// returned as an error.
     async fn receive(&mut self) -> Result<pb::WatchResponse, CallError> {
         if self.stream.is_none() {
             self.stream = Some(self.open().await?);
         }
 
         let (requests, replies) = self.stream.as_mut().expect("opened above");
-        let mut quiet_max = QUIET_MAX;
+        let mut progress_interval = PROGRESS_INTERVAL;
         let reply = loop {
             tokio::select! {
                 reply = replies.next::<pb::WatchResponse>() => break reply,
-                () = asked(&mut self.questions) => self.unanswered = self.unanswered.saturating_add(1),
-                () = sleep(quiet_max), if self.keeps_up => quiet_max = (quiet_max * 2).min(UNANSWERED_QUIET_MAX),
+                () = next_progress_request(&mut self.progress_requests) => self.unanswered = self.unanswered.saturating_add(1),
+                () = sleep(progress_interval), if self.tracks_progress => progress_interval = (progress_interval * 2).min(PROGRESS_INTERVAL_MAX),
             }
             let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             // A stream that has ended is noticed, and made again, by the next reading.
@@ -148,9 +148,9 @@ impl Watch {
         };
 
         let ended = || CallError { code: Code::Unavailable, message: "the stream of events ended".to_owned() };
-        let reply = reply.map_err(|fault| self.client.classify(fault, None))?.ok_or_else(ended)?;
+        let reply = reply.map_err(|error| self.client.classify(error, None))?.ok_or_else(ended)?;
         match reply.canceled.then(|| CallError::from_cancel_reason(&reply.cancel_reason)) {
-            Some(error) if self.client.remedy(&error, None).is_some() => Err(error),
+            Some(error) if self.client.retry_action(&error, None).is_some() => Err(error),
             _ => Ok(reply),
         }
     }
@@ -162,7 +162,7 @@ impl Watch {
         let request = pb::WatchRequest { request_union };
         self.client.measure(&request)?;
         requests.send(request).await.expect("the receiver is held here");
-        Ok((requests, self.client.converse(Method::Watch, stream_body(outgoing)).await?))
+        Ok((requests, self.client.open_stream(Method::Watch, stream_body(outgoing)).await?))
     }
 
     fn read(&mut self, reply: pb::WatchResponse) -> Option<WatchReply> {
@@ -184,11 +184,11 @@ impl Watch {
             return Some(WatchReply { header, events: Vec::new(), compact_revision, ended: Some(ended) });
         }
         if reply.created {
-            self.setbacks.end();
+            self.retries.end();
             let is_reported = std::mem::replace(&mut self.was_created, true) && self.reports_resumption;
             return is_reported.then(|| WatchReply { header: reply.header, ..WatchReply::default() });
         }
-        if reply.watch_id == ALL_WATCHES && self.keeps_up {
+        if reply.watch_id == ALL_WATCHES && self.tracks_progress {
             // The reader gets only as many answers as it has asked for.
             self.unanswered = self.unanswered.checked_sub(1)?;
         }
@@ -196,11 +196,11 @@ impl Watch {
     }
 }
 
-/// Waits for a question; for ever if nobody asks.
-async fn asked(questions: &mut Option<broadcast::Receiver<()>>) {
-    match questions {
-        // One that was missed is answered by the one after it.
-        Some(questions) => drop(questions.recv().await),
+/// Waits for the next request for progress. Without a receiver, it never returns.
+async fn next_progress_request(progress_requests: &mut Option<broadcast::Receiver<()>>) {
+    match progress_requests {
+        // A request that was missed needs no answer of its own, since the next one covers it.
+        Some(progress_requests) => drop(progress_requests.recv().await),
         None => std::future::pending().await,
     }
 }

@@ -7,7 +7,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_proto::method::Method;
-use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, RevisionAnswer, RevisionQuestion};
+use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, StatusQuery, StatusQueryReply};
 
 /// The metadata key under which etcd looks for a token.
 pub const TOKEN_KEY: &str = "token";
@@ -101,7 +101,7 @@ calls! {
     pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never, needed;
     pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never, needed;
     pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never, needed;
-    RevisionQuestion => RevisionAnswer: Status, UntilDeadline, preferred;
+    StatusQuery => StatusQueryReply: Status, UntilDeadline, preferred;
     BackupRequest => BackupResponse: Backup, UntilDeadline, preferred;
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
     own::KillRequest => own::KillResponse: Kill, Never;

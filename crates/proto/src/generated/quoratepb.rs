@@ -665,7 +665,7 @@ pub mod command {
         #[prost(message, tag = "64")]
         BackupMark(::prost::alloc::boxed::Box<super::BackupMark>),
         #[prost(message, tag = "65")]
-        BackupTrial(::prost::alloc::boxed::Box<super::BackupTrial>),
+        BackupPreflight(::prost::alloc::boxed::Box<super::BackupPreflight>),
         #[prost(message, tag = "66")]
         BackupReport(::prost::alloc::boxed::Box<super::BackupReport>),
         #[prost(message, tag = "70")]
@@ -846,9 +846,9 @@ pub struct TimeMark {
     pub thinned_unix_s: i64,
 }
 /// Sent instead of a StatusRequest, to ask which revision was the newest at a given time. etcd ignores these fields and answers
-/// with its status, which has none of the fields of a `RevisionAnswer`.
+/// with its status, which has none of the fields of a `StatusQueryReply`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionQuestion {
+pub struct StatusQuery {
     #[prost(int64, tag = "1000")]
     pub unix_s: i64,
     /// Asks for the server's release and its warnings instead.
@@ -859,7 +859,7 @@ pub struct RevisionQuestion {
     pub revision: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionAnswer {
+pub struct StatusQueryReply {
     /// 0: the time is before the oldest time mark, or the marks around it were thinned out.
     #[prost(int64, tag = "1000")]
     pub revision: i64,
@@ -891,7 +891,7 @@ pub struct BackupSeries {
     pub url: ::prost::alloc::string::String,
     /// The random id of the series. Each series keeps its objects in a directory of its own. 0: the backup is stopped.
     #[prost(fixed64, tag = "2")]
-    pub run: u64,
+    pub series_id: u64,
     /// When the series was started, s since 1970.
     #[prost(int64, tag = "3")]
     pub unix_s: i64,
@@ -901,7 +901,7 @@ pub struct BackupSeries {
     #[prost(bool, tag = "5")]
     pub encrypted: bool,
     /// A random number that the series of one timeline share, because cluster ids cannot tell a restored cluster from its original.
-    /// 0: a series of release 0.2.0, whose `run` is used instead.
+    /// 0: a series of release 0.2.0, whose `series_id` is used instead.
     #[prost(fixed64, tag = "6")]
     pub lineage: u64,
     /// Identifies the encryption key without revealing it. 0: there is no key, or release 0.2.0 started the series.
@@ -930,9 +930,9 @@ pub struct BackupRetention {
 /// The progress of the backup, as reported by the member that uploads or by one that takes over from it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupMark {
-    /// The `run` of the series. A mark for another series is ignored.
+    /// The `series_id` of the series. A mark for another series is ignored.
     #[prost(fixed64, tag = "1")]
-    pub run: u64,
+    pub series_id: u64,
     /// The member that uploads from now on.
     #[prost(uint64, tag = "2")]
     pub member: u64,
@@ -1041,7 +1041,7 @@ pub struct BackupCopy {
 }
 /// Asks every member to test a destination before a backup starts there.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct BackupTrial {
+pub struct BackupPreflight {
     /// Random.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
@@ -1055,10 +1055,10 @@ pub struct BackupTrial {
     #[prost(message, repeated, tag = "5")]
     pub reports: ::prost::alloc::vec::Vec<BackupReport>,
 }
-/// What a member found in a trial, or while another member uploads.
+/// What a member found in a preflight check, or while another member uploads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupReport {
-    /// The `id` of the trial, or the `run` of the series.
+    /// The `id` of the preflight check, or the `series_id` of the series.
     #[prost(fixed64, tag = "1")]
     pub subject: u64,
     #[prost(uint64, tag = "2")]
@@ -1139,9 +1139,9 @@ pub struct BackupState {
     /// The newest report that each member made while another member uploaded.
     #[prost(message, repeated, tag = "3")]
     pub reports: ::prost::alloc::vec::Vec<BackupReport>,
-    /// The newest trial.
+    /// The newest preflight check.
     #[prost(message, optional, tag = "4")]
-    pub trial: ::core::option::Option<BackupTrial>,
+    pub preflight: ::core::option::Option<BackupPreflight>,
 }
 /// Asks a member for the state of the backup, or changes it first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1215,13 +1215,13 @@ pub struct BackupResponse {
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Describes the body of one piece. A backup object has one or more pieces; docs/formats-backup.md describes their framing.
+/// Describes the body of one chunk. A backup object has one or more chunks; docs/formats-backup.md describes their framing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupPiece {
-    #[prost(enumeration = "backup_piece::Kind", tag = "1")]
+pub struct BackupChunkHeader {
+    #[prost(enumeration = "backup_chunk_header::Kind", tag = "1")]
     pub kind: i32,
     #[prost(fixed64, tag = "2")]
-    pub run: u64,
+    pub series_id: u64,
     /// For LOG: the first and the last entry. Otherwise both are the index at which the copy was taken.
     #[prost(uint64, tag = "3")]
     pub first: u64,
@@ -1237,10 +1237,10 @@ pub struct BackupPiece {
     /// The size of the body before compression.
     #[prost(uint64, tag = "8")]
     pub raw_bytes: u64,
-    /// The pieces of a copy count up from 0.
+    /// The chunks of a copy count up from 0.
     #[prost(uint64, tag = "9")]
     pub number: u64,
-    /// Used to derive the key of this piece from the secret key; empty: the body is not encrypted.
+    /// Used to derive the key of this chunk from the secret key; empty: the body is not encrypted.
     #[prost(bytes = "bytes", tag = "10")]
     pub salt: ::prost::bytes::Bytes,
     /// Both are absent up to release 0.2.0, whose `revision` and `digest` may be from the middle of the entry after `last`.
@@ -1249,8 +1249,8 @@ pub struct BackupPiece {
     #[prost(fixed64, tag = "12")]
     pub key_id: u64,
 }
-/// Nested message and enum types in `BackupPiece`.
-pub mod backup_piece {
+/// Nested message and enum types in `BackupChunkHeader`.
+pub mod backup_chunk_header {
     #[derive(
         Clone,
         Copy,
@@ -1454,17 +1454,17 @@ pub struct JoinRequest {
     pub level: u32,
     /// Absent until the member knows of no reason against bootstrapping a cluster.
     #[prost(message, optional, tag = "4")]
-    pub emptiness: ::core::option::Option<Emptiness>,
+    pub emptiness: ::core::option::Option<EmptyReport>,
     /// Whether the leader is to add it. It sets this only once it knows that a cluster runs.
     #[prost(bool, tag = "5")]
-    pub wants_place: bool,
-    /// Whether the leader is to add it as a replica. It comes without `wants_place`, for which release 0.3.0 would give it a vote.
+    pub wants_to_join: bool,
+    /// Whether the leader is to add it as a replica. It comes without `wants_to_join`, for which release 0.3.0 would give it a vote.
     #[prost(bool, tag = "6")]
-    pub wants_replica_place: bool,
+    pub wants_to_be_replica: bool,
 }
 /// A member's statement that it has no data and is ready to bootstrap a cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Emptiness {
+pub struct EmptyReport {
     /// The cluster id that follows from its configuration.
     #[prost(fixed64, tag = "1")]
     pub cluster_id: u64,
@@ -1488,7 +1488,7 @@ pub mod join_reply {
         #[prost(string, tag = "2")]
         Waiting(::prost::alloc::string::String),
         #[prost(message, tag = "3")]
-        Empty(super::Emptiness),
+        Empty(super::EmptyReport),
         #[prost(message, tag = "4")]
         Running(super::RunningCluster),
     }
@@ -2259,17 +2259,17 @@ pub mod recovery_request {
         Begin(bool),
         /// Set the current data directory aside, and restart without data.
         #[prost(bool, tag = "7")]
-        GiveWay(bool),
+        SetDataAside(bool),
         /// For a recovered cluster: reserve a membership at these peer URLs, for a replica or a future voter.
         #[prost(message, tag = "8")]
         Invite(super::super::etcdserverpb::Member),
         /// Look for signs of life in backup destinations.
         #[prost(message, tag = "9")]
-        Inquire(super::Inquiry),
+        ProbeLiveness(super::LivenessRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Inquiry {
+pub struct LivenessRequest {
     #[prost(string, repeated, tag = "1")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The timelines to look for. All timelines that recoveries connect with them are included.
@@ -2391,7 +2391,7 @@ pub struct RecoveryPlan {
 }
 /// The data of a member, a backup or a snapshot file.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Holding {
+pub struct DataSummary {
     #[prost(message, optional, tag = "1")]
     pub timeline: ::core::option::Option<Timeline>,
     #[prost(int64, tag = "2")]
@@ -2441,7 +2441,7 @@ pub struct RecoveryReply {
     pub members: ::prost::alloc::vec::Vec<super::etcdserverpb::Member>,
     /// Absent: it has no data.
     #[prost(message, optional, tag = "3")]
-    pub holding: ::core::option::Option<Holding>,
+    pub data_summary: ::core::option::Option<DataSummary>,
     #[prost(bool, tag = "4")]
     pub has_leader: bool,
     /// For how long this process has known no leader.
@@ -2457,11 +2457,11 @@ pub struct RecoveryReply {
     pub job: ::core::option::Option<RecoveryJob>,
     /// The answer to `inspect`.
     #[prost(message, optional, tag = "9")]
-    pub inspected: ::core::option::Option<Holding>,
+    pub inspected: ::core::option::Option<DataSummary>,
     /// Why the step was not done.
     #[prost(string, tag = "10")]
     pub refusal: ::prost::alloc::string::String,
-    /// Where `begin` or `give_way` keeps the present data.
+    /// Where `begin` or `set_data_aside` keeps the present data.
     #[prost(string, tag = "11")]
     pub kept_in: ::prost::alloc::string::String,
     /// It knows that a recovery has replaced its cluster.
@@ -2469,10 +2469,10 @@ pub struct RecoveryReply {
     pub is_superseded: bool,
     #[prost(sint64, tag = "13")]
     pub leader_priority: i64,
-    /// It supports `inquire`, drills and kept data, as releases from 0.5 on do.
+    /// It supports `probe_liveness`, drills and kept data, as releases from 0.5 on do.
     #[prost(bool, tag = "14")]
-    pub can_inquire: bool,
-    /// The answer to `inquire`, in the order of the URLs.
+    pub can_probe: bool,
+    /// The answer to `probe_liveness`, in the order of the URLs.
     #[prost(message, repeated, tag = "15")]
     pub destinations: ::prost::alloc::vec::Vec<Destination>,
     #[prost(message, optional, tag = "16")]

@@ -424,7 +424,7 @@ pub static QUORATEPB_COMMANDBATCH: MessageShape = MessageShape {
 full_name: "quoratepb.CommandBatch", holds: &[None, Some(&QUORATEPB_COMMAND)] };
 /// `quoratepb.Command`.
 pub static QUORATEPB_COMMAND: MessageShape = MessageShape {
-full_name: "quoratepb.Command", holds: &[None, None, Some(&ETCDSERVERPB_PUTREQUEST), Some(&ETCDSERVERPB_DELETERANGEREQUEST), Some(&ETCDSERVERPB_TXNREQUEST), Some(&ETCDSERVERPB_COMPACTIONREQUEST), Some(&ETCDSERVERPB_LEASEGRANTREQUEST), Some(&ETCDSERVERPB_LEASEREVOKEREQUEST), Some(&QUORATEPB_LEASERENEW), Some(&QUORATEPB_LEASEEXPIRE), Some(&ETCDSERVERPB_ALARMREQUEST), Some(&QUORATEPB_MEMBERPUBLISH), Some(&QUORATEPB_CLUSTERVERSIONSET), Some(&QUORATEPB_DOWNGRADESET), Some(&QUORATEPB_FEATURELEVELSET), Some(&QUORATEPB_CALLER), Some(&QUORATEPB_COST), None, None, None, Some(&ETCDSERVERPB_AUTHENABLEREQUEST), Some(&ETCDSERVERPB_AUTHDISABLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERADDREQUEST), Some(&ETCDSERVERPB_AUTHUSERDELETEREQUEST), Some(&ETCDSERVERPB_AUTHUSERCHANGEPASSWORDREQUEST), Some(&ETCDSERVERPB_AUTHUSERGRANTROLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERREVOKEROLEREQUEST), Some(&ETCDSERVERPB_AUTHROLEADDREQUEST), Some(&ETCDSERVERPB_AUTHROLEDELETEREQUEST), Some(&ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST), Some(&ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST), Some(&QUORATEPB_AUTHTOKENKEYSET), None, None, None, None, None, None, None, None, Some(&QUORATEPB_MEMBERCHANGE), None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_V2CHANGE), Some(&QUORATEPB_V2EXPIRE), Some(&QUORATEPB_V2SHIFT), None, None, None, None, None, None, None, Some(&QUORATEPB_DIGESTCHECK), Some(&QUORATEPB_DIGESTREPORT), Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPTRIAL), Some(&QUORATEPB_BACKUPREPORT), None, None, None, Some(&QUORATEPB_LIMITCHANGE)] };
+full_name: "quoratepb.Command", holds: &[None, None, Some(&ETCDSERVERPB_PUTREQUEST), Some(&ETCDSERVERPB_DELETERANGEREQUEST), Some(&ETCDSERVERPB_TXNREQUEST), Some(&ETCDSERVERPB_COMPACTIONREQUEST), Some(&ETCDSERVERPB_LEASEGRANTREQUEST), Some(&ETCDSERVERPB_LEASEREVOKEREQUEST), Some(&QUORATEPB_LEASERENEW), Some(&QUORATEPB_LEASEEXPIRE), Some(&ETCDSERVERPB_ALARMREQUEST), Some(&QUORATEPB_MEMBERPUBLISH), Some(&QUORATEPB_CLUSTERVERSIONSET), Some(&QUORATEPB_DOWNGRADESET), Some(&QUORATEPB_FEATURELEVELSET), Some(&QUORATEPB_CALLER), Some(&QUORATEPB_COST), None, None, None, Some(&ETCDSERVERPB_AUTHENABLEREQUEST), Some(&ETCDSERVERPB_AUTHDISABLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERADDREQUEST), Some(&ETCDSERVERPB_AUTHUSERDELETEREQUEST), Some(&ETCDSERVERPB_AUTHUSERCHANGEPASSWORDREQUEST), Some(&ETCDSERVERPB_AUTHUSERGRANTROLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERREVOKEROLEREQUEST), Some(&ETCDSERVERPB_AUTHROLEADDREQUEST), Some(&ETCDSERVERPB_AUTHROLEDELETEREQUEST), Some(&ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST), Some(&ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST), Some(&QUORATEPB_AUTHTOKENKEYSET), None, None, None, None, None, None, None, None, Some(&QUORATEPB_MEMBERCHANGE), None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_V2CHANGE), Some(&QUORATEPB_V2EXPIRE), Some(&QUORATEPB_V2SHIFT), None, None, None, None, None, None, None, Some(&QUORATEPB_DIGESTCHECK), Some(&QUORATEPB_DIGESTREPORT), Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPPREFLIGHT), Some(&QUORATEPB_BACKUPREPORT), None, None, None, Some(&QUORATEPB_LIMITCHANGE)] };
 /// `quoratepb.Author`.
 pub static QUORATEPB_AUTHOR: MessageShape = MessageShape {
 full_name: "quoratepb.Author", holds: &[] };
@@ -458,12 +458,12 @@ full_name: "quoratepb.DigestReport", holds: &[] };
 /// `quoratepb.TimeMark`.
 pub static QUORATEPB_TIMEMARK: MessageShape = MessageShape {
 full_name: "quoratepb.TimeMark", holds: &[] };
-/// `quoratepb.RevisionQuestion`.
-pub static QUORATEPB_REVISIONQUESTION: MessageShape = MessageShape {
-full_name: "quoratepb.RevisionQuestion", holds: &[] };
-/// `quoratepb.RevisionAnswer`.
-pub static QUORATEPB_REVISIONANSWER: MessageShape = MessageShape {
-full_name: "quoratepb.RevisionAnswer", holds: &[] };
+/// `quoratepb.StatusQuery`.
+pub static QUORATEPB_STATUSQUERY: MessageShape = MessageShape {
+full_name: "quoratepb.StatusQuery", holds: &[] };
+/// `quoratepb.StatusQueryReply`.
+pub static QUORATEPB_STATUSQUERYREPLY: MessageShape = MessageShape {
+full_name: "quoratepb.StatusQueryReply", holds: &[] };
 /// `quoratepb.BackupSeries`.
 pub static QUORATEPB_BACKUPSERIES: MessageShape = MessageShape {
 full_name: "quoratepb.BackupSeries", holds: &[None, None, None, None, Some(&QUORATEPB_BACKUPRETENTION)] };
@@ -482,9 +482,9 @@ full_name: "quoratepb.TimeSpan", holds: &[] };
 /// `quoratepb.BackupCopy`.
 pub static QUORATEPB_BACKUPCOPY: MessageShape = MessageShape {
 full_name: "quoratepb.BackupCopy", holds: &[] };
-/// `quoratepb.BackupTrial`.
-pub static QUORATEPB_BACKUPTRIAL: MessageShape = MessageShape {
-full_name: "quoratepb.BackupTrial", holds: &[None, None, None, None, None, Some(&QUORATEPB_BACKUPREPORT)] };
+/// `quoratepb.BackupPreflight`.
+pub static QUORATEPB_BACKUPPREFLIGHT: MessageShape = MessageShape {
+full_name: "quoratepb.BackupPreflight", holds: &[None, None, None, None, None, Some(&QUORATEPB_BACKUPREPORT)] };
 /// `quoratepb.BackupReport`.
 pub static QUORATEPB_BACKUPREPORT: MessageShape = MessageShape {
 full_name: "quoratepb.BackupReport", holds: &[] };
@@ -493,16 +493,16 @@ pub static QUORATEPB_BACKUPMANIFEST: MessageShape = MessageShape {
 full_name: "quoratepb.BackupManifest", holds: &[None, None, None, None, None, Some(&QUORATEPB_BACKUPRETENTION), None, None, None, None, None, None, None, None, Some(&QUORATEPB_TIMELINE), None, Some(&QUORATEPB_REPEATEDSPAN)] };
 /// `quoratepb.BackupState`.
 pub static QUORATEPB_BACKUPSTATE: MessageShape = MessageShape {
-full_name: "quoratepb.BackupState", holds: &[None, Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPREPORT), Some(&QUORATEPB_BACKUPTRIAL)] };
+full_name: "quoratepb.BackupState", holds: &[None, Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPREPORT), Some(&QUORATEPB_BACKUPPREFLIGHT)] };
 /// `quoratepb.BackupRequest`.
 pub static QUORATEPB_BACKUPREQUEST: MessageShape = MessageShape {
 full_name: "quoratepb.BackupRequest", holds: &[None, None, None, Some(&QUORATEPB_BACKUPRETENTION)] };
 /// `quoratepb.BackupResponse`.
 pub static QUORATEPB_BACKUPRESPONSE: MessageShape = MessageShape {
 full_name: "quoratepb.BackupResponse", holds: &[None, Some(&QUORATEPB_BACKUPSTATE)] };
-/// `quoratepb.BackupPiece`.
-pub static QUORATEPB_BACKUPPIECE: MessageShape = MessageShape {
-full_name: "quoratepb.BackupPiece", holds: &[] };
+/// `quoratepb.BackupChunkHeader`.
+pub static QUORATEPB_BACKUPCHUNKHEADER: MessageShape = MessageShape {
+full_name: "quoratepb.BackupChunkHeader", holds: &[] };
 /// `quoratepb.BackupRecord`.
 pub static QUORATEPB_BACKUPRECORD: MessageShape = MessageShape {
 full_name: "quoratepb.BackupRecord", holds: &[] };
@@ -529,13 +529,13 @@ pub static QUORATEPB_MEMBERCHANGE: MessageShape = MessageShape {
 full_name: "quoratepb.MemberChange", holds: &[None, Some(&ETCDSERVERPB_MEMBER)] };
 /// `quoratepb.JoinRequest`.
 pub static QUORATEPB_JOINREQUEST: MessageShape = MessageShape {
-full_name: "quoratepb.JoinRequest", holds: &[None, Some(&ETCDSERVERPB_MEMBER), None, None, Some(&QUORATEPB_EMPTINESS)] };
-/// `quoratepb.Emptiness`.
-pub static QUORATEPB_EMPTINESS: MessageShape = MessageShape {
-full_name: "quoratepb.Emptiness", holds: &[None, None, Some(&ETCDSERVERPB_MEMBER)] };
+full_name: "quoratepb.JoinRequest", holds: &[None, Some(&ETCDSERVERPB_MEMBER), None, None, Some(&QUORATEPB_EMPTYREPORT)] };
+/// `quoratepb.EmptyReport`.
+pub static QUORATEPB_EMPTYREPORT: MessageShape = MessageShape {
+full_name: "quoratepb.EmptyReport", holds: &[None, None, Some(&ETCDSERVERPB_MEMBER)] };
 /// `quoratepb.JoinReply`.
 pub static QUORATEPB_JOINREPLY: MessageShape = MessageShape {
-full_name: "quoratepb.JoinReply", holds: &[None, None, None, Some(&QUORATEPB_EMPTINESS), Some(&QUORATEPB_RUNNINGCLUSTER)] };
+full_name: "quoratepb.JoinReply", holds: &[None, None, None, Some(&QUORATEPB_EMPTYREPORT), Some(&QUORATEPB_RUNNINGCLUSTER)] };
 /// `quoratepb.RunningCluster`.
 pub static QUORATEPB_RUNNINGCLUSTER: MessageShape = MessageShape {
 full_name: "quoratepb.RunningCluster", holds: &[None, None, None, Some(&ETCDSERVERPB_MEMBER)] };
@@ -658,10 +658,10 @@ pub static QUORATEPB_LEASERECORD: MessageShape = MessageShape {
 full_name: "quoratepb.LeaseRecord", holds: &[] };
 /// `quoratepb.RecoveryRequest`.
 pub static QUORATEPB_RECOVERYREQUEST: MessageShape = MessageShape {
-full_name: "quoratepb.RecoveryRequest", holds: &[None, Some(&ETCDSERVERPB_MEMBER), None, None, Some(&QUORATEPB_RECOVERYSOURCE), Some(&QUORATEPB_RECOVERYPLAN), None, None, Some(&ETCDSERVERPB_MEMBER), Some(&QUORATEPB_INQUIRY)] };
-/// `quoratepb.Inquiry`.
-pub static QUORATEPB_INQUIRY: MessageShape = MessageShape {
-full_name: "quoratepb.Inquiry", holds: &[] };
+full_name: "quoratepb.RecoveryRequest", holds: &[None, Some(&ETCDSERVERPB_MEMBER), None, None, Some(&QUORATEPB_RECOVERYSOURCE), Some(&QUORATEPB_RECOVERYPLAN), None, None, Some(&ETCDSERVERPB_MEMBER), Some(&QUORATEPB_LIVENESSREQUEST)] };
+/// `quoratepb.LivenessRequest`.
+pub static QUORATEPB_LIVENESSREQUEST: MessageShape = MessageShape {
+full_name: "quoratepb.LivenessRequest", holds: &[] };
 /// `quoratepb.Destination`.
 pub static QUORATEPB_DESTINATION: MessageShape = MessageShape {
 full_name: "quoratepb.Destination", holds: &[None, None, None, None, Some(&QUORATEPB_LIFESIGN)] };
@@ -677,12 +677,12 @@ full_name: "quoratepb.RecoverySource", holds: &[] };
 /// `quoratepb.RecoveryPlan`.
 pub static QUORATEPB_RECOVERYPLAN: MessageShape = MessageShape {
 full_name: "quoratepb.RecoveryPlan", holds: &[None, Some(&QUORATEPB_RECOVERYSOURCE), None, None, None, None, None, Some(&ETCDSERVERPB_MEMBER), None, Some(&QUORATEPB_NOTICE)] };
-/// `quoratepb.Holding`.
-pub static QUORATEPB_HOLDING: MessageShape = MessageShape {
-full_name: "quoratepb.Holding", holds: &[None, Some(&QUORATEPB_TIMELINE), None, None, None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_ENTRYSAMPLE)] };
+/// `quoratepb.DataSummary`.
+pub static QUORATEPB_DATASUMMARY: MessageShape = MessageShape {
+full_name: "quoratepb.DataSummary", holds: &[None, Some(&QUORATEPB_TIMELINE), None, None, None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_ENTRYSAMPLE)] };
 /// `quoratepb.RecoveryReply`.
 pub static QUORATEPB_RECOVERYREPLY: MessageShape = MessageShape {
-full_name: "quoratepb.RecoveryReply", holds: &[None, Some(&ETCDSERVERPB_MEMBER), Some(&ETCDSERVERPB_MEMBER), Some(&QUORATEPB_HOLDING), None, None, None, None, Some(&QUORATEPB_RECOVERYJOB), Some(&QUORATEPB_HOLDING), None, None, None, None, None, Some(&QUORATEPB_DESTINATION), Some(&QUORATEPB_SUCCESSION)] };
+full_name: "quoratepb.RecoveryReply", holds: &[None, Some(&ETCDSERVERPB_MEMBER), Some(&ETCDSERVERPB_MEMBER), Some(&QUORATEPB_DATASUMMARY), None, None, None, None, Some(&QUORATEPB_RECOVERYJOB), Some(&QUORATEPB_DATASUMMARY), None, None, None, None, None, Some(&QUORATEPB_DESTINATION), Some(&QUORATEPB_SUCCESSION)] };
 /// `quoratepb.RecoveryJob`.
 pub static QUORATEPB_RECOVERYJOB: MessageShape = MessageShape {
 full_name: "quoratepb.RecoveryJob", holds: &[] };

@@ -104,7 +104,7 @@ impl Admitter {
     /// Adds the sender as a learner, and returns its new id.
     async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, AdmissionError> {
         self.ensure_can_admit()?;
-        if !request.wants_place && !request.wants_replica_place {
+        if !request.wants_to_join && !request.wants_to_be_replica {
             return Err(AdmissionError::NotRequested);
         }
 
@@ -120,7 +120,7 @@ impl Admitter {
         // A recovery gives votes to replicas, whose flags stay as they were.
         let keeps_recovered_vote =
             self.handle.reader().cluster().timeline().is_recovery && membership.voting_predecessor(&sender).is_some();
-        let mut joiner = Member { is_replica: request.wants_replica_place && !keeps_recovered_vote, ..sender };
+        let mut joiner = Member { is_replica: request.wants_to_be_replica && !keeps_recovered_vote, ..sender };
 
         // The joining process generates its id, so that a repeated request gets the same answer. A member that was added by
         // hand already has an id.

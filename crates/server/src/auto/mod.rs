@@ -73,8 +73,8 @@ pub(crate) async fn bootstrap_or_join(
         member: Some(own.clone()),
         level: FeatureLevel::NEWEST.0,
         emptiness: None,
-        wants_place: false,
-        wants_replica_place: config.cluster.is_replica,
+        wants_to_join: false,
+        wants_to_be_replica: config.cluster.is_replica,
     };
     // DNS records have no names, so each member has invented those of the others.
     let is_invented =
@@ -110,8 +110,8 @@ async fn poll_peers(poll: &Mutex<BootstrapPoll>, request: &JoinRequest, dialer: 
         sleep(pause).await;
         let (urls, request) = {
             let poll = poll.lock();
-            let (emptiness, wants_place) = (poll.offered_emptiness(), poll.wants_to_join());
-            (poll.urls(index), JoinRequest { emptiness, wants_place, ..request.clone() })
+            let (emptiness, wants_to_join) = (poll.offered_emptiness(), poll.wants_to_join());
+            (poll.urls(index), JoinRequest { emptiness, wants_to_join, ..request.clone() })
         };
         let is_mutual = request.emptiness.is_some();
 

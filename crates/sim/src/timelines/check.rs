@@ -62,7 +62,7 @@ impl Reachability {
 /// The timelines that serve, and back up where they can write.
 fn reachable(world: &World) -> BTreeSet<u64> {
     let writers = world.machines.iter().filter(|machine| world.destination.can_write(machine.zone));
-    let disks = writers.filter_map(|machine| machine.serving()).filter(|disk| disk.series().run != 0);
+    let disks = writers.filter_map(|machine| machine.serving()).filter(|disk| disk.series().series_id != 0);
     disks.map(|disk| disk.timeline().id).filter(|&timeline| world.destination.is_running(timeline)).collect()
 }
 
@@ -105,7 +105,7 @@ impl World {
         let highest = &mut self.checker.highest[usize::from(machine.zone == Zone::Staging)];
         *highest = (highest.0.max(disk.term), highest.1.max(disk.state.revision));
 
-        let is_harmless = !self.checker.drills.contains(&disk.cluster_id) || disk.series().run == 0;
+        let is_harmless = !self.checker.drills.contains(&disk.cluster_id) || disk.series().series_id == 0;
         self.require(is_harmless, "drill", || "a drill writes to the backup".to_owned());
     }
 
@@ -159,7 +159,7 @@ impl World {
         for disk in disks {
             let timeline = disk.timeline().id;
             // A backup that runs, but has never reached the destination, looks like that of a lost cluster.
-            let is_cut_off = disk.series().run != 0 && !self.destination.knows(timeline);
+            let is_cut_off = disk.series().series_id != 0 && !self.destination.knows(timeline);
             let decision = match self.destination.is_running(timeline) {
                 _ if !is_staging || flags.fences(timeline) => FencingDecision::Fence,
                 true if reachability.can_probe && !reachability.reachable.contains(&timeline) => FencingDecision::Fence,

@@ -76,15 +76,15 @@ impl World {
         let (zone, series) = (self.machines[index].zone, data.series());
         self.checker.clear_pending_fences();
 
-        if series.run != 0 {
+        if series.series_id != 0 {
             self.destination.upload(zone, &data, self.now_s, true);
-            set_series(&mut data, BackupSeries { run: 0, ..series });
+            set_series(&mut data, BackupSeries { series_id: 0, ..series });
         } else if self.destination.can_write(zone) {
             fence_notice::withdraw(self.destination.open(zone).expect("it can write"), data.timeline().id)
                 .expect("it can write");
             self.start_backup(&mut data, series.flag_url);
         }
-        self.trace_event(format!("backup runs: {}", data.series().run != 0));
+        self.trace_event(format!("backup runs: {}", data.series().series_id != 0));
         self.machines[index].disk = Some(data);
     }
 

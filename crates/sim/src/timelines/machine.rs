@@ -2,7 +2,7 @@
 
 use super::destination::URL;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{BackupSeries, Checkpoint, Holding, LogEntry, Succession, Timeline};
+use quorate_proto::quoratepb::{BackupSeries, Checkpoint, DataSummary, LogEntry, Succession, Timeline};
 use quorate_recovery_rules::bootstrap::BootstrapPoll;
 use quorate_recovery_rules::compare::sample;
 use quorate_recovery_rules::fence_notice::FenceWatcher;
@@ -63,8 +63,8 @@ impl Disk {
     }
 
     /// Describes it, with samples of the entries at `indexes`.
-    pub(super) fn holding(&self, indexes: &[u64]) -> Holding {
-        Holding {
+    pub(super) fn data_summary(&self, indexes: &[u64]) -> DataSummary {
+        DataSummary {
             timeline: Some(self.timeline()),
             revision: self.state.revision,
             index: self.log.len() as u64,
@@ -72,7 +72,7 @@ impl Disk {
             current_term: self.term,
             cluster_id: self.cluster_id,
             samples: self.log.iter().filter(|entry| indexes.contains(&entry.index)).map(sample).collect(),
-            ..Holding::default()
+            ..DataSummary::default()
         }
     }
 }

@@ -6,7 +6,9 @@ use super::machine::{CLUSTER_ID, Disk, Zone, configured};
 use super::{Plant, World};
 use quorate_backup::catalog::list_all;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Destination, Holding, Inquiry, RecoveryPlan, RecoveryReply, RecoverySource};
+use quorate_proto::quoratepb::{
+    DataSummary, Destination, LivenessRequest, RecoveryPlan, RecoveryReply, RecoverySource,
+};
 use quorate_recovery_rules::compare::sample_indexes;
 use quorate_recovery_rules::fencing::FencingDecision;
 use quorate_recovery_rules::flags::RecoveryFlags;
@@ -89,8 +91,8 @@ impl World {
         }
         ensure_quorum_lost(&first, flags)?;
 
-        let newest = self.destination.series.values().next_back().map(|series| series.data.holding(&[]));
-        let indexes = sample_indexes(first.iter().filter_map(MemberReport::holding).chain(&newest));
+        let newest = self.destination.series.values().next_back().map(|series| series.data.data_summary(&[]));
+        let indexes = sample_indexes(first.iter().filter_map(MemberReport::data_summary).chain(&newest));
         let reports = flags.without_lost(self.collect_reports(index, &indexes));
         let plan = match flags.is_undo {
             true => plan::undo(&reports, flags, self.inspect_kept(index, &reports)),
@@ -104,7 +106,7 @@ impl World {
         if self.destination.access[self.machines[prober].zone as usize] == Access::Hung {
             self.advance(HUNG_TIMEOUT_S);
         }
-        let claim = Inquiry { claim: self.random.bits().max(1), ..plan.probe_request.clone() };
+        let claim = LivenessRequest { claim: self.random.bits().max(1), ..plan.probe_request.clone() };
         let mut probe =
             LivenessProbe::new(&reports, flags, &claim, self.probe_destinations(prober, &plan.probe_request));
         if probe.wait_ms() > 0 {
@@ -150,32 +152,34 @@ impl World {
         let (disk, process) = (machine.disk.as_ref(), machine.process.as_ref().expect("it runs"));
         let (series, is_superseded) =
             (disk.map(Disk::series).unwrap_or_default(), process.decision >= FencingDecision::Wait);
-        let holding = |disk: &Disk| Holding {
+        let data_summary = |disk: &Disk| DataSummary {
             is_doubtful: is_superseded,
             confirmed_unix_s: process.led_s.filter(|_| machine.member.is_replica).unwrap_or(0),
-            ..self.planted(disk.holding(indexes))
+            ..self.planted(disk.data_summary(indexes))
         };
 
         RecoveryReply {
             member: Some(Member { id: disk.map_or(0, |disk| disk.member_id), ..machine.member.clone() }),
             members: disk.map(|disk| disk.state.members.clone()).unwrap_or_default(),
-            holding: disk.map(holding),
+            data_summary: disk.map(data_summary),
             succession: disk.map(Disk::succession),
             has_leader: process.has_leader,
             is_superseded,
             is_auto: true,
-            can_inquire: true,
-            is_backup_running: series.run != 0,
+            can_probe: true,
+            is_backup_running: series.series_id != 0,
             backup_url: if series.url.is_empty() { machine.flag_url.clone() } else { series.url },
             configured_backup_url: machine.flag_url.clone(),
             ..RecoveryReply::default()
         }
     }
 
-    fn planted(&self, holding: Holding) -> Holding {
+    fn planted(&self, data_summary: DataSummary) -> DataSummary {
         match self.plant {
-            Some(Plant::TrustTerms) => Holding { samples: Vec::new(), unapplied: holding.index, ..holding },
-            _ => holding,
+            Some(Plant::TrustTerms) => {
+                DataSummary { samples: Vec::new(), unapplied: data_summary.index, ..data_summary }
+            }
+            _ => data_summary,
         }
     }
 
@@ -194,16 +198,17 @@ impl World {
         };
         let found = reports.iter().find(can_read).zip(self.destination.series.values().next_back());
         let (member, series) = found.ok_or_else(|| UnusableBackup { destination: "the backup".to_owned() })?;
-        let holding = Holding { unix_s: series.unix_s, is_doubtful: series.has_ended, ..series.data.holding(indexes) };
+        let data_summary =
+            DataSummary { unix_s: series.unix_s, is_doubtful: series.has_ended, ..series.data.data_summary(indexes) };
         let source = RecoverySource { destination: URL.to_owned(), ..RecoverySource::default() };
-        Ok(Some(Candidate { member, source: Some(source), holding: self.planted(holding) }))
+        Ok(Some(Candidate { member, source: Some(source), data_summary: self.planted(data_summary) }))
     }
 
     fn inspect_kept<'a>(&self, index: usize, reports: &'a [MemberReport]) -> Vec<Candidate<'a>> {
         let source = RecoverySource { is_kept: true, ..RecoverySource::default() };
         let kept = |member: &'a MemberReport| {
-            let holding = self.machines[self.find(index, member.name())?].kept.as_ref()?.holding(&[]);
-            Some(Candidate { member, source: Some(source.clone()), holding })
+            let data_summary = self.machines[self.find(index, member.name())?].kept.as_ref()?.data_summary(&[]);
+            Some(Candidate { member, source: Some(source.clone()), data_summary })
         };
         reports.iter().filter_map(kept).collect()
     }
@@ -218,7 +223,7 @@ impl World {
         data.expect("it was described").clone()
     }
 
-    fn probe_destinations(&self, prober: usize, probe_request: &Inquiry) -> Vec<Destination> {
+    fn probe_destinations(&self, prober: usize, probe_request: &LivenessRequest) -> Vec<Destination> {
         let at = |url: &String| match self.destination.open(self.machines[prober].zone) {
             Some(storage) => {
                 probe_destination(storage, url, probe_request, &|manifest| manifest.cluster_id == CLUSTER_ID)
@@ -243,8 +248,12 @@ impl World {
 
         let known = self.destination.open(machine.zone).and_then(|storage| list_all(storage).ok()).unwrap_or_default();
         let url = plan.chosen.is_backup().then(|| URL.to_owned());
-        let next =
-            NextSeries { run: self.random.bits().max(1), unix_s: self.now_s, url, flag_url: machine.flag_url.clone() };
+        let next = NextSeries {
+            series_id: self.random.bits().max(1),
+            unix_s: self.now_s,
+            url,
+            flag_url: machine.flag_url.clone(),
+        };
         let mut timeline_start = plan::timeline_start(&instructions, &known, next);
         timeline_start.loss.iter_mut().filter(|_| self.plant == Some(Plant::NoClock)).for_each(|loss| loss.unix_s = 0);
         begin(&mut data.state, &timeline_start).expect("the revision is small");

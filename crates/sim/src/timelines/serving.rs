@@ -45,8 +45,9 @@ impl World {
         for index in 0..self.machines.len() {
             let machine = &mut self.machines[index];
             let (Some(disk), Some(process)) = (&machine.disk, &mut machine.process) else { continue };
-            let (run, timeline, storage) = (disk.series().run, disk.timeline().id, self.destination.open(machine.zone));
-            if run == 0 || timeline == 0 || process.decision == FencingDecision::Fence {
+            let (series_id, timeline, storage) =
+                (disk.series().series_id, disk.timeline().id, self.destination.open(machine.zone));
+            if series_id == 0 || timeline == 0 || process.decision == FencingDecision::Fence {
                 continue;
             }
 
@@ -59,12 +60,12 @@ impl World {
                 continue;
             }
 
-            if process.watcher.as_ref().is_none_or(|(of, _)| *of != run) {
+            if process.watcher.as_ref().is_none_or(|(of, _)| *of != series_id) {
                 // A process that has not reached the destination at its first attempt is past its start, too.
                 let is_starting = process.watcher.is_none() && process.led_s.is_none() && storage.is_some();
                 let forgets = self.plant == Some(Plant::ForgetNotices) && process.led_s.is_none();
                 let pending = if forgets { Vec::new() } else { disk.succession().notices };
-                process.watcher = Some((run, FenceWatcher::new(pending, is_starting)));
+                process.watcher = Some((series_id, FenceWatcher::new(pending, is_starting)));
             }
             if let (Some(storage), Some((_, watcher))) = (storage, &mut process.watcher) {
                 let now_ms = (self.now_s - START_S).unsigned_abs() * 1_000;
@@ -153,7 +154,7 @@ impl World {
             (process.has_leader, process.led_s) = (true, Some(self.now_s));
         }
         self.check_serving(leader);
-        if data.series().run != 0 {
+        if data.series().series_id != 0 {
             self.destination.upload(self.machines[leader].zone, &data, self.now_s, false);
         }
     }

@@ -98,7 +98,8 @@ impl World {
         let mut view = process.reader.backup();
         let leads = process.status.leader == member as u64 + 1;
         if leads && view.state.series.is_none() {
-            let series = BackupSeries { run: self.backups.series_id, url: "sim".to_owned(), ..BackupSeries::default() };
+            let series =
+                BackupSeries { series_id: self.backups.series_id, url: "sim".to_owned(), ..BackupSeries::default() };
             return self.send_to_node(member, command(Operation::BackupSeries(Box::new(series))));
         }
         if leads && process.reader.revision() > process.reader.times().marked_revision() {

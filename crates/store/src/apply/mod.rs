@@ -209,8 +209,8 @@ impl<'a> Applier<'a> {
                 self.state.backup.apply_mark(mark);
                 Ok(ReplyBody::Done)
             }
-            Some(Operation::BackupTrial(trial)) => {
-                self.state.backup.apply_preflight(trial);
+            Some(Operation::BackupPreflight(preflight)) => {
+                self.state.backup.apply_preflight(preflight);
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupReport(report)) => {
@@ -554,7 +554,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::DigestReport(_)
         | Operation::TimeMark(_)
         | Operation::BackupSeries(_)
-        | Operation::BackupTrial(_)
+        | Operation::BackupPreflight(_)
         | Operation::BackupReport(_)
         | Operation::BackupMark(_) => false,
     }

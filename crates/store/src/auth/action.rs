@@ -122,7 +122,7 @@ impl<'a> AuthAction<'a> {
             | Operation::DigestReport(_)
             | Operation::TimeMark(_)
             | Operation::BackupSeries(_)
-            | Operation::BackupTrial(_)
+            | Operation::BackupPreflight(_)
             | Operation::BackupReport(_)
             | Operation::BackupMark(_) => Self::Internal,
             Operation::AuthEnable(_)

@@ -5,7 +5,7 @@
 
 use crate::meta::times::SKEW_S_MAX;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupReport, BackupSeries, BackupState, BackupTrial, RepeatedSpan, TimeSpan, Timeline,
+    BackupMark, BackupPreflight, BackupReport, BackupSeries, BackupState, RepeatedSpan, TimeSpan, Timeline,
 };
 
 /// The shortest time without an uploader that is recorded as unwatched, s. A restart or a takeover takes less.
@@ -52,18 +52,18 @@ pub fn record_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
 
 /// The series after `last`, in the same lineage if `last` names one. A restore takes the series with the latest time, so that
 /// must rise even if the clocks were set back.
-pub fn successor(last: &BackupSeries, run: u64, unix_s: i64) -> BackupSeries {
-    let lineage = if last.lineage == 0 { run } else { last.lineage };
-    BackupSeries { run, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
+pub fn successor(last: &BackupSeries, series_id: u64, unix_s: i64) -> BackupSeries {
+    let lineage = if last.lineage == 0 { series_id } else { last.lineage };
+    BackupSeries { series_id, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
 }
 
 /// A stopped series that hands the settings of `last` to a new timeline.
 pub(crate) fn inherited_series(last: &BackupSeries) -> BackupSeries {
-    let parent = if last.lineage == 0 { last.run } else { last.lineage };
+    let parent = if last.lineage == 0 { last.series_id } else { last.lineage };
     let mut ancestors = last.ancestors.clone();
     ancestors.extend(Some(parent).filter(|&parent| parent != 0));
     ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
-    BackupSeries { run: 0, lineage: 0, ancestors, ..last.clone() }
+    BackupSeries { series_id: 0, lineage: 0, ancestors, ..last.clone() }
 }
 
 /// Applies the backup's commands to its replicated state.
@@ -106,7 +106,7 @@ impl BackupView {
     /// The running series and its mark; `None`: nothing is to be uploaded.
     pub fn running(&self) -> Option<(&BackupSeries, &BackupMark)> {
         let BackupState { series: Some(series), mark: Some(mark), .. } = &self.state else { return None };
-        (series.run != 0).then_some((series, mark))
+        (series.series_id != 0).then_some((series, mark))
     }
 
     /// Whether the upload that a mark reports includes all changes of data.
@@ -123,21 +123,21 @@ impl BackupTracker {
 
     /// Returns the state for a checkpoint, or `None` if there was never a series or a preflight check.
     pub(crate) fn record(&self) -> Option<BackupState> {
-        (self.0.series.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
+        (self.0.series.is_some() || self.0.preflight.is_some()).then(|| self.0.clone())
     }
 
     /// Starts, changes or stops a series. A new series begins at `index`, the entry that carries it.
     pub(crate) fn apply_series(&mut self, series: &BackupSeries, index: u64) {
-        let current = self.0.series.as_ref().map_or(0, |series| series.run);
+        let current = self.0.series.as_ref().map_or(0, |series| series.series_id);
         // If the series stops, or only its retention changes, the mark stays.
-        if series.run != 0 && series.run != current {
+        if series.series_id != 0 && series.series_id != current {
             // The new series prunes the earlier ones, so it must know which of their time nobody has watched.
             let BackupMark { mut unwatched, checked_unix_s, .. } = self.0.mark.take().unwrap_or_default();
             let watched_s = self.0.series.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
             if watched_s != 0 {
                 record_unwatched(&mut unwatched, watched_s, series.unix_s);
             }
-            self.0.mark = Some(BackupMark { run: series.run, index, unwatched, ..BackupMark::default() });
+            self.0.mark = Some(BackupMark { series_id: series.series_id, index, unwatched, ..BackupMark::default() });
             self.0.reports.clear();
         }
         self.0.series = Some(series.clone());
@@ -150,7 +150,8 @@ impl BackupTracker {
             self.0.series.clone_from(&mark.series);
         }
         let (series, current) = (&self.0.series, &self.0.mark);
-        let is_of_series = series.as_ref().is_some_and(|series| series.run != 0 && series.run == mark.run);
+        let is_of_series =
+            series.as_ref().is_some_and(|series| series.series_id != 0 && series.series_id == mark.series_id);
         let follows = |current: &BackupMark| {
             current.index <= mark.index && (current.sequence == 0 || current.sequence < mark.sequence)
         };
@@ -159,16 +160,16 @@ impl BackupTracker {
         }
     }
 
-    pub(crate) fn apply_preflight(&mut self, trial: &BackupTrial) {
-        self.0.trial = Some(trial.clone());
+    pub(crate) fn apply_preflight(&mut self, preflight: &BackupPreflight) {
+        self.0.preflight = Some(preflight.clone());
     }
 
     /// Keeps each member's newest report on the preflight check, and on the series.
     pub(crate) fn apply_report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
-        let BackupState { series, reports, trial, .. } = &mut self.0;
-        let reports = match (trial, series) {
-            (Some(trial), _) if trial.id == report.subject => &mut trial.reports,
-            (_, Some(series)) if series.run == report.subject => reports,
+        let BackupState { series, reports, preflight, .. } = &mut self.0;
+        let reports = match (preflight, series) {
+            (Some(preflight), _) if preflight.id == report.subject => &mut preflight.reports,
+            (_, Some(series)) if series.series_id == report.subject => reports,
             _ => return,
         };
         reports.retain(|kept| kept.member != report.member && is_member(kept.member));
@@ -183,8 +184,8 @@ mod tests {
     #[test]
     fn marks_count_for_their_series_and_never_go_back() {
         let mut backup = BackupTracker::default();
-        let mark = |run, index| BackupMark { run, index, member: 7, ..BackupMark::default() };
-        let series = |run| BackupSeries { run, url: "file:///b".to_owned(), ..BackupSeries::default() };
+        let mark = |series_id, index| BackupMark { series_id, index, member: 7, ..BackupMark::default() };
+        let series = |series_id| BackupSeries { series_id, url: "file:///b".to_owned(), ..BackupSeries::default() };
         backup.apply_mark(&mark(1, 5));
         assert_eq!(backup.record(), None);
         let mut upgraded = BackupTracker::default();
@@ -236,9 +237,9 @@ mod tests {
     #[test]
     fn of_two_marks_that_follow_the_same_one_the_first_counts() {
         let mut backup = BackupTracker::default();
-        backup.apply_series(&BackupSeries { run: 1, ..BackupSeries::default() }, 10);
+        backup.apply_series(&BackupSeries { series_id: 1, ..BackupSeries::default() }, 10);
         for (member, sequence) in [(7, 1), (8, 1), (8, 0)] {
-            backup.apply_mark(&BackupMark { run: 1, index: 10, member, sequence, ..BackupMark::default() });
+            backup.apply_mark(&BackupMark { series_id: 1, index: 10, member, sequence, ..BackupMark::default() });
         }
         assert_eq!(backup.0.mark.map(|mark| mark.member), Some(7));
     }

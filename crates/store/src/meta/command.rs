@@ -50,7 +50,7 @@ pub fn classify(operation: &Operation) -> (Kind, Footprint<'_>) {
         | Operation::BackupMark(_)
         | Operation::BackupSeries(_)
         | Operation::BackupReport(_)
-        | Operation::BackupTrial(_)
+        | Operation::BackupPreflight(_)
         | Operation::DigestCheck(_)
         | Operation::DigestReport(_)
         | Operation::FeatureLevelSet(_)

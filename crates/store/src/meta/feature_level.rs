@@ -28,7 +28,7 @@ impl FeatureLevel {
         match operation {
             // Release 0.2.0 knows backup series, but cannot be told from 0.1.0 by its level.
             Operation::BackupSeries(_) => Self::V0_3,
-            Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
+            Operation::BackupPreflight(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             Operation::LimitChange(_) => Self::V0_3,
             Operation::MemberChange(change) if change.member.as_ref().is_some_and(|member| member.is_replica) => {
                 Self::V0_4

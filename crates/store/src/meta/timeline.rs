@@ -64,7 +64,7 @@ pub struct DataLoss {
 #[derive(Clone, Debug, Default)]
 pub struct NextSeries {
     /// The id of the series: random, and not 0.
-    pub run: u64,
+    pub series_id: u64,
     /// The time of day, s since 1970.
     pub unix_s: i64,
     /// Replaces the destination that the data names.
@@ -137,7 +137,7 @@ fn detach(checkpoint: &mut Checkpoint, earlier_drills: &[Replaced], flag_url: &s
 /// Keeps the notices for the destination in which the backup goes on. A backup that starts elsewhere later must stop nobody.
 fn keep_deliverable_notices(checkpoint: &mut Checkpoint, flag_url: &str) {
     let series = checkpoint.backup.as_ref().and_then(|state| state.series.clone()).unwrap_or_default();
-    let url = match series.run {
+    let url = match series.series_id {
         0 if series.url.is_empty() => flag_url,
         0 => "",
         _ => &series.url,
@@ -199,7 +199,7 @@ fn next_backup(state: BackupState, timeline_start: &TimelineStart, index: u64) -
         return Some(state(BackupSeries { retention, ancestors, unix_s, ..BackupSeries::default() }));
     };
     let mut backup = BackupTracker::load(Some(&state(stopped.clone())));
-    if last.run != 0 {
+    if last.series_id != 0 {
         // Members without data check only the flag's destination, so a copy of the backup that was restored from must not
         // replace it.
         let was_moved = next.flag_url == last.flag_url && last.url != last.flag_url;
@@ -208,7 +208,7 @@ fn next_backup(state: BackupState, timeline_start: &TimelineStart, index: u64) -
         } else {
             next.url.clone().unwrap_or(last.url)
         };
-        backup.apply_series(&BackupSeries { url, ..successor(&stopped, next.run, next.unix_s) }, index);
+        backup.apply_series(&BackupSeries { url, ..successor(&stopped, next.series_id, next.unix_s) }, index);
     }
     backup.record()
 }
@@ -257,8 +257,14 @@ mod tests {
 
     fn parent() -> Checkpoint {
         let retention = Some(BackupRetention { all_s: 5, ..BackupRetention::default() });
-        let series =
-            BackupSeries { url: "/b".to_owned(), run: 3, lineage: 2, key_id: 9, retention, ..BackupSeries::default() };
+        let series = BackupSeries {
+            url: "/b".to_owned(),
+            series_id: 3,
+            lineage: 2,
+            key_id: 9,
+            retention,
+            ..BackupSeries::default()
+        };
         Checkpoint {
             applied_index: 40,
             revision: 30,
@@ -313,7 +319,7 @@ mod tests {
             let timeline_start = TimelineStart {
                 loss: Some(DataLoss::default()),
                 succession: Succession { notices, ..Succession::default() },
-                backup: Some(NextSeries { run: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
+                backup: Some(NextSeries { series_id: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
                 is_drill,
                 ..TimelineStart::default()
             };
@@ -353,14 +359,14 @@ mod tests {
         );
         let series = restored.backup.unwrap().series.unwrap();
         assert_eq!(
-            (series.run, series.url.as_str(), series.retention.unwrap().all_s, series.ancestors),
+            (series.series_id, series.url.as_str(), series.retention.unwrap().all_s, series.ancestors),
             (0, "", 5, vec![2])
         );
 
-        let backup = Some(NextSeries { run: 8, unix_s: NOW_S, ..NextSeries::default() });
+        let backup = Some(NextSeries { series_id: 8, unix_s: NOW_S, ..NextSeries::default() });
         let state = begun(parent(), TimelineStart { backup, ..TimelineStart::default() }).backup.unwrap();
         let series = state.series.unwrap();
-        assert_eq!((series.run, series.lineage, series.key_id, series.url.as_str()), (8, 8, 9, "/b"));
+        assert_eq!((series.series_id, series.lineage, series.key_id, series.url.as_str()), (8, 8, 9, "/b"));
         assert_eq!((series.retention.unwrap().all_s, series.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
     }
 
@@ -369,8 +375,12 @@ mod tests {
         let url = |followed: &str, flag_url: &str| {
             let mut checkpoint = parent();
             checkpoint.backup.as_mut().unwrap().series.as_mut().unwrap().flag_url = followed.to_owned();
-            let next =
-                NextSeries { run: 8, unix_s: NOW_S, url: Some("/copy".to_owned()), flag_url: flag_url.to_owned() };
+            let next = NextSeries {
+                series_id: 8,
+                unix_s: NOW_S,
+                url: Some("/copy".to_owned()),
+                flag_url: flag_url.to_owned(),
+            };
             begun(checkpoint, TimelineStart { backup: Some(next), ..TimelineStart::default() })
                 .backup
                 .unwrap()

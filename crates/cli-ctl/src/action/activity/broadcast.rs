@@ -65,8 +65,8 @@ impl Broadcaster {
         &mut self,
         request: Request,
     ) -> Result<MemberReplies<Request::Reply>, Failure> {
-        let members = self.primary.ask(MemberListRequest { linearizable: false }).await?.members;
-        let first = self.primary.ask(request.clone()).await.map_err(explain_unknown_method)?;
+        let members = self.primary.call_with_timeout(MemberListRequest { linearizable: false }).await?.members;
+        let first = self.primary.call_with_timeout(request.clone()).await.map_err(explain_unknown_method)?;
         let ResponseHeader { cluster_id, member_id, .. } = first.header();
 
         // A member that has never started has no URLs, and no clients.
@@ -110,6 +110,6 @@ async fn call_member<Request: Call>(
         }
         None => Client::of_endpoints(&Arc::new(primary.settings().quiet()), member.client_ur_ls.clone()).await?,
     };
-    let reply = client.ask(request).await.map_err(explain_unknown_method)?;
+    let reply = client.call_with_timeout(request).await.map_err(explain_unknown_method)?;
     Ok((client, reply))
 }

@@ -186,7 +186,7 @@ async fn block(broadcaster: &mut Broadcaster, user: &str, address: &str, seconds
 
     let reply = broadcaster
         .primary
-        .ask(LimitRequest { set: vec![limit], remove: Vec::new(), seconds })
+        .call_with_timeout(LimitRequest { set: vec![limit], remove: Vec::new(), seconds })
         .await
         .map_err(explain_unknown_method)?;
     let block = reply.set.into_iter().find_map(|status| status.limit).unwrap_or_default();

@@ -37,7 +37,7 @@ pub(crate) async fn set(mut invocation: Invocation) -> Result<(), Failure> {
     }
 
     let (mut client, format) = connect(&mut invocation).await?;
-    let reply = client.ask(request).await.map_err(explain_unknown_method)?;
+    let reply = client.call_with_timeout(request).await.map_err(explain_unknown_method)?;
     warn_of_unknown_user(&mut client, &target).await;
     print_change(format, &reply, "Replaced")
 }
@@ -50,9 +50,11 @@ pub(super) async fn warn_of_unknown_user(client: &mut Client, limit: &Limit) {
         return;
     }
 
-    let is_unknown =
-        client.ask(AuthUserGetRequest { name }).await.is_err_and(|error| server_error::is_user_not_found(&error));
-    if is_unknown && client.ask(AuthStatusRequest {}).await.is_ok_and(|status| status.enabled) {
+    let is_unknown = client
+        .call_with_timeout(AuthUserGetRequest { name })
+        .await
+        .is_err_and(|error| server_error::is_user_not_found(&error));
+    if is_unknown && client.call_with_timeout(AuthStatusRequest {}).await.is_ok_and(|status| status.enabled) {
         eprintln!("Warning: there is no user {}, so this has no effect yet.", escape(&limit.name));
     }
 }
@@ -63,7 +65,7 @@ pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let (mut client, format) = connect(&mut invocation).await?;
 
     let reply = client
-        .ask(LimitRequest { remove: vec![target.clone()], ..LimitRequest::default() })
+        .call_with_timeout(LimitRequest { remove: vec![target.clone()], ..LimitRequest::default() })
         .await
         .map_err(explain_unknown_method)?;
     if reply.removed.is_empty() {

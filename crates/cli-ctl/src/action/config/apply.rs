@@ -304,7 +304,7 @@ impl WriteProgress {
 
     /// Sends a transaction that makes these changes, and counts them if it succeeds.
     async fn send(&mut self, client: &mut Client, request: TxnRequest, changes: &[Change]) -> Result<(), WriteError> {
-        let reply = client.ask(request).await.map_err(|error| WriteError::classify(error, changes))?;
+        let reply = client.call_with_timeout(request).await.map_err(|error| WriteError::classify(error, changes))?;
         if !reply.succeeded {
             return Err(WriteError::Conflict);
         }

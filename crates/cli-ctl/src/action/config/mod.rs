@@ -62,7 +62,7 @@ fn warn(text: &str) {
 /// Reads the keys below a prefix, and returns them with the revision at which they were read.
 async fn read_stored(client: &mut Client, prefix: &[u8]) -> Result<(Vec<KeyValue>, i64), Failure> {
     let (mut pages, mut budget, mut keys) = (Pages::new(prefix, 0), Budget::default(), Vec::new());
-    while let Some(kv) = pages.next_with(async |range| client.ask(range).await).await? {
+    while let Some(kv) = pages.next_with(async |range| client.call_with_timeout(range).await).await? {
         budget.take(kv.key.len() - prefix.len() + kv.value.len()).map_err(Failure::failed)?;
         keys.push(kv);
     }

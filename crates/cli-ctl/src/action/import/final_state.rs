@@ -42,7 +42,7 @@ pub(super) async fn read(
             known.clear();
         }
         let leases = leases(client, backup, &mut known).await?;
-        let alarms = client.ask(pb::AlarmRequest::default()).await?.alarms;
+        let alarms = client.call_with_timeout(pb::AlarmRequest::default()).await?.alarms;
         let compact_revision = compact_revision(client, backup.compact_revision, revision).await?;
         let keys = keys(client).await?;
         users.check(client).await?;
@@ -68,7 +68,7 @@ async fn keys(client: &mut Client) -> Result<u64, CallError> {
 
 /// Finds the compaction revision by binary search, starting from the snapshot's. Returns -1 if nothing is compacted.
 async fn compact_revision(client: &mut Client, copied: i64, newest: i64) -> Result<i64, CallError> {
-    let mut is_compacted = async |revision| match client.ask(one_key(revision)).await {
+    let mut is_compacted = async |revision| match client.call_with_timeout(one_key(revision)).await {
         Ok(_) => Ok(false),
         Err(error) if error.is_compacted() => Ok(true),
         Err(error) => Err(error),
@@ -128,7 +128,7 @@ async fn lease_ids(client: &mut Client) -> Result<BTreeSet<i64>, AttemptError> {
 async fn fetch_ttls(mut client: Client, ids: &[i64]) -> Result<Vec<(i64, pb::LeaseTimeToLiveResponse)>, CallError> {
     let mut replies = Vec::with_capacity(ids.len());
     for &id in ids {
-        replies.push((id, client.ask(pb::LeaseTimeToLiveRequest { id, keys: false }).await?));
+        replies.push((id, client.call_with_timeout(pb::LeaseTimeToLiveRequest { id, keys: false }).await?));
     }
     Ok(replies)
 }

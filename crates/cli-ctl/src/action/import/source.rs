@@ -142,7 +142,7 @@ fn log_wait(last_logged: &Cell<Option<Instant>>, what: &str, reason: &str) {
 
 /// A linearizable read. Afterwards the member that the header names has applied everything that was acknowledged.
 pub(super) async fn catch_up(client: &mut Client) -> Result<pb::ResponseHeader, CallError> {
-    Ok(client.ask(one_key(0)).await?.header.unwrap_or_default())
+    Ok(client.call_with_timeout(one_key(0)).await?.header.unwrap_or_default())
 }
 
 /// Returns the cheapest read at a revision, or at the newest one for 0.

@@ -60,7 +60,7 @@ pub(super) struct AuthMonitor {
 impl AuthMonitor {
     /// Chooses the cheapest probe that this etcd has. `file` is the path for further snapshots.
     pub(super) async fn of(backup: &Checkpoint, file: PathBuf, source: &mut Source) -> Result<Self, Failure> {
-        let choose = async |client: &mut Client| match client.ask(pb::AuthStatusRequest {}).await {
+        let choose = async |client: &mut Client| match client.call_with_timeout(pb::AuthStatusRequest {}).await {
             Ok(_) => Ok(Probe::Status),
             Err(error) if error.code != Code::Unimplemented => Err(error.into()),
             Err(_) if metric_revision(client).await.is_ok() => Ok(Probe::Metric),
@@ -92,7 +92,7 @@ impl AuthMonitor {
     pub(super) async fn check(&self, client: &mut Client) -> Result<(), AttemptError> {
         let version = match &self.probe {
             Probe::Status => {
-                let status = client.ask(pb::AuthStatusRequest {}).await?;
+                let status = client.call_with_timeout(pb::AuthStatusRequest {}).await?;
                 AuthVersion::new(status.enabled, status.auth_revision)
             }
             // Disabling counts as a change, and enabling does not.
@@ -122,7 +122,7 @@ async fn metric_revision(client: &Client) -> Result<u64, AttemptError> {
 
 /// Whether authentication is on, by the answer to a login without a name.
 async fn is_enabled(client: &mut Client) -> Result<bool, AttemptError> {
-    match client.ask(pb::AuthenticateRequest::default()).await {
+    match client.call_with_timeout(pb::AuthenticateRequest::default()).await {
         Err(error) if server_error::is_auth_disabled(&error) => Ok(false),
         Err(error) if error.code != Code::InvalidArgument => Err(error.into()),
         _ => Ok(true),

@@ -308,7 +308,10 @@ async fn put_on_lease<'a>(
     let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
     if takeover == Takeover::OwnValue {
         match client
-            .insist_unless_paused(put_unless_taken(&key, value.clone(), session.lease), client.command_deadline())
+            .call_idempotent_unless_paused(
+                put_unless_taken(&key, value.clone(), session.lease),
+                client.command_deadline(),
+            )
             .await
         {
             // A registration is no lock. The pause refuses only a transaction that would have written the key, and no plain put.
@@ -320,7 +323,7 @@ async fn put_on_lease<'a>(
     }
 
     let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
-    client.insist(put, client.command_deadline()).await.map(|_| session)
+    client.call_idempotent(put, client.command_deadline()).await.map(|_| session)
 }
 
 /// Returns the transaction that writes a key, unless it exists with another value.
@@ -360,9 +363,11 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
             // If another process is faster, the watch reports its key.
             None => {
                 let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
-                match client.insist_unless_paused(QueueEntry::create(&key, value.clone(), lease), None).await {
+                match client.call_idempotent_unless_paused(QueueEntry::create(&key, value.clone(), lease), None).await {
                     Err(error) if is_lock_pause(&error) => {
-                        client.insist(pb::PutRequest { key, value, lease, ..Default::default() }, None).await?;
+                        client
+                            .call_idempotent(pb::PutRequest { key, value, lease, ..Default::default() }, None)
+                            .await?;
                     }
                     created => drop(created?),
                 }

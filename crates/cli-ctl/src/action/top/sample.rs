@@ -49,7 +49,7 @@ impl Sample {
         let list = client.call(pb::MemberListRequest { linearizable: false }, deadline).await;
         let list = list.map_err(|error| Failure::new(SERVER, error.to_string()))?;
         // If this endpoint fails, the other members are tried.
-        client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+        client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
         let timeout = timeout.max(Duration::from_secs(1));
         // Both calls wait for a leader. They get a short deadline, because the page is needed most when there is none.
         let short_deadline = Instant::now() + timeout;
@@ -111,7 +111,7 @@ async fn query_member(
     endpoints: Vec<String>,
 ) -> Result<(pb::StatusResponse, Option<Metrics>), String> {
     let mut client = Client::of_endpoints(settings, endpoints).await.map_err(|failure| failure.message)?;
-    let status = client.ask(pb::StatusRequest {}).await.map_err(|error| error.message)?;
+    let status = client.call_with_timeout(pb::StatusRequest {}).await.map_err(|error| error.message)?;
     Ok((status, metrics(&mut client).await))
 }
 

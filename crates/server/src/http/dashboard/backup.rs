@@ -59,14 +59,14 @@ fn summary(reply: BackupResponse) -> Value {
         .then(|| serde_json::json!({ "revision": mark.revision.to_string(), "unix_s": after(mark.unix_s) }));
 
     // Like `ctl backup status`, the page promises only restore points that the uploader has read back.
-    let is_sound = series.run != 0 && mark.base_index != 0 && mark.problem.is_empty();
+    let is_sound = series.series_id != 0 && mark.base_index != 0 && mark.problem.is_empty();
     let oldest = mark.proven.filter(|_| is_sound);
     let oldest =
         oldest.map(|copy| serde_json::json!({ "revision": copy.revision.to_string(), "unix_s": after(copy.unix_s) }));
 
     serde_json::json!({
         "url": series.url,
-        "running": series.run != 0,
+        "running": series.series_id != 0,
         "encrypted": series.encrypted,
         "kept": { "all_s": kept.all_s, "hourly_s": kept.hourly_s, "daily_s": kept.daily_s },
         "uploader": mark.member.to_string(),
