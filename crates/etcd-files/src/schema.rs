@@ -231,4 +231,10 @@ mod tests {
         assert_eq!(parse_downgrade(&json).as_deref(), Some("3.6.0"));
         assert_eq!(parse_downgrade(br#"{"target-version":"","enabled":false}"#), None);
     }
+
+    /// Snapshots of every release have the v2 tree under this name, and an unknown bucket is skipped without an error.
+    #[test]
+    fn the_bucket_of_the_v2_tree_keeps_its_released_name() {
+        assert_eq!(V2, "quorate_v2");
+    }
 }
