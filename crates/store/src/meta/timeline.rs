@@ -329,7 +329,8 @@ mod tests {
         assert_eq!([owed(""), owed("/b"), owed("/own")], [1, 1, 0]);
 
         let drill = recovered("/b", true);
-        assert_eq!((drill.succession, drill.timeline.unwrap().parent), (Some(Succession::default()), 0));
+        assert_eq!(drill.succession, Some(Succession { is_drill: true, ..Succession::default() }));
+        assert_eq!(drill.timeline.unwrap().parent, 0);
         assert_eq!(
             drill.backup.unwrap().series,
             Some(BackupSeries { flag_url: "/b".to_owned(), ..BackupSeries::default() })
