@@ -17,8 +17,9 @@ use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::BackupManifest;
 use std::collections::BTreeMap;
 
-/// The first base of a backup series is taken within this many seconds of its first upload.
-const FIRST_BASE_S: i64 = 2;
+/// The first base of a healthy backup series is taken within this many seconds of its first upload. The log's upload does not
+/// wait for the base, which may follow a pruning of the older series, a change of the uploader, or a retry.
+const FIRST_BASE_S: i64 = 60;
 
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
     let mut found = find_restore_point(values, 1)?;
@@ -139,4 +140,22 @@ fn gaps(series: &StoredSeries) -> Vec<String> {
         }
     }
     gaps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_backup::names::{BaseName, LogName};
+
+    #[test]
+    fn a_late_first_base_is_not_a_missing_one() {
+        let gaps_after = |delay_s: i64| {
+            let unix_s = now_s();
+            let logs = vec![LogName { first: 4, last: 9, revision: 5, unix_s: unix_s - delay_s }];
+            gaps(&StoredSeries { logs, bases: vec![BaseName { index: 20, revision: 8, unix_s }], ..Default::default() })
+        };
+
+        assert!(gaps_after(20).is_empty());
+        assert!(gaps_after(600)[0].ends_with("a copy of the store is missing."));
+    }
 }
