@@ -10,7 +10,7 @@ use quorate_cli_common::command_line::tree::Command;
 use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use quorate_cli_common::restored::KEY_FILE;
 use quorate_cli_common::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
-use quorate_go_compat::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 const TO: Flag = Flag::new(
     "to",
@@ -23,6 +23,10 @@ const SERIES: Flag = Flag::new(
     Kind::Text,
     "Beginning of the name of a backup series, as `list` shows it, if several clusters share the destination",
 );
+
+/// Commands that decrypt nothing accept the flag too, so that a script can pass it to every command.
+const UNUSED_KEY_FILE: Flag =
+    Flag::new(KEY_FILE.name, Kind::Text, "Ignored, because this command needs no key").with_hint(Hint::File);
 
 const ACCEPT_DIFFERENCES: Flag = Flag::new(
     "accept-differences",
@@ -60,6 +64,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         .example("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
         Command::leaf("list <url>", "Lists the backup series, and the periods for which point-in-time recovery is possible", run(list))
+            .flags(&[UNUSED_KEY_FILE])
             .with_recovery_guide()
             .example("PROGRAM list s3://backups/prod"),
         Command::leaf("prune <url>", "Removes the objects that are past their retention", run(prune))
@@ -69,6 +74,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
                 KEEP_HOURLY,
                 KEEP_DAILY,
                 SERIES,
+                UNUSED_KEY_FILE,
                 Flag::new("running", Kind::Text, "Beginning of the name of the backup series to which the members still upload"),
                 Flag::new("dry-run", Kind::Bool, "Only list the objects that would be removed"),
             ])
@@ -94,3 +100,17 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
     ],
 )
 .with_recovery_guide();
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_cli_common::command_line::select::{Selection, select};
+
+    #[test]
+    fn every_command_takes_the_key_file() {
+        for command in ["export", "list", "prune", "restore", "verify"] {
+            let words = [command, "/backup", "--key-file=backup.key"].map(str::to_owned);
+            assert!(matches!(select(&ROOT, "quorate backup", &words), Selection::Run(..)), "{command}");
+        }
+    }
+}
