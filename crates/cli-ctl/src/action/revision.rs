@@ -61,7 +61,12 @@ pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
 }
 
 async fn revision_at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
-    let message = match client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await? {
+    revision_in(client.call_with_timeout(StatusQuery { unix_s, ..Default::default() }).await?)
+}
+
+/// Returns the revision in the server's answer about a time, or the reason why it has none.
+fn revision_in(answer: StatusQueryReply) -> Result<i64, Failure> {
+    let message = match answer {
         StatusQueryReply { revision: revision @ 1.., .. } => return Ok(revision),
         StatusQueryReply { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
             "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
@@ -69,9 +74,23 @@ async fn revision_at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
             format_time(later)
         ),
         StatusQueryReply { oldest_unix_s: oldest @ 1.., .. } => {
-            format!("the oldest revision whose time is known is from {}", Timestamp::of_unix_s(oldest).for_line())
+            format!(
+                "the oldest revision whose time is known is from {}. Specify a later time, or use a backup (--backup=URL)",
+                Timestamp::of_unix_s(oldest).for_line()
+            )
         }
         _ => "the server does not know when its revisions were written".to_owned(),
     };
     Err(Failure::failed(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_before_the_compaction_leads_to_the_backup() {
+        let failure = revision_in(StatusQueryReply { oldest_unix_s: 1_800_000_000, ..Default::default() }).unwrap_err();
+        assert!(failure.message.ends_with("(--backup=URL)"), "{}", failure.message);
+    }
 }
