@@ -4,6 +4,7 @@
 
 use crate::action::endpoint::NO_LEADER_ENDPOINT;
 use quorate_cli_common::failure::NO_ANSWER;
+use quorate_go_compat::flags::Values;
 
 /// The error for a compacted revision.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -57,9 +58,50 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
 /// The advice for every other reason.
 const NO_RESPONSE: &str = "check the address and the firewall, and read the member's log: a starting member serves requests only after it has joined its cluster";
 
-/// The hint if a member is reachable, but the command times out.
+/// The hint if a member is reachable, but a command that only reads times out.
+const READ_TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
+     --endpoints shows which are up, and whether one leads";
+/// The same for any other command.
 const TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
      --endpoints shows which are up, and whether one leads. A write may still have been applied";
+/// The error of a member whose own timeout has expired.
+const REQUEST_TIMED_OUT: &str = "request timed out";
+
+/// The commands that change nothing in the cluster. Any other command is assumed to write, which is the safe mistake.
+const READ_COMMANDS: &[&str] = &[
+    "alarm list",
+    "auth status",
+    "backup status",
+    "clients",
+    "config diff",
+    "config export",
+    "config run",
+    "discover",
+    "downgrade validate",
+    "du",
+    "endpoint hashkv",
+    "endpoint health",
+    "endpoint status",
+    "get",
+    "health",
+    "history",
+    "lease list",
+    "lease timetolive",
+    "limit list",
+    "member list",
+    "members",
+    "observe",
+    "render",
+    "revision",
+    "role get",
+    "role list",
+    "slow",
+    "snapshot save",
+    "top",
+    "user get",
+    "user list",
+    "watch",
+];
 
 /// The advice for a response that is a web page with an error, and not gRPC.
 const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it \
@@ -124,7 +166,7 @@ const ADVICE: &[(&str, &str)] = &[
         "more than half of the members must be up: `quorate ctl endpoint status -w table` with all members in --endpoints shows which are",
     ),
     (
-        "request timed out",
+        REQUEST_TIMED_OUT,
         "the request may still have been applied: check before you repeat it. `quorate ctl endpoint status -w \
          table` with all members in \
          --endpoints shows which are up",
@@ -135,8 +177,29 @@ const ADVICE: &[(&str, &str)] = &[
     ),
 ];
 
-/// Returns the hint for an error message. `names_revision` says whether the command was given `--rev`.
-pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str> {
+/// The facts about the failed command on which a hint depends.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CommandTraits {
+    /// Whether the command was given `--rev` or `--at`.
+    names_revision: bool,
+    /// Whether the command is known to change nothing in the cluster.
+    only_reads: bool,
+}
+
+impl CommandTraits {
+    /// Describes the command that `names` lead to, such as `["member", "list"]`.
+    pub(super) fn of(names: &[&str], values: &Values) -> Self {
+        let only_reads = match names {
+            ["rollback"] => values.is_set("dry-run"),
+            ["elect"] => values.is_set("listen"),
+            _ => READ_COMMANDS.contains(&names.join(" ").as_str()),
+        };
+        Self { names_revision: ["rev", "at"].iter().any(|name| values.is_given(name)), only_reads }
+    }
+}
+
+/// Returns the hint for an error message.
+pub(super) fn advice(message: &str, command: CommandTraits) -> Option<&'static str> {
     if let Some(rest) = message.strip_prefix(NO_ANSWER) {
         // The reason stands behind the endpoints, whose names may hold any word.
         let reason = rest.split_once(": ").map_or(rest, |(_, reason)| reason);
@@ -144,7 +207,7 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
         return Some(known.map_or(NO_RESPONSE, |&(_, advice)| advice));
     }
     if message.ends_with("context deadline exceeded") {
-        return Some(TIMED_OUT);
+        return Some(if command.only_reads { READ_TIMED_OUT } else { TIMED_OUT });
     }
     if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
         return Some(NOT_A_MEMBER);
@@ -154,8 +217,12 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
     }
 
     let (_, text) = message.rsplit_once("etcdserver: ")?;
-    if text.starts_with(COMPACTED) && !names_revision {
-        return Some(COMPACTED_MEANWHILE);
+    if text.starts_with(COMPACTED) && !command.names_revision {
+        // The message of `rollback` already has the next step.
+        return (!text.contains("--backup")).then_some(COMPACTED_MEANWHILE);
+    }
+    if text.starts_with(REQUEST_TIMED_OUT) && command.only_reads {
+        return Some(READ_TIMED_OUT);
     }
     ADVICE.iter().find(|(known, _)| text.starts_with(known)).map(|&(_, advice)| advice)
 }
@@ -163,10 +230,21 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invocation::QUORATE_PROGRAM;
+    use crate::tree;
+    use quorate_cli_common::command_line::select::{Selection, command_names, select};
+
+    /// Returns the names and the traits of the command in a line of words.
+    fn command(line: &str) -> (String, CommandTraits) {
+        let (root, words) = (tree::root(QUORATE_PROGRAM), line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let Selection::Run(_, values) = select(root, QUORATE_PROGRAM, &words) else { panic!("{line} is no command") };
+        let names = command_names(root, QUORATE_PROGRAM, &words);
+        (names.join(" "), CommandTraits::of(&names, &values))
+    }
 
     #[test]
     fn refusals_say_what_to_do() {
-        let advice = |message| super::advice(message, false);
+        let advice = |message| super::advice(message, CommandTraits::default());
         let first = |message| advice(message).and_then(|advice| advice.split([':', ',']).next());
         assert_eq!(first("etcdserver: can only promote a learner member"), Some("it has a vote already"));
         assert_eq!(
@@ -187,7 +265,31 @@ mod tests {
     #[test]
     fn a_flag_that_was_not_given_is_not_to_be_left_out() {
         let message = "etcdserver: mvcc: required revision has been compacted";
-        let names_flag = |names_revision| advice(message, names_revision).expect("advice").contains("--rev");
+        let names_flag = |names_revision| {
+            advice(message, CommandTraits { names_revision, only_reads: false }).expect("advice").contains("--rev")
+        };
         assert!(names_flag(true) && !names_flag(false));
+    }
+
+    #[test]
+    fn a_rollback_is_not_told_to_restart_after_a_compaction() {
+        let message = format!("etcdserver: {COMPACTED}: only a backup still has these keys (--backup=URL)");
+        assert_eq!(advice(&message, command("rollback a --to=5").1), None);
+    }
+
+    #[test]
+    fn only_a_write_may_have_been_applied() {
+        for message in ["context deadline exceeded", "etcdserver: request timed out"] {
+            let warns = |line| advice(message, command(line).1).expect("advice").contains("applied");
+            assert_eq!(["get a", "member list", "rollback a --to=5 --dry-run", "elect -l a"].map(warns), [false; 4]);
+            assert_eq!(["put get a", "member remove 1", "rollback a --to=5", "txn"].map(warns), [true; 4]);
+        }
+    }
+
+    #[test]
+    fn the_read_commands_exist() {
+        for &name in READ_COMMANDS {
+            assert_eq!(command(name).0, name);
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! Only this file prints `Error:` and chooses the exit code.
 
 use super::action::config;
-use super::advice::advice;
+use super::advice::{CommandTraits, advice};
 use super::invocation::{Action, Invocation, QUORATE_PROGRAM};
 use super::{lookup, tree};
 use quorate_cli_common::command_line::select::{Selection, command_names, select};
@@ -40,8 +40,11 @@ pub fn manual_pages() -> Vec<manual::Page> {
 
 /// Does what was selected; returns the exit code.
 fn finish(selection: Selection<Action>, program: &'static str, arguments: &[String]) -> i32 {
-    let names_revision =
-        matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));
+    let command = match &selection {
+        Selection::Run(_, values) => CommandTraits::of(&command_names(tree::root(program), program, arguments), values),
+        Selection::Help(_) | Selection::Refuse(_) => CommandTraits::default(),
+    };
+
     let result = match selection {
         Selection::Run(action, values) => run(
             action,
@@ -67,7 +70,7 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
                 eprintln!("Error: {}", failure.message);
             }
             if program == QUORATE_PROGRAM
-                && let Some(advice) = advice(&failure.message, names_revision)
+                && let Some(advice) = advice(&failure.message, command)
             {
                 eprintln!("What to do: {advice}");
             }
