@@ -70,6 +70,11 @@ impl KnownCounts {
     /// Finds the shortest range with a known count at `revision` that contains `keys` and has the same end. Returns its
     /// first key and its count.
     pub(crate) fn around(&self, keys: &KeyRange, revision: i64) -> Option<(Bytes, i64)> {
+        // An inverted range sorts after the known ranges with its end, but it begins outside them.
+        if keys.is_empty() {
+            return None;
+        }
+
         let page = Page::new(keys, revision);
         let (known, &count) = self.counts.range(..=&page).next_back()?;
         (known.revision == revision && known.end == page.end).then(|| (known.start.clone(), count))
@@ -88,5 +93,14 @@ mod tests {
         assert!(known.counts.len() * 2_000 <= BYTES_MAX);
         assert_eq!(known.around(&keys, 0), None);
         assert_eq!(known.around(&keys, 1_999), Some((keys.start.clone(), 500)));
+    }
+
+    #[test]
+    fn no_known_range_contains_an_inverted_one() {
+        let (mut known, from) = (KnownCounts::default(), |start: &'static str| KeyRange::new(start.into(), "m".into()));
+        known.keep(&from("a"), 7, 500);
+
+        assert_eq!(known.around(&from("c"), 7), Some(("a".into(), 500)));
+        assert_eq!(known.around(&from("z"), 7), None);
     }
 }
