@@ -18,6 +18,9 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 
 /// A way to read and watch the store.
 pub trait StoreAccess: Send {
@@ -184,8 +187,8 @@ impl QueueEntry {
         TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure: vec![leave] }
     }
 
-    /// Waits until every older key of the queue is deleted, and returns this entry's key as it is then. Returns `None` if this
-    /// key is deleted too; another client may then be the owner.
+    /// Waits until every older key of the queue is deleted, and returns this entry's key as it is then. Returns `None` as soon
+    /// as this key is deleted; another client may then be the owner.
     ///
     /// # Errors
     /// Returns any error from reading or watching the store.
@@ -197,18 +200,20 @@ impl QueueEntry {
         loop {
             let reply = store.read(queue.before(self.revision)).await?;
             let Some(older) = reply.kvs.first() else { break };
-            let key = older.key.clone();
-            let mut changes = store.watch_keys(watch_after(key, Bytes::new(), revision(reply.header.as_ref())));
-            while let Some((_, events)) = changes.next().await? {
-                if events.iter().any(is_deletion) {
-                    break;
-                }
-            }
+            let older = store.watch_keys(watch_after(older.key.clone(), Bytes::new(), revision(reply.header.as_ref())));
+            let Some(own) = self.watch(store).await? else { return Ok(None) };
+
+            // The next round finds out which of the two keys is gone.
+            let (mut older, mut own) = (pin!(deletion_or_compaction(older)), pin!(deletion_or_compaction(own)));
+            poll_fn(|context| match older.as_mut().poll(context) {
+                Poll::Pending => own.as_mut().poll(context),
+                ready @ Poll::Ready(_) => ready,
+            })
+            .await?;
         }
+
         // Read this key after the last check of the older keys, because the lease may have expired during the wait.
-        let own = store.read(get(&self.key)).await?;
-        let still_exists = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
-        Ok(still_exists.then_some(own))
+        self.read(store).await
     }
 
     /// Waits until this entry's key is deleted.
@@ -216,21 +221,44 @@ impl QueueEntry {
     /// # Errors
     /// Returns any error from reading or watching the store.
     pub async fn await_deletion<A: StoreAccess>(&self, store: &mut A) -> Result<(), A::Error> {
-        loop {
-            let own = store.read(get(&self.key)).await?;
-            if own.kvs.first().is_none_or(|own| own.create_revision != self.revision) {
-                return Ok(());
-            }
-
-            let mut changes =
-                store.watch_keys(watch_after(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
-            while let Some((_, events)) = changes.next().await? {
-                if events.iter().any(is_deletion) {
-                    return Ok(());
-                }
+        while let Some(changes) = self.watch(store).await? {
+            if deletion_or_compaction(changes).await? == WatchEnd::Deleted {
+                break;
             }
         }
+        Ok(())
     }
+
+    /// Reads this entry's key. Returns `None` if it was deleted, even if it was created again since.
+    async fn read<A: StoreAccess>(&self, store: &mut A) -> Result<Option<RangeResponse>, A::Error> {
+        let own = store.read(get(&self.key)).await?;
+        let still_exists = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
+        Ok(still_exists.then_some(own))
+    }
+
+    /// Starts a watch of this entry's key. Returns `None` if the key is already deleted.
+    async fn watch<A: StoreAccess>(&self, store: &mut A) -> Result<Option<A::EventStream>, A::Error> {
+        let Some(own) = self.read(store).await? else { return Ok(None) };
+        Ok(Some(store.watch_keys(watch_after(self.key.clone(), Bytes::new(), revision(own.header.as_ref())))))
+    }
+}
+
+/// The reason why the watch of a key has ended.
+#[derive(PartialEq, Eq)]
+enum WatchEnd {
+    Deleted,
+    /// The events were compacted, so only a read can show whether the key still exists.
+    Compacted,
+}
+
+/// Waits until a watched key is deleted, or its events are compacted.
+async fn deletion_or_compaction<S: EventStream>(mut changes: S) -> Result<WatchEnd, S::Error> {
+    while let Some((_, events)) = changes.next().await? {
+        if events.iter().any(is_deletion) {
+            return Ok(WatchEnd::Deleted);
+        }
+    }
+    Ok(WatchEnd::Compacted)
 }
 
 /// Returns a request to watch keys from the revision after `seen_revision`.

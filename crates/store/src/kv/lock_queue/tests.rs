@@ -149,6 +149,30 @@ fn a_turn_comes_when_all_older_keys_are_gone_and_only_to_who_still_stands() {
 }
 
 #[test]
+fn a_waiter_learns_at_once_that_its_key_is_gone() {
+    for (is_compacted, is_created_again) in [(false, false), (true, false), (false, true)] {
+        let (queue, mut store) = (Queue::new(b"q"), Keys::new());
+        let [_owner, waiter] =
+            [1, 2].map(|lease| queue.key(lease)).map(|key| QueueEntry { revision: store.put(&key, ""), key });
+        let watched = store.clone();
+        let mut turn = pin!(waiter.await_turn(&queue, &mut store));
+        assert!(look(turn.as_mut()).is_none());
+
+        watched.put(&waiter.key, "a new value keeps the position");
+        assert!(look(turn.as_mut()).is_none());
+
+        watched.delete(&waiter.key);
+        if is_compacted {
+            watched.compact();
+        }
+        if is_created_again {
+            watched.put(&waiter.key, "");
+        }
+        assert!(matches!(look(turn), Some(Ok(None))));
+    }
+}
+
+#[test]
 fn every_word_is_told_once() {
     let (queue, store) = (Queue::new(b"q"), Keys::new());
     let mut observer = Observer::new(store.clone(), queue.clone());
