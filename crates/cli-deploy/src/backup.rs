@@ -37,7 +37,7 @@ impl BackupOptions {
         }
 
         let read = |file: &str| {
-            let key = std::fs::read(path(file)).map_err(|error| io_text::reason(&error));
+            let key = quorate_go_compat::user_file::read_bytes(path(file)).map_err(|error| io_text::reason(&error));
             key.and_then(|key| Key::of(&key).map(|_| key).map_err(|error| error.to_string()))
                 .map_err(|reason| anyhow!("--backup-key={file}: {reason}"))
         };

@@ -4,6 +4,7 @@
 
 use anyhow::{Context, anyhow, ensure};
 use p256::pkcs8::EncodePrivateKey;
+use quorate_go_compat::user_file;
 use quorate_net::tls::CertificateNames;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
@@ -53,7 +54,8 @@ impl Certificate {
             let der = der.ok()?;
             Some(Self { names: CertificateNames::read(&der)?, der })
         };
-        let all: Option<Vec<Self>> = CertificateDer::pem_slice_iter(pem.as_bytes()).map(read).collect();
+        let all: Option<Vec<Self>> =
+            CertificateDer::pem_slice_iter(&user_file::pem(pem.as_bytes())).map(read).collect();
         all.filter(|all| !all.is_empty()).context("it contains no certificate, or a damaged one")
     }
 
@@ -104,7 +106,8 @@ impl Signer {
     /// Finds the key of `ca` among those of a PEM text.
     pub(crate) fn new(ca: &Certificate, keys: &str) -> anyhow::Result<Self> {
         let public = ca.parsed().public_key().subject_public_key.data.to_vec();
-        let mut keys = PrivateKeyDer::pem_slice_iter(keys.as_bytes()).filter_map(|der| key_pair(&der.ok()?));
+        let keys = user_file::pem(keys.as_bytes());
+        let mut keys = PrivateKeyDer::pem_slice_iter(&keys).filter_map(|der| key_pair(&der.ok()?));
         let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
             anyhow!("it contains no key of the CA {:?} in PKCS #8 without a passphrase", ca.names.common_name)
         })?;

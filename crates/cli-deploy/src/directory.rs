@@ -136,7 +136,7 @@ impl Directory {
 
     pub(crate) fn bytes(&self, file: &str) -> anyhow::Result<Vec<u8>> {
         let path = self.path.join(file);
-        fs::read(&path).map_err(failed("read", &path))
+        user_file::read_bytes(&path).map_err(failed("read", &path))
     }
 
     pub(crate) fn read(&self, file: &str) -> anyhow::Result<String> {

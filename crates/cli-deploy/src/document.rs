@@ -3,6 +3,7 @@
 //! Keys are compared as the server compares them: case does not matter, and an empty value counts as not given.
 
 use anyhow::ensure;
+use quorate_go_compat::user_file;
 use serde_yaml_ng::{Mapping, Value};
 
 /// One top-level key.
@@ -49,6 +50,8 @@ impl Entry {
 
 impl Document {
     pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
+        user_file::check_yaml_size(text)?;
+
         let document = match Self::split(text) {
             Some(document) => document,
             None => {
@@ -64,6 +67,12 @@ impl Document {
     }
 
     fn split(text: &str) -> Option<Self> {
+        // A comment must end where the parser ends it, or it would swallow the keys after it.
+        if text.contains(['\u{85}', '\u{2028}', '\u{2029}']) {
+            return None;
+        }
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+
         let (mut blocks, mut comments) = (Vec::<(String, String)>::new(), String::new());
         for line in text.lines() {
             let is_continuation = line.starts_with([' ', '\t', ']', '}']) || line.starts_with("- ");
@@ -172,12 +181,22 @@ mod tests {
             "{\n  \"a\": 1,\n  \"b\": 1\n}\n",
             "a: &one 1\nb: *one\n",
             "  a: 1\n  b: 1\n",
+            "# head\ra: 1\r# more\rb: 1\r",
+            "# head\u{85}a: 1\n# more\u{2028}b: 1\n",
         ] {
             let copy = Document::read(&Document::read(text).unwrap().bare_text()).unwrap();
             assert_eq!([copy.get("a"), copy.get("b")], [Some(&Value::from(1)); 2], "{text}");
         }
         for text in ["a: [1", "a: 1\n---\nb: 1", "a: &a {b: 1}\n<<: *a", "words"] {
             assert!(Document::read(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn nesting_and_the_number_of_values_are_bounded() {
+        for text in [format!("a: {}", "[".repeat(5_000)), format!("a: [{}]", "1,".repeat(300_000))] {
+            let refusal = Document::read(&text).err().expect("it is too large").to_string();
+            assert!(refusal.starts_with("the file has more than"), "{refusal}");
         }
     }
 }

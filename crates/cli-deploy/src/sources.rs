@@ -273,6 +273,13 @@ impl Sources {
 
 fn parse(directory: &Directory, file: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Document> {
     let document = Document::read(text).with_context(|| directory.show(file))?;
+    // An empty file is an accident, such as a failed edit. Using it would drop TLS or a member from the generated files.
+    ensure!(
+        !document.bare_text().is_empty(),
+        "{} has no settings. Restore the file, or delete it so that it is rebuilt from the other files",
+        directory.show(file)
+    );
+
     let warning = |key: &String| format!("{} has {key} more than once. The last value counts", directory.show(file));
     warnings.extend(document.repeated.iter().map(warning));
     Ok(document)
@@ -306,4 +313,31 @@ fn checksum(text: &str) -> String {
 pub(crate) fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut seen = std::collections::BTreeSet::new();
     words.filter(|word| seen.insert(*word)).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_net::tls::test_certificates::Directory as TemporaryDirectory;
+
+    #[test]
+    fn a_file_without_settings_is_refused() {
+        for file in [SHARED_FILE, "m1/member.yaml", "m1/quorate.yaml"] {
+            for text in ["", "# only a comment\n", "{}"] {
+                let files = TemporaryDirectory::new("sources");
+                std::fs::create_dir(files.path().join("m1")).unwrap();
+                files.write(SHARED_FILE, "enable-v2: false\n");
+                files.write("m1/member.yaml", "name: m1\n");
+                files.write(file, text);
+
+                let directory = Directory::open(files.path().to_owned()).unwrap();
+                let mut warnings = Vec::new();
+                let refusal = Source::load(&directory, SHARED_FILE, &mut warnings)
+                    .and_then(|_| MemberSource::load(&directory, "m1", &mut warnings))
+                    .err()
+                    .expect("it is refused");
+                assert!(refusal.to_string().contains(&format!("{file} has no settings")), "{refusal}");
+            }
+        }
+    }
 }

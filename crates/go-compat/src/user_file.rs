@@ -10,6 +10,28 @@ use std::path::Path;
 /// The most bytes of a file.
 pub const BYTES_MAX: usize = 64 << 20;
 
+/// The memory that each value of a YAML file counts beside its text.
+pub const YAML_VALUE_BYTES: usize = 256;
+/// The most opening brackets and braces in a YAML file. The parser's time for each token grows with their nesting.
+const YAML_BRACKETS_MAX: usize = 4096;
+
+/// A YAML file has too many values, or may nest them too deeply.
+#[derive(Debug, PartialEq, Eq)]
+pub struct YamlTooLarge {
+    /// The offset of the first character beyond the bound.
+    pub offset: usize,
+    most: usize,
+    marks: &'static str,
+}
+
+impl fmt::Display for YamlTooLarge {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the file has more than {} {}", self.most, self.marks)
+    }
+}
+
+impl std::error::Error for YamlTooLarge {}
+
 /// The bytes of a file are no text.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NotText {
@@ -70,6 +92,35 @@ pub fn text(bytes: &[u8]) -> Result<String, NotText> {
         return Err(NotText { line: text.split('\n').count() });
     }
     Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Bounds the nesting and the number of values of a YAML file, since the parser loads the whole document before it returns any.
+///
+/// # Errors
+/// The text has too many of the characters that begin a value.
+pub fn check_yaml_size(text: &str) -> Result<(), YamlTooLarge> {
+    for (characters, most, marks) in [
+        (&['[', '{'][..], YAML_BRACKETS_MAX, "opening brackets and braces"),
+        (&[',', ':', '-', '?'][..], BYTES_MAX / YAML_VALUE_BYTES, "commas, colons, dashes and question marks"),
+    ] {
+        if let Some((offset, _)) = text.match_indices(characters).nth(most) {
+            return Err(YamlTooLarge { offset, most, marks });
+        }
+    }
+    Ok(())
+}
+
+/// Returns a PEM file in UTF-8, without the byte order marks that would hide blocks from a parser. A bundle that was joined from
+/// several files may have a mark before each block. Other contents, such as DER, stay as they are.
+pub fn pem(bytes: &[u8]) -> Vec<u8> {
+    let text = text(bytes);
+    let lines = text.as_ref().map_or(bytes, String::as_bytes).split_inclusive(|&byte| byte == b'\n');
+    lines
+        .flat_map(|line| {
+            line.strip_prefix("\u{feff}".as_bytes()).filter(|rest| rest.starts_with(b"-----BEGIN")).unwrap_or(line)
+        })
+        .copied()
+        .collect()
 }
 
 /// Returns the text up to the first fault, and whether that is all.

@@ -10,10 +10,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 const MERGE_KEY: &str = "<<";
-/// The memory that each value counts beside its text.
-const VALUE_BYTES: usize = 256;
-/// The most opening brackets and braces. The parser's time for each token grows with their nesting.
-const BRACKETS_MAX: usize = 4096;
 
 /// The reason why a file is refused.
 #[derive(Debug)]
@@ -73,7 +69,8 @@ struct Key<'a>(&'a str);
 pub(super) fn read(bytes: &[u8]) -> Result<Document, FileError> {
     let text = user_file::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
     let mut reader = Reader::new(&text);
-    reader.check_size()?;
+    user_file::check_yaml_size(&text)
+        .map_err(|error| FileError::new(reader.line_at(error.offset), error.to_string()))?;
     reader.check_properties()?;
 
     let document = serde_yaml_ng::Deserializer::from_str(&text).next();
@@ -124,23 +121,6 @@ impl<'a> Reader<'a> {
             |line: &&str| line.match_indices(word).any(|(at, _)| key.starts_with(line[at..].trim_end()));
         let line = self.text[start..].split(['\n', '\r']).find(ends_with_key)?;
         offset_in(self.text, line).map(|offset| self.line_at(offset))
-    }
-
-    /// Bounds the nesting and the number of values, since the parser loads the whole document before it returns any.
-    fn check_size(&self) -> Result<(), FileError> {
-        for (marks, most, name) in [
-            (&['[', '{'][..], BRACKETS_MAX, "opening brackets and braces"),
-            (
-                &[',', ':', '-', '?'][..],
-                user_file::BYTES_MAX / VALUE_BYTES,
-                "commas, colons, dashes and question marks",
-            ),
-        ] {
-            if let Some((offset, _)) = self.text.match_indices(marks).nth(most) {
-                return Err(FileError::new(self.line_at(offset), format!("the file has more than {most} {name}")));
-            }
-        }
-        Ok(())
     }
 
     /// Refuses the tag and the anchors for which the parser would return a wrong value.
@@ -223,7 +203,7 @@ impl<'de> DeserializeSeed<'de> for &mut Reader<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        self.count::<D::Error>(VALUE_BYTES)?;
+        self.count::<D::Error>(user_file::YAML_VALUE_BYTES)?;
         deserializer.deserialize_any(self)
     }
 }

@@ -144,7 +144,8 @@ impl JwtKey {
 
 /// The first block of a PEM file.
 fn block(file: &[u8]) -> anyhow::Result<Pem> {
-    let first = Pem::iter_from_buffer(file).next().ok_or_else(|| anyhow!("auth: a key must be PEM encoded"))?;
+    let file = user_file::pem(file);
+    let first = Pem::iter_from_buffer(&file).next().ok_or_else(|| anyhow!("auth: a key must be PEM encoded"))?;
     first.map_err(|error| anyhow!("auth: a key must be PEM encoded: {error}"))
 }
 

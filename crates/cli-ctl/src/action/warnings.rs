@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use futures::future::{join, join_all};
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{since_1970_ns, time_text, word};
-use quorate_net::tls::CertificateNames;
+use quorate_net::tls::{CertificateNames, read_file};
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, StatusQuery};
 use rustls::pki_types::CertificateDer;
@@ -130,8 +130,10 @@ fn own_certificates(flags: &Values, now_s: i64) -> Vec<String> {
     let ends = |flag: &str| {
         // A pipe was read when the command began, and opening it again could block.
         let file = Some(PathBuf::from(word::os_string(flags.text(flag)))).filter(|path| path.is_file());
-        let certificates = file.and_then(|file| CertificateDer::pem_file_iter(file).ok()).into_iter().flatten();
-        certificates.map_while(Result::ok).filter_map(|der| CertificateNames::read(&der)).map(|names| names.not_after)
+        let pem = file.and_then(|file| read_file(&file).ok()).unwrap_or_default();
+        let certificates = CertificateDer::pem_slice_iter(&pem).map_while(Result::ok);
+        let names: Vec<_> = certificates.filter_map(|der| CertificateNames::read(&der)).collect();
+        names.into_iter().map(|names| names.not_after)
     };
 
     // A chain is valid until its first certificate expires, and a CA bundle until its last one does.

@@ -1,13 +1,14 @@
 //! Reads certificates, keys, CAs and revocation lists from files. Every error names its file.
 
 use super::relaxed::{ChainPosition, relax};
-use quorate_go_compat::io_text;
+use quorate_go_compat::{io_text, user_file};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::sign::CertifiedKey;
 use std::collections::HashSet;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
@@ -35,13 +36,18 @@ impl TlsError {
     }
 }
 
-/// Reads a file; the error is in Go's words.
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let result = std::fs::metadata(path).and_then(|metadata| {
-        if metadata.len() > FILE_BYTES_MAX {
+/// Reads a TLS file, and removes its byte order marks.
+///
+/// # Errors
+/// The file is unreadable or too long. The message is in Go's words.
+pub fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let result = File::open(path).and_then(|file| {
+        // The bound applies while reading, because a pipe or a device has no known size.
+        let mut bytes = Vec::new();
+        if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes")));
         }
-        std::fs::read(path)
+        Ok(user_file::pem(&bytes))
     });
     result.map_err(|error| TlsError::new(format!("open {}: {}", path.display(), io_text::reason(&error))))
 }
@@ -59,7 +65,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 
 /// Reads a certificate chain and its private key, and checks that they match.
 pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
-    let (certificate_bytes, key_bytes) = (read(certificate)?, read(key)?);
+    let (certificate_bytes, key_bytes) = (read_file(certificate)?, read_file(key)?);
     let chain = certificates(certificate, &certificate_bytes)?;
     if chain.is_empty() {
         let reason = match sections(&certificate_bytes)[..] {
@@ -120,7 +126,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<CertificateAuthorities,
         let signers = system.certs.into_iter().filter(|certificate| roots.add(certificate.clone()).is_ok()).collect();
         return Ok(CertificateAuthorities { roots: Arc::new(roots), certificates: HashSet::new(), signers });
     };
-    let list = certificates(path, &read(path)?)?;
+    let list = certificates(path, &read_file(path)?)?;
     if list.is_empty() {
         return Err(TlsError::of_file(path, "holds no PEM certificate"));
     }
@@ -137,7 +143,7 @@ impl CertificateAuthorities {
     /// Reads the CAs as etcdctl does: every PEM section counts as a certificate, and an empty file trusts no server.
     pub fn of_tool(path: Option<&Path>) -> Result<Self, TlsError> {
         let Some(path) = path else { return authorities(None) };
-        let list = sections(&read(path)?).into_iter().map(|(_, content)| content.into()).collect();
+        let list = sections(&read_file(path)?).into_iter().map(|(_, content)| content.into()).collect();
         Self::of(list).map_err(|_| TlsError::of_file(path, "x509: malformed tbs certificate"))
     }
 }
@@ -152,7 +158,7 @@ pub(super) fn serial_bytes(serial: &[u8]) -> &[u8] {
 
 /// Reads a revocation list: DER, as etcd takes it, or PEM. As in etcd, neither its signature nor its age counts.
 pub(super) fn revoked_serials(path: &Path) -> Result<RevokedSerials, TlsError> {
-    let bytes = read(path)?;
+    let bytes = read_file(path)?;
     let no_list = |_| TlsError::of_file(path, "is no certificate revocation list");
     let lists = if bytes.starts_with(b"-----BEGIN") {
         rustls::pki_types::CertificateRevocationListDer::pem_slice_iter(&bytes)
@@ -171,4 +177,32 @@ pub(super) fn revoked_serials(path: &Path) -> Result<RevokedSerials, TlsError> {
         serials.extend(list.iter_revoked_certificates().map(|entry| serial_bytes(entry.raw_serial()).to_vec()));
     }
     Ok(serials)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::test_certificates::{CertificateAuthority, Directory, Wanted};
+
+    #[test]
+    fn byte_order_marks_hide_no_block() {
+        let directory = Directory::new("marks");
+        let [first, second] = ["first", "second"].map(CertificateAuthority::new);
+        let bundle = format!("\u{feff}{}\u{feff}{}", first.pem(), second.pem());
+        let utf_16: Vec<u8> = bundle.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [bundle.into_bytes(), utf_16] {
+            let path = directory.write("ca.crt", bytes);
+            assert_eq!(authorities(Some(&path)).unwrap().certificates.len(), 2);
+            assert_eq!(CertificateAuthorities::of_tool(Some(&path)).unwrap().certificates.len(), 2);
+        }
+
+        let leaf = first.sign(&Wanted::new("m1", &["localhost"]));
+        let marked = |name, pem: &str| directory.write(name, format!("\u{feff}{pem}"));
+        assert!(key_pair(&marked("m1.crt", &leaf.certificate), &marked("m1.key", &leaf.key)).is_ok());
+    }
+
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        assert_eq!(read_file(Path::new("/dev/zero")).unwrap_err().text, "open /dev/zero: longer than 16777216 bytes");
+    }
 }

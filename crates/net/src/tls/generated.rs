@@ -26,7 +26,8 @@ const VALIDITY_YEARS_MAX: u64 = 200;
 pub(super) fn ensure(generated: &GeneratedCertificate, now: SystemTime) -> Result<(), TlsError> {
     let (certificate, key) = generated.files();
     if key.exists()
-        && let Ok(der) = CertificateDer::from_pem_file(&certificate)
+        && let Ok(pem) = super::files::read_file(&certificate)
+        && let Ok(der) = CertificateDer::from_pem_slice(&pem)
         && CertificateNames::read(&der).is_some_and(|names| names.is_valid_at(now + RENEW_BEFORE))
     {
         return Ok(());

@@ -32,7 +32,7 @@ pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer};
 pub(crate) use dial::{ToolConfig, client_handshake};
 pub use failure::handshake_text;
-pub use files::{CertificateAuthorities, TlsError};
+pub use files::{CertificateAuthorities, TlsError, read_file};
 pub use handshakes::{Handshakes, handshakes_max};
 pub use settings::{GeneratedCertificate, TlsSettings, TlsVersion};
 pub use stream::Stream;

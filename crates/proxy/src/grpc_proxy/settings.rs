@@ -6,7 +6,7 @@ use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::urls::{Address, parse as parse_url, parse_endpoint};
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::memory::Budget;
-use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
+use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names, read_file};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::path::PathBuf;
@@ -217,7 +217,8 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
 fn check_common_name(tls: &TlsSettings) -> Result<(), String> {
     let Some(file) = &tls.cert_file else { return Ok(()) };
     // An unreadable file is reported later, when the certificate is loaded.
-    let Ok(certificate) = CertificateDer::from_pem_file(file) else { return Ok(()) };
+    let Ok(pem) = read_file(file) else { return Ok(()) };
+    let Ok(certificate) = CertificateDer::from_pem_slice(&pem) else { return Ok(()) };
     match CertificateNames::read(&certificate) {
         Some(names) if !names.common_name.is_empty() => {
             Err(format!("cert has non empty Common Name ({}): {}", names.common_name, file.display()))

@@ -70,6 +70,12 @@ fn what_a_method_signs_it_verifies() {
 }
 
 #[test]
+fn a_key_file_may_have_a_byte_order_mark() {
+    let [public, private] = [ED25519_PUBLIC, ED25519].map(|pem| ["\u{feff}".as_bytes(), pem].concat());
+    assert!(key("EdDSA", &public, &private).is_ok());
+}
+
+#[test]
 fn claims_are_etcds() {
     let token = tokens("HS256", b"", SECRET).issue(&session(), at(5_000)).expect("a token");
     let part = |number: usize| {
