@@ -24,16 +24,22 @@ const PROXY_PORT: u16 = 443;
 /// # Errors
 /// The server or the proxy cannot be reached, or the proxy refuses the tunnel.
 pub async fn connect_by_environment(host: &str, port: u16) -> io::Result<TcpStream> {
-    let variable = |names: [&str; 2]| {
-        names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
-    };
-    if !needs_proxy(&variable(["no_proxy", "NO_PROXY"]), host, port) {
+    let variable = |name| in_either_case(name, |name| env::var(name).ok());
+    if !needs_proxy(&variable("NO_PROXY"), host, port) {
         return connect((host, port)).await;
     }
-    match proxy(variable(["https_proxy", "HTTPS_PROXY"])) {
+    match proxy(variable("HTTPS_PROXY")) {
         Some(proxy) => tunnel(&proxy, host, port).await,
         None => connect((host, port)).await,
     }
+}
+
+/// Returns the value of an environment variable. As in Go, the lower-case name counts only if the upper-case one has no value.
+fn in_either_case(upper_case: &str, look_up: impl Fn(&str) -> Option<String>) -> String {
+    look_up(upper_case)
+        .filter(|value| !value.is_empty())
+        .or_else(|| look_up(&upper_case.to_lowercase()))
+        .unwrap_or_default()
 }
 
 /// The proxy that a variable names.
@@ -163,5 +169,13 @@ mod tests {
         assert_eq!(target("http://proxy:3128/"), Some("http://proxy:3128/".to_owned()));
         assert_eq!(target("proxy:3128"), Some("http://proxy:3128/".to_owned()));
         assert_eq!(target(""), None);
+    }
+
+    #[test]
+    fn the_upper_case_variable_wins_unless_it_is_empty() {
+        for (upper, expected) in [(Some("upper"), "upper"), (Some(""), "lower"), (None, "lower")] {
+            let look_up = |name: &str| if name == "no_proxy" { Some("lower") } else { upper }.map(str::to_owned);
+            assert_eq!(in_either_case("NO_PROXY", look_up), expected);
+        }
     }
 }
