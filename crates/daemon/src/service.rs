@@ -19,17 +19,38 @@ pub fn notify_status(text: &str) {
 
 /// Formats an error with all its causes. Operating system errors are worded as in Go programs.
 pub fn reason(error: &anyhow::Error) -> String {
-    let word = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {
-        Some(failed) if failed.kind() == std::io::ErrorKind::ReadOnlyFilesystem && is_service() => {
-            format!("{} (add the directory to the service's ReadWritePaths=)", io_text::reason(failed))
+    let word = |text: String| match split_os_error(&text) {
+        Some((context, failed)) if failed.kind() == std::io::ErrorKind::ReadOnlyFilesystem && is_service() => {
+            format!("{context}{} (add the directory to the service's ReadWritePaths=)", io_text::reason(&failed))
         }
-        Some(failed) => io_text::reason(failed),
-        None => cause.to_string(),
+        Some((context, failed)) => format!("{context}{}", io_text::reason(&failed)),
+        None => text,
     };
-    error.chain().map(word).collect::<Vec<_>>().join(": ")
+    error.chain().map(ToString::to_string).map(word).collect::<Vec<_>>().join(": ")
+}
+
+/// Splits off the operating system's error with which a message ends. A downcast would miss the errors that have it in their
+/// message instead of as their source.
+fn split_os_error(message: &str) -> Option<(&str, std::io::Error)> {
+    let (_, number) = message.strip_suffix(')')?.rsplit_once(" (os error ")?;
+    let error = std::io::Error::from_raw_os_error(number.parse().ok()?);
+    Some((message.strip_suffix(&error.to_string())?, error))
 }
 
 /// Returns whether systemd started this process.
 fn is_service() -> bool {
     std::env::var_os("INVOCATION_ID").is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_errors_are_in_go_wording_as_a_source_and_within_a_message() {
+        let denied = || std::io::Error::from_raw_os_error(13);
+        for error in [anyhow::Error::from(denied()).context("wal"), anyhow::anyhow!("wal: {}", denied())] {
+            assert_eq!(reason(&error.context("cannot start")), "cannot start: wal: permission denied");
+        }
+    }
 }

@@ -58,8 +58,8 @@ const ADVICE_UNNEEDED_FILE: &str = "start it: the store has all that this file h
 
 fn finding(error: &DiskError, advice: &str) -> Finding {
     match error {
-        DiskError::Io { path, source } => {
-            of_file(path, &source.to_string(), "see whether the disk or its permissions are at fault, then check again")
+        DiskError::Io { path, cause } => {
+            of_file(path, &cause.to_string(), "see whether the disk or its permissions are at fault, then check again")
         }
         DiskError::Corrupt { path, offset, what } => Finding { offset: Some(*offset), ..of_file(path, what, advice) },
         DiskError::Version { path, found, supported } => {

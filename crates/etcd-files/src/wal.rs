@@ -36,12 +36,12 @@ const RECORD_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug, Error)]
 pub enum WalError {
     /// The operating system refused.
-    #[error("{path}: {source}")]
+    #[error("{path}: {cause}")]
     Io {
         /// The file.
         path: String,
-        /// The operating system's error.
-        source: std::io::Error,
+        /// The operating system's error. The message includes it, so it is not also the error's source.
+        cause: std::io::Error,
     },
     /// A file of the log is corrupt.
     #[error("{path}: corrupt at offset {offset}: {what}")]
@@ -190,7 +190,7 @@ struct Log {
 
 impl Log {
     fn read_file(&mut self, file: &WalFile, is_last: bool) -> Result<(), WalError> {
-        let io = |source| WalError::Io { path: file.path.clone(), source };
+        let io = |cause| WalError::Io { path: file.path.clone(), cause };
         let corrupt =
             |offset: u64, what: &str| Err(WalError::Corrupt { path: file.path.clone(), offset, what: what.to_owned() });
         let length = file.file.len().map_err(io)?;

@@ -103,13 +103,12 @@ pub enum Error {
 #[derive(Debug, Error)]
 pub enum DiskError {
     /// The operating system returned an error.
-    #[error("{path}: {source}")]
+    #[error("{path}: {cause}")]
     Io {
         /// Path of the file.
         path: String,
-        /// The operating system's error.
-        #[source]
-        source: std::io::Error,
+        /// The operating system's error. The message includes it, so it is not also the error's source.
+        cause: std::io::Error,
     },
     /// The file's contents differ from the bytes that were written.
     #[error("{path}: corrupt at offset {offset}: {what}")]
@@ -135,8 +134,8 @@ pub enum DiskError {
 
 impl DiskError {
     /// Wraps an I/O error with the path of its file.
-    pub fn io(path: impl Into<String>, source: std::io::Error) -> Self {
-        Self::Io { path: path.into(), source }
+    pub fn io(path: impl Into<String>, cause: std::io::Error) -> Self {
+        Self::Io { path: path.into(), cause }
     }
 
     /// Creates the error for damaged data at `offset` in a file.
@@ -160,5 +159,18 @@ pub fn advice(members: usize) -> &'static str {
             "remove this member from its cluster and add it again with an empty data directory (`quorate ctl member replace` does \
              both). If the other members are lost, `etcdutl recover` makes a new cluster of all that can be read"
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DiskError;
+    use std::error::Error;
+
+    #[test]
+    fn a_chain_of_errors_has_the_cause_once() {
+        let error = DiskError::io("wal", std::io::Error::other("the disk is full"));
+        assert_eq!(error.to_string(), "wal: the disk is full");
+        assert!(error.source().is_none());
     }
 }
