@@ -5,7 +5,8 @@
 #
 # The backup is DIRECTORY/quorate-TIME.db, with the time in UTC. After a success the script deletes all but the newest
 # KEEP (14) of these files, and no file with another name.
-# After a failure it exits with a non-zero code, and keeps the older backups.
+# After a failure it exits with a non-zero code, and keeps the older backups. A snapshot that no quorum has confirmed
+# is a failure.
 #
 # `quorate ctl` reads the member's address and credentials from the environment: ETCDCTL_ENDPOINTS (one member),
 # ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER. If authentication is enabled, the user must be root.
@@ -36,8 +37,11 @@ rm -f "$part" "$part".*
 trap 'rm -f "$part" "$part".*' EXIT
 
 export ETCDCTL_COMMAND_TIMEOUT=${ETCDCTL_COMMAND_TIMEOUT:-10m}
-quorate ctl snapshot save "$part" ||
-  fail "no backup was taken from ${ETCDCTL_ENDPOINTS:-127.0.0.1:2379}; the older backups in $folder are unchanged"
+no_backup="no backup was taken from ${ETCDCTL_ENDPOINTS:-127.0.0.1:2379}; the older backups in $folder are unchanged"
+saved=$(quorate ctl snapshot save "$part") || fail "$no_backup"
+# A member without a quorum may have been behind for weeks, and its snapshots would push out the good ones.
+[[ $saved != *+may-be-stale* ]] || fail "the snapshot may be stale, so $no_backup"
+echo "$saved"
 quorate utl snapshot status "$part" --write-out=table ||
   fail "the backup is damaged and was deleted; the older backups in $folder are unchanged"
 

@@ -1,6 +1,6 @@
-//! Aborts calls that could otherwise run forever, such as watches. Such a call is aborted when the server stops, or when the
-//! client requires a leader and this member has none. If that client waits for events, its call is also aborted when the member
-//! stops applying entries.
+//! Aborts calls that could otherwise run forever, such as watches. Such a call is aborted when the server stops or is
+//! displaced, or when the client requires a leader and this member has none. If that client waits for events, its call is also
+//! aborted when the member stops applying entries.
 
 use super::write_blocker::APPLY_STALLED;
 use super::{ApiState, Reply, Request};
@@ -12,7 +12,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 /// If the client requires a leader, its call fails when this many checks in a row find none. The checks are one
@@ -23,7 +22,7 @@ const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 /// member has had none for too long.
 pub struct AbortSignal {
     api: Arc<ApiState>,
-    stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
+    stopped: Pin<Box<dyn Future<Output = Status> + Send>>,
     /// Timer for checking periodically that this member has a leader. It is `None` if the client does not require a
     /// leader.
     leader_checks: Option<Interval>,
@@ -32,10 +31,14 @@ pub struct AbortSignal {
     checks_while_stalled: Option<u32>,
 }
 
-/// Waits until the server stops.
-async fn stopped(mut stopping: watch::Receiver<bool>) {
-    // A dropped sender also means that the server stops.
-    let _ = stopping.wait_for(|stop| *stop).await;
+/// Waits until the server stops or is displaced, and returns the error for that.
+async fn stopped(api: Arc<ApiState>) -> Status {
+    let mut stopping = api.settings.stopping.clone();
+    tokio::select! {
+        // A dropped sender also means that the server stops.
+        _ = stopping.wait_for(|stop| *stop) => STOPPED,
+        error = api.handle.displaced() => error.into(),
+    }
 }
 
 /// Returns a timer that ticks every `period`, starting one period from now. A late tick delays the following ticks.
@@ -46,11 +49,11 @@ pub fn periodic_timer(period: Duration) -> Interval {
 }
 
 impl Request {
-    /// Waits for `future` without a timeout. Fails if the server stops first.
+    /// Waits for `future` without a timeout. Fails if the server stops or is displaced first.
     pub async fn unless_stopped<T>(&self, future: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::select! {
             outcome = future => outcome,
-            () = stopped(self.stopping()) => Err(STOPPED),
+            status = stopped(self.api.clone()) => Err(status),
         }
     }
 }
@@ -60,7 +63,7 @@ impl AbortSignal {
     pub fn new(request: &Request) -> Self {
         Self {
             api: request.api.clone(),
-            stopped: Box::pin(stopped(request.stopping())),
+            stopped: Box::pin(stopped(request.api.clone())),
             leader_checks: request.require_leader.then(|| periodic_timer(request.api.settings.election_timeout)),
             checks_without_leader: 0,
             checks_while_stalled: None,
@@ -75,12 +78,14 @@ impl AbortSignal {
     }
 
     /// Polls for the error that ends the call:
-    /// - `STOPPED` when the server stops.
+    /// - `STOPPED` when the server stops, or the reason why it is displaced.
     /// - `NO_LEADER` when the client requires a leader and this member has had none for too long.
     /// - `APPLY_STALLED` when such a client waits for events, and this member has applied no entries for as long.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
-        if self.stopped.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(STOPPED);
+        if let Poll::Ready(status) = self.stopped.as_mut().poll(cx) {
+            // A finished future must not be polled again.
+            self.stopped = Box::pin(stopped(self.api.clone()));
+            return Poll::Ready(status);
         }
 
         if let Some(timer) = &mut self.leader_checks {

@@ -302,8 +302,11 @@ impl Request {
 
     /// Checks that this member can serve the method in its current state. Fails if the client requires a leader, and this member
     /// knows none or has stopped applying entries. Also fails if the member is a learner or in quarantine, and the method is not
-    /// allowed in that state.
+    /// allowed in that state. A displaced member fails here the calls that would not notice that by themselves.
     pub fn check_member(&self, method: Method) -> Result<(), Status> {
+        if self.require_leader || matches!(method, Method::Watch | Method::HealthCheck | Method::HealthList) {
+            self.api.handle.ensure_in_place()?;
+        }
         if self.require_leader && self.api.handle.status().leader == 0 {
             return Err(NO_LEADER);
         }

@@ -4,7 +4,6 @@
 //! `errors` of a status response.
 
 use super::ApiState;
-use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use std::borrow::Cow;
@@ -36,8 +35,9 @@ impl ApiState {
     /// it.
     pub fn write_blockers(&self) -> Vec<WriteBlocker> {
         let status = self.handle.status();
-        let local =
-            [(status.leader == 0).then_some(WriteBlocker::NoLeader), status.is_stalled.then_some(WriteBlocker::Stall)];
+        // A displaced member looks stalled, but its refusal names the true reason.
+        let is_stalled = status.is_stalled && !self.handle.is_displaced();
+        let local = [(status.leader == 0).then_some(WriteBlocker::NoLeader), is_stalled.then_some(WriteBlocker::Stall)];
         let alarms = self.alarms().into_iter().map(WriteBlocker::Alarm);
         local.into_iter().flatten().chain(alarms).chain(self.write_refusal().map(WriteBlocker::Refusal)).collect()
     }
@@ -64,14 +64,14 @@ impl ApiState {
     pub(crate) fn is_apply_stalled(&self) -> bool {
         let status = self.handle.status();
         let has_backlog = status.is_stalled && status.commit > self.handle.reader().applied_index();
-        !status.sole_voter && (has_backlog || self.handle.is_displaced()) || self.is_quarantined()
+        !status.sole_voter && has_backlog || self.is_quarantined()
     }
 
     /// Returns the error for the blockers that neither the log nor the store enforces. It takes no lock, because every write
     /// calls it.
     pub fn write_refusal(&self) -> Option<Status> {
-        if self.handle.is_displaced() {
-            return Some(CallError::Displaced.into());
+        if let Err(error) = self.handle.ensure_in_place() {
+            return Some(error.into());
         }
         self.audit.as_ref().is_some_and(|audit| audit.refuses_writes()).then_some(AUDIT_LOG_FAILED)
     }

@@ -89,6 +89,7 @@ async fn execute(caller: &V2Request, parsed: KeysRequest, key: &[u8]) -> Respons
         KeysRequest::Read { path, recursive, sorted, quorum } => {
             handle_read(&call, &path, recursive, sorted, quorum).await
         }
+        KeysRequest::Watch(_) if call.member().is_displaced() => call_failure(CallError::Displaced),
         KeysRequest::Watch(spec) => {
             match watch::begin(&spec, WatchAuth { call: call.clone(), key: key.into(), permissions_generation }) {
                 Ok((index, body)) => success(&call, index, StatusCode::OK, body),

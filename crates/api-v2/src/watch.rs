@@ -87,6 +87,7 @@ impl WatchState {
             tokio::select! {
                 () = self.woken.notified() => {}
                 _ = self.stopping.wait_for(|stopping| *stopping) => return Some(Err(BodyAborted)),
+                _ = self.auth.call.member().displaced() => return Some(Err(BodyAborted)),
             }
         }
     }

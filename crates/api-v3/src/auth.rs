@@ -52,6 +52,8 @@ pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateReq
     // member, and only until the member applies the change.
     tokio::select! {
         biased;
+        // The rescue of a displaced member's data needs a login, too.
+        _ = call.member().displaced() => {}
         confirmed = call.member().read_barrier() => confirmed?,
         () = wait_until_leaderless(call) => {}
     }

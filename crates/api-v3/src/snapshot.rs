@@ -3,6 +3,9 @@
 //! Helper threads produce the file chunk by chunk as the caller reads it. Snapshots share a bound of memory
 //! ([`SNAPSHOTS_KIB_MAX`]). A caller may pause for minutes, as backups to slow storage do. Meanwhile, files that the store
 //! has replaced stay on the disk, so a paused snapshot is cancelled when disk space runs low.
+//!
+//! A snapshot needs no quorum, because it may rescue the last copy. If no quorum confirms that it has every acknowledged write, its
+//! version ends with [`version::MAY_BE_STALE`], which `etcdctl` prints.
 
 use bytes::Bytes;
 use quorate_api_core::{Authorized, Reply, SNAPSHOTS_KIB_MAX};
@@ -34,6 +37,9 @@ const CHUNK_BYTES: usize = 8 * BLOB_BYTES;
 /// Maximum number of chunks that wait for the client.
 const QUEUED_CHUNKS_MAX: usize = 2;
 
+const BEHIND_LEADER: &str = "quorate: this member's snapshot would be stale, because its data directory was removed, moved or \
+                             replaced while it ran; save the snapshot from the leader";
+
 /// A chunk, and whether it is the last one.
 type QueuedChunk = (Result<Chunk, Status>, bool);
 
@@ -55,9 +61,21 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
         return Err(TOO_MANY_REQUESTS);
     };
 
+    // A displaced member may stay behind for good. A nightly job must then fail, as long as a leader has newer data.
+    let member = call.member();
+    let is_confirmed = member.confirm_up_to_date().await;
+    if !is_confirmed && member.is_displaced() && member.status().leader != 0 && !member.is_leader() {
+        // With `Unavailable`, etcd's client would retry at this member for minutes.
+        return Err(Status::new(Code::FailedPrecondition, BEHIND_LEADER));
+    }
+    if !is_confirmed {
+        tracing::warn!("a client saves a snapshot that may be stale, because no quorum confirms it");
+    }
+
     let point_in_time = call.member().point_in_time().await?;
     let revision = point_in_time.checkpoint().revision;
-    let version = version::storage(&point_in_time.checkpoint().cluster_version).into();
+    let version = version::storage(&point_in_time.checkpoint().cluster_version);
+    let version = [version, if is_confirmed { "" } else { version::MAY_BE_STALE }].concat().into();
     let export = tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await;
     let export = export.map_err(|error| task_error(&error))?.map_err(|error| read_error(&error))?;
     tracing::info!("total-bytes" = export.total_bytes(), revision, "sending database snapshot to client");

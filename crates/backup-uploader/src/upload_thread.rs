@@ -72,8 +72,9 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
             return StopReason::Superseded;
         }
 
-        // A quarantined store must not be uploaded as the cluster's data, so another member takes over.
-        match (reason, reader.health().is_quarantined()) {
+        // A quarantined store must not be uploaded as the cluster's data, so another member takes over. The same holds for a
+        // displaced member, because the log is read by its path, where another log may lie.
+        match (reason, reader.health().is_quarantined() || backup.handle.is_displaced()) {
             (Some(reason), true) | (Some(reason @ StopReason::Superseded), _) => return reason,
             (None, true) => continue,
             (Some(reason), false) => {

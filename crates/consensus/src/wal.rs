@@ -661,12 +661,12 @@ fn make_segment(
 ) -> io::Result<Active> {
     let &SegmentHeader { sequence, file_bytes, mark, .. } = header;
     let usable = spares.iter().position(|spare| spare.file_bytes == file_bytes);
-    let (name, file) = match usable.map(|position| spares.remove(position)) {
-        Some(Spare { name, .. }) => {
-            let file = disk.open(&format!("{directory}/{name}"))?;
-            (name, file)
-        }
-        None => {
+    let spare = usable.map(|position| spares.remove(position).name);
+    let (name, file) = match spare.map(|name| (disk.open(&format!("{directory}/{name}")), name)) {
+        Some((Ok(file), name)) => (name, file),
+        Some((Err(error), _)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        // A spare holds no entries, so a new file can stand in for one that someone has removed.
+        _ => {
             let name = spare_name(sequence);
             spares.retain(|spare| spare.name != name);
             let file = disk.create(&format!("{directory}/{name}"))?;

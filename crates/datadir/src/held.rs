@@ -4,28 +4,37 @@
 //! an accident, so it undoes neither. Invariants:
 //!
 //! - Every file is reached through the directory that was opened at the start, never through that directory's path.
-//! - Once a directory, its lock or an open file is found removed or replaced, the member is *displaced* until it exits. It
-//!   then opens, creates, renames and removes nothing.
-//! - Only a definite answer of the file system displaces it. A failed check proves nothing.
+//! - While a directory, its lock or an open file is found removed or replaced, the member is *displaced*. It then opens, creates,
+//!   renames and removes nothing: its disks are [busy](Disk::is_busy), as they are without file descriptors.
+//! - Only a definite answer of the file system begins or ends that state. A failed check proves nothing.
 //!
 //! Closed files are not checked, because some file systems keep an inode number only while the file is open.
+
+mod deferred;
 
 use crate::disk::{Durability, FileId, RealDisk, file_id, is_open, read_at};
 use crate::layout::{DataDirectories, RESERVE, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
-use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
+use deferred::DeferredFile;
+use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer, waits_while_busy};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-/// The maximum number of open files that a routine check covers on each disk. A large store has thousands, which are checked in
-/// rotation.
-const FILES_PER_CHECK: usize = 32;
+/// The maximum number of other open files that a call by name checks. A large store has thousands.
+const FILES_PER_CALL: usize = 4;
+/// The pause between two attempts of a call that waits for a busy disk.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The flags of [`Disk::create`].
+const CREATE: OFlags = OFlags::CREATE.union(OFlags::TRUNC);
 /// The length of the token in a lock file.
 const TOKEN_BYTES: usize = 17;
 
@@ -40,8 +49,8 @@ pub struct Locks {
 /// The directories that a member has locked and opened. Clones share them.
 #[derive(Clone)]
 pub struct HeldDirectories {
-    member: Arc<HeldDisk>,
-    wal: Arc<HeldDisk>,
+    member: HeldDisk,
+    wal: HeldDisk,
 }
 
 impl HeldDirectories {
@@ -63,47 +72,43 @@ impl HeldDirectories {
         let wal_disk = RealDisk::within(wal.handle.try_clone()?, wal_name, durability).timed(wal_times);
         let member_disk = RealDisk::within(member.handle.try_clone()?, Path::new(""), durability);
 
-        let change = Arc::new(OnceLock::new());
+        let state = Arc::<State>::default();
         let held =
-            |disk, directory| Arc::new(HeldDisk { disk, directory, files: Mutex::default(), change: change.clone() });
+            |disk, directory| HeldDisk { disk: Arc::new(disk), directory, files: Arc::default(), state: state.clone() };
         Ok(Self { member: held(member_disk, member), wal: held(wal_disk, wal) })
     }
 
     /// Returns the disk of the directory `member`.
     pub fn member_disk(&self) -> Arc<dyn Disk> {
-        self.member.clone()
+        Arc::new(self.member.clone())
     }
 
     /// Returns the disk of the log. Its paths begin with the name in [`DataDirectories::wal_parts`].
     pub fn wal_disk(&self) -> Arc<dyn Disk> {
-        self.wal.clone()
+        Arc::new(self.wal.clone())
     }
 
-    /// Checks the directories and some of the open files. Returns [`Self::change`].
-    pub fn check_some(&self) -> Option<&str> {
-        self.check(FILES_PER_CHECK)
-    }
+    /// Checks the directories and all open files, and returns [`Self::change`]. Only this check ends a displacement.
+    pub fn check(&self) -> Option<String> {
+        let state = &self.member.state;
+        state.lacks_descriptors.fetch_and(self.member.directory.handle.try_clone().is_err(), SeqCst);
 
-    /// Checks the directories and all open files. Returns [`Self::change`].
-    pub fn check_all(&self) -> Option<&str> {
-        self.check(usize::MAX)
-    }
-
-    fn check(&self, files_max: usize) -> Option<&str> {
-        for disk in [&self.member, &self.wal] {
-            drop(disk.check(&[], files_max));
+        let was_displaced = self.member.is_displaced();
+        let in_place = [&self.member, &self.wal].map(|disk| disk.check(&mut lock(&disk.files), &[], usize::MAX));
+        if was_displaced && in_place == [true; 2] {
+            state.set_change(None);
         }
         self.change()
     }
 
-    /// Returns the change that has displaced the member, if one was found.
-    pub fn change(&self) -> Option<&str> {
-        self.member.change.get().map(String::as_str)
+    /// Returns the change that displaces the member, if there is one.
+    pub fn change(&self) -> Option<String> {
+        lock(&self.member.state.change).clone()
     }
 
     /// Allocates the file that reserves disk space. A failure leaves no file.
     pub fn reserve(&self, bytes: u64) -> io::Result<()> {
-        let file = self.member.check(&[], 0).and_then(|_files| self.member.disk.open_file(RESERVE, OFlags::CREATE))?;
+        let file = self.member.call(&[], None, |_files| self.member.disk.open_file(RESERVE, OFlags::CREATE))?;
         let allocated = fallocate(&file, FallocateFlags::empty(), 0, bytes);
         Ok(allocated.inspect_err(|_| drop(self.member.remove(RESERVE)))?)
     }
@@ -135,78 +140,147 @@ impl Directory {
         Ok(Self { path, handle, lock, token: written.is_ok().then_some(token) })
     }
 
-    fn change(&self) -> Option<String> {
-        let lock_path = self.path.join(LOCK);
-        let change_of = |path: &Path, file: &File| change_at(path, file_id(file).ok()?);
+    /// Every change of the directory as a whole also changes the lock file's path.
+    fn lock_change(&self) -> Finding {
+        change_at(&self.path.join(LOCK), Some(file_id(&self.lock)?))
+    }
+
+    fn changes(&self) -> [Finding; 3] {
         let overwritten = || {
-            let (token, mut text) = (self.token.as_ref()?, [0; TOKEN_BYTES]);
-            let length = read_at(&self.lock, &mut text, 0).ok()?;
-            (&text[..length] != token.as_bytes()).then(|| format!("{} was overwritten", lock_path.display()))
+            let mut text = [0; TOKEN_BYTES];
+            let length = read_at(&self.lock, &mut text, 0)?;
+            let token = self.token.as_ref().filter(|token| &text[..length] != token.as_bytes());
+            Ok(token.map(|_| format!("{} was overwritten", self.path.join(LOCK).display())))
         };
-
-        change_of(&self.path, &self.handle).or_else(|| change_of(&lock_path, &self.lock)).or_else(overwritten)
+        [file_id(&self.handle).and_then(|id| change_at(&self.path, Some(id))), self.lock_change(), overwritten()]
     }
 }
 
-/// Says what has happened to `path`, if it does not lead to the file `id`.
-fn change_at(path: &Path, id: FileId) -> Option<String> {
+/// A change that a check has found, no change, or the error of a check that could not tell.
+type Finding = io::Result<Option<String>>;
+
+/// Says what has happened to `path`, if it does not lead to the file `id`. Without an id, any file will do.
+fn change_at(path: &Path, id: Option<FileId>) -> Finding {
     match fs::metadata(path) {
-        Ok(found) if (found.dev(), found.ino()) == id => None,
-        Ok(_) => Some(format!("{} was replaced", path.display())),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Some(format!("{} was removed or moved away", path.display()))
-        }
-        Err(_) => None,
+        Ok(found) if id.is_none_or(|id| id == (found.dev(), found.ino())) => Ok(None),
+        Ok(_) => Ok(Some(format!("{} was replaced", path.display()))),
+        Err(error) if is_missing(&error) => Ok(Some(format!("{} was removed or moved away", path.display()))),
+        Err(error) => Err(error),
     }
 }
 
-/// A disk that checks its directory before each call by name.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The reasons why the disks of a member are busy.
+#[derive(Default)]
+struct State {
+    change: Mutex<Option<String>>,
+    /// Whether there is a `change`. Every request reads this, and takes no lock.
+    is_displaced: AtomicBool,
+    lacks_descriptors: AtomicBool,
+}
+
+impl State {
+    fn set_change(&self, change: Option<String>) {
+        let mut current = lock(&self.change);
+        self.is_displaced.store(change.is_some(), SeqCst);
+        *current = change;
+    }
+}
+
+/// The paths that must stay in place, with the ids of the open files among them.
+type Files = BTreeMap<String, Option<FileId>>;
+
+/// A disk that checks its directory before each call by name. Clones share everything.
+#[derive(Clone)]
 struct HeldDisk {
-    disk: RealDisk,
+    disk: Arc<RealDisk>,
     directory: Arc<Directory>,
     /// The lock is held across each change of a name, so that no check takes the member's own change for someone else's.
-    files: Mutex<Files>,
-    change: Arc<OnceLock<String>>,
-}
-
-/// The files that a disk has opened.
-#[derive(Default)]
-struct Files {
-    ids: BTreeMap<String, FileId>,
-    /// The path after which the next check continues.
-    checked: String,
-}
-
-impl Files {
-    /// Returns the next `count` paths, round-robin.
-    fn next_batch(&mut self, count: usize) -> Vec<String> {
-        let (done, due): (Vec<_>, Vec<_>) = self.ids.keys().partition(|path| **path <= self.checked);
-        let paths: Vec<String> = due.into_iter().chain(done).take(count).cloned().collect();
-        if let Some(last) = paths.last() {
-            self.checked.clone_from(last);
-        }
-        paths
-    }
+    files: Arc<Mutex<Files>>,
+    state: Arc<State>,
 }
 
 impl HeldDisk {
-    /// Checks the directory, the files at `paths`, and up to `files_max` others. Fails if the member is displaced.
-    fn check(&self, paths: &[&str], files_max: usize) -> io::Result<MutexGuard<'_, Files>> {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.change.get().is_none() {
-            files.ids.retain(|_, id| is_open(*id));
-            let others = files.next_batch(files_max);
-            let mut paths = paths.iter().copied().chain(others.iter().map(String::as_str));
-            let change_of = |path: &str| change_at(&self.full_path(path), *files.ids.get(path)?);
-
-            if let Some(change) = self.directory.change().or_else(|| paths.find_map(change_of)) {
-                self.change.get_or_init(|| change);
-            }
+    /// Checks the directory, the files at `paths`, and up to `files_max` others. Records a change, and returns whether all of
+    /// them are certainly in place.
+    fn check(&self, files: &mut Files, paths: &[&str], files_max: usize) -> bool {
+        // A displaced member forgets no file, because closing a removed file does not bring it back.
+        if !self.is_displaced() {
+            files.retain(|_, id| id.is_some_and(is_open));
         }
 
-        match self.change.get() {
-            Some(change) => Err(io::Error::other(format!("{change} while the member ran"))),
-            None => Ok(files),
+        let named = paths.iter().filter_map(|path| files.get_key_value(*path)).chain(files.iter().take(files_max));
+        let of_files = named.map(|(path, id)| change_at(&self.full_path(path), id.filter(|id| is_open(*id))));
+        let mut is_certain = true;
+        for finding in self.directory.changes().into_iter().chain(of_files) {
+            is_certain &= finding.is_ok();
+            if let Ok(Some(change)) = finding {
+                self.state.set_change(Some(change));
+                return false;
+            }
+        }
+        is_certain
+    }
+
+    /// Runs a call on `paths` unless the disk is busy. Otherwise it waits, or fails with `ResourceBusy`.
+    ///
+    /// A thread that waits cannot go on without the path `needed`. So the member is displaced if that path is missing.
+    fn call<T>(
+        &self,
+        paths: &[&str],
+        needed: Option<&str>,
+        call: impl Fn(MutexGuard<'_, Files>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        loop {
+            match self.attempt(paths, needed.filter(|_| waits_while_busy()), &call) {
+                Err(_busy) if waits_while_busy() => std::thread::sleep(RETRY_PAUSE),
+                outcome => return outcome?,
+            }
+        }
+    }
+
+    /// Returns the result of `call`, or an outer error if the disk is busy. The call has then changed nothing.
+    fn attempt<T>(
+        &self,
+        paths: &[&str],
+        needed: Option<&str>,
+        call: impl Fn(MutexGuard<'_, Files>) -> io::Result<T>,
+    ) -> io::Result<io::Result<T>> {
+        let checked = |paths: &[&str]| {
+            let mut files = lock(&self.files);
+            if !self.is_displaced() {
+                self.check(&mut files, paths, FILES_PER_CALL);
+            }
+            let change = lock(&self.state.change).clone();
+            let busy = |change| io::Error::new(ErrorKind::ResourceBusy, format!("{change} while the member ran"));
+            change.map_or(Ok(files), |change| Err(busy(change)))
+        };
+
+        match call(checked(paths)?) {
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+                self.state.lacks_descriptors.store(true, SeqCst);
+                Err(io::Error::new(ErrorKind::ResourceBusy, error))
+            }
+            // The directory may have changed since the check.
+            Err(error) if is_missing(&error) => {
+                let mut files = checked(&[])?;
+                let Some(path) = needed else { return Ok(Err(error)) };
+                files.entry(path.to_owned()).or_default();
+                self.state.set_change(Some(format!("{} was removed or moved away", self.full_path(path).display())));
+                Err(io::Error::new(ErrorKind::ResourceBusy, error))
+            }
+            outcome => Ok(outcome),
         }
     }
 
@@ -214,69 +288,95 @@ impl HeldDisk {
         self.directory.path.join(self.disk.path(path)).components().collect()
     }
 
-    fn open_with(&self, path: &str, flags: OFlags, files_max: usize) -> io::Result<Arc<dyn DiskFile>> {
-        let mut files = self.check(&[path], files_max)?;
+    fn open_with(&self, files: &mut Files, path: &str, flags: OFlags) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open_file(path, flags)?;
         let id = file_id(&file)?;
         let opened = self.disk.opened(file)?;
-        files.ids.insert(path.to_owned(), id);
+        files.insert(path.to_owned(), Some(id));
         Ok(opened)
     }
 }
 
 impl Disk for HeldDisk {
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.open_with(path, OFlags::CREATE | OFlags::TRUNC, FILES_PER_CHECK)
+        self.call(&[path], Some(parent_of(path)), |mut files| self.open_with(&mut files, path, CREATE))
+    }
+    fn create_or_defer(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let created =
+            self.attempt(&[path], Some(parent_of(path)), |mut files| self.open_with(&mut files, path, CREATE));
+        created.unwrap_or_else(|_busy| Ok(Arc::new(DeferredFile::new(Arc::new(self.clone()), path))))
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.open_with(path, OFlags::empty(), 0)
+        self.call(&[path], None, |mut files| self.open_with(&mut files, path, OFlags::empty()))
     }
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        self.disk.list(directory)
+        self.call(&[], None, |_files| self.disk.list(directory))
     }
     fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
-        self.disk.list_directories(directory)
+        self.call(&[], None, |_files| self.disk.list_directories(directory))
     }
     fn create_directory(&self, directory: &str) -> io::Result<()> {
-        // It syncs, and no other thread should wait for that.
-        drop(self.check(&[], FILES_PER_CHECK)?);
-        self.disk.create_directory(directory)
+        self.call(&[], None, |files| {
+            // It syncs, and no other thread should wait for that.
+            drop(files);
+            self.disk.create_directory(directory)
+        })
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.check(&[from, to], FILES_PER_CHECK)?;
+        self.call(&[from, to], Some(from), |mut files| {
+            // A rename that fails may have happened all the same, so both names are forgotten first.
+            let (moved, _) = (files.remove(from), files.remove(to));
+            self.disk.rename(from, to)?;
 
-        // A rename that fails may have happened all the same, so both names are forgotten first.
-        let (moved, _) = (files.ids.remove(from), files.ids.remove(to));
-        self.disk.rename(from, to)?;
-        files.ids.extend(moved.map(|id| (to.to_owned(), id)));
-        Ok(())
+            // Some file systems derive the inode number from the name.
+            let has_own_id = |id| fs::metadata(self.full_path(to)).is_ok_and(|new| Some((new.dev(), new.ino())) != id);
+            files.extend(moved.filter(|id| !has_own_id(*id)).map(|id| (to.to_owned(), id)));
+            Ok(())
+        })
     }
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.check(&[from], FILES_PER_CHECK)?;
-        self.disk.link(from, to)?;
-
-        let linked = files.ids.get(from).copied();
-        files.ids.extend(linked.map(|id| (to.to_owned(), id)));
-        Ok(())
+        // The new name may have an inode number of its own, so it is checked only once it is opened.
+        self.call(&[from], None, |_files| self.disk.link(from, to))
     }
     fn remove(&self, path: &str) -> io::Result<()> {
-        let mut files = self.check(&[path], FILES_PER_CHECK)?;
-        files.ids.remove(path);
-        self.disk.remove(path)
+        self.call(&[path], None, |mut files| {
+            files.remove(path);
+            self.disk.remove(path).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
+        })
     }
     fn remove_directory(&self, directory: &str) -> io::Result<()> {
-        let mut files = self.check(&[], usize::MAX)?;
-        files.ids.retain(|path, _| !Path::new(path).starts_with(directory));
-        self.disk.remove_directory(directory)
+        self.call(&[], None, |mut files| {
+            // Any file in it may be someone else's by now. The error makes the call look at the state again.
+            if !self.check(&mut files, &[], usize::MAX) && self.is_displaced() {
+                return Err(ErrorKind::NotFound.into());
+            }
+            files.retain(|path, _| !Path::new(path).starts_with(directory));
+            self.disk.remove_directory(directory)
+        })
     }
     fn sync_dir(&self, directory: &str) -> io::Result<()> {
-        self.disk.sync_dir(directory)
+        self.call(&[], Some(directory), |files| {
+            drop(files);
+            self.disk.sync_dir(directory)
+        })
     }
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
     }
     fn is_displaced(&self) -> bool {
-        self.change.get().is_some()
+        self.state.is_displaced.load(SeqCst)
+    }
+    fn is_busy(&self) -> bool {
+        self.is_displaced() || self.state.lacks_descriptors.load(SeqCst)
+    }
+    fn wait_until_in_place(&self) {
+        // This follows every sync of the log, so it looks at one path only.
+        if let Ok(Some(_)) = self.directory.lock_change() {
+            self.check(&mut lock(&self.files), &[], 0);
+        }
+        while self.is_displaced() {
+            std::thread::sleep(RETRY_PAUSE);
+        }
     }
 }
 

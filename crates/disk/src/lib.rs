@@ -9,8 +9,11 @@
 //! - `rename` replaces its target atomically;
 //! - a failed sync says nothing about what is on the disk: the caller must stop (it may not try again);
 //! - a file that is open can be removed and stays readable, but a trace of it may stay until it is closed. On NFS the client renames it
-//!   to `.nfs…` in its directory: until then neither that name nor the directory can be removed.
+//!   to `.nfs…` in its directory: until then neither that name nor the directory can be removed;
+//! - a call by name may find the disk [busy](Disk::is_busy). It then fails with `ResourceBusy` and has changed nothing, or it
+//!   [waits](wait_while_busy).
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +22,11 @@ use std::time::Duration;
 pub trait Disk: Send + Sync {
     /// Creates a file, or empties the one that is there.
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
+    /// Works like [`Disk::create`] for a caller that can neither wait nor fail. If the disk is busy, the file stays in memory
+    /// until its first sync.
+    fn create_or_defer(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.create(path)
+    }
     /// Opens a file that exists, for reading and writing. `NotFound` otherwise.
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// File names (not paths, not directories) in a directory, sorted. An absent directory is empty.
@@ -44,11 +52,34 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
-    /// Returns whether someone else has removed, moved or replaced files that are in use. From then on the disk refuses every
-    /// call by name. Open files stay readable, but a restart may not find what is written to them.
+    /// Returns whether someone else has removed, moved or replaced files that are in use. Open files stay readable, but a restart
+    /// may not find what is written to them.
     fn is_displaced(&self) -> bool {
         false
     }
+    /// Returns whether the disk is displaced, or the process has run out of file descriptors. Both can end at any time.
+    fn is_busy(&self) -> bool {
+        false
+    }
+    /// Blocks until a restart would find the disk's directory.
+    fn wait_until_in_place(&self) {}
+}
+
+thread_local! {
+    static WAITS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `work`, whose calls wait for a busy disk instead of failing. The caller must hold no lock that readers need.
+pub fn wait_while_busy<T>(work: impl FnOnce() -> T) -> T {
+    let before = WAITS.replace(true);
+    let done = work();
+    WAITS.set(before);
+    done
+}
+
+/// Returns whether this thread is inside [`wait_while_busy`].
+pub fn waits_while_busy() -> bool {
+    WAITS.get()
 }
 
 /// The prefix that an NFS client gives to the name of a file that was removed while it was open.

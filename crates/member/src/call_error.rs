@@ -19,11 +19,18 @@ pub enum CallError {
     /// The call timed out. Its command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
-    /// Someone has removed, moved or replaced this member's files. Nothing was changed.
+    /// Someone has removed, moved or replaced this member's files. Nothing was changed. Released versions of `ctl` know that
+    /// from the first words of the text, and try another member.
     #[error(
-        "quorate: this member refuses writes, because its data directory was removed, moved or replaced while it ran"
+        "quorate: this member refuses writes and most other calls, because its data directory was removed, moved or \
+         replaced while it ran"
     )]
     Displaced,
+    /// The same has happened while a command was under way.
+    #[error(
+        "quorate: the write may still take effect, but this member's data directory was removed, moved or replaced"
+    )]
+    DisplacedMeanwhile,
     /// The command is too new for the cluster's feature level, so a member with an older release might not understand
     /// it. Nothing was changed.
     #[error("quorate: {}{blockers}", needed.requirement())]
@@ -46,7 +53,7 @@ impl From<CallError> for Status {
             CallError::Refused(Refusal::Stopped) => STOPPED,
             CallError::Refused(Refusal::LearnerNotReady) => LEARNER_NOT_READY,
             CallError::Refused(Refusal::MemberNotFound) => StoreError::MemberNotFound.into(),
-            CallError::Displaced => Self::new(Code::Unavailable, error.to_string()),
+            CallError::Displaced | CallError::DisplacedMeanwhile => Self::new(Code::Unavailable, error.to_string()),
             CallError::LevelTooLow { .. } => Self::new(Code::FailedPrecondition, error.to_string()),
             CallError::TimedOut => Self::new(Code::Unavailable, "etcdserver: request timed out"),
         }

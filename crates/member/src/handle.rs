@@ -117,6 +117,8 @@ struct Inner {
     /// command is in flight, so that concurrent callers do not each send one.
     write_probed: tokio::sync::Mutex<Option<Instant>>,
     call_ms: u64,
+    /// Wakes the calls that must end when the member is displaced.
+    displaced: Notify,
 }
 
 /// Requests that one client thread has collected and not yet posted to the node's mailbox.
@@ -191,7 +193,8 @@ impl MemberHandle {
     pub fn new(parts: HandleParts) -> Self {
         let batches = PerThread::new(parts.client_threads);
         let call_ms = call_ms(parts.election_timeout_ms);
-        Self { inner: Arc::new(Inner { parts, batches, write_probed: tokio::sync::Mutex::default(), call_ms }) }
+        let (write_probed, displaced) = Default::default();
+        Self { inner: Arc::new(Inner { parts, batches, write_probed, call_ms, displaced }) }
     }
 
     /// Sends this client thread's queued commands and reads to the node, in batches. Runs forever on each client thread.
@@ -300,7 +303,7 @@ impl MemberHandle {
     /// Returns whether [`Self::read_barrier`] would return at once. That is so only if this is the cluster's only
     /// member, and its store has applied every acknowledged write.
     pub fn is_up_to_date(&self) -> bool {
-        self.inner.parts.status.is_up_to_date()
+        self.inner.parts.status.is_up_to_date() && !self.is_displaced()
     }
 
     /// Returns whether this member is a learner, and no replica. It takes no lock, because it runs for every client request.
@@ -318,9 +321,34 @@ impl MemberHandle {
         self.inner.parts.status.is_lagging(member)
     }
 
-    /// Returns whether someone has removed, moved or replaced this member's files, so that it writes nothing more.
+    /// Returns whether someone has removed, moved or replaced this member's files, and has not put them back.
     pub fn is_displaced(&self) -> bool {
         self.inner.parts.disk.is_displaced()
+    }
+
+    /// Fails while this member is displaced.
+    pub fn ensure_in_place(&self) -> Result<(), CallError> {
+        if self.is_displaced() { Err(CallError::Displaced) } else { Ok(()) }
+    }
+
+    /// Waits until this member is displaced.
+    pub async fn displaced(&self) -> CallError {
+        let woken = self.inner.displaced.notified();
+        if !self.is_displaced() {
+            woken.await;
+        }
+        CallError::Displaced
+    }
+
+    /// Ends every call that waits at this member, because it is displaced.
+    pub fn end_calls_as_displaced(&self) {
+        self.inner.parts.waiting.expire(u64::MAX);
+        self.inner.displaced.notify_waiters();
+    }
+
+    /// Replaces a timeout with its reason, if that is a displacement.
+    fn explained(&self, error: CallError, reason: CallError) -> CallError {
+        if error == CallError::TimedOut && self.is_displaced() { reason } else { error }
     }
 
     /// Returns the highest log index that is known to be committed. The commit index in the node's published status can
@@ -372,7 +400,7 @@ impl MemberHandle {
                     let outcome = (&mut pending.answer).await.unwrap_or(Err(CallError::TimedOut));
                     pending.is_completed = !matches!(outcome, Err(CallError::TimedOut));
                     drop(pending.followed.take());
-                    outcome
+                    outcome.map_err(|error| self.explained(error, CallError::DisplacedMeanwhile))
                 }
                 Err(error) => Err(error.clone()),
             };
@@ -394,9 +422,7 @@ impl MemberHandle {
         mut command: Command,
     ) -> Result<PendingProposal<'_>, CallError> {
         let parts = &self.inner.parts;
-        if self.is_displaced() {
-            return Err(CallError::Displaced);
-        }
+        self.ensure_in_place()?;
         let operation = command.operation.as_ref().expect("a member proposes only what it knows");
         let needed = FeatureLevel::of(operation);
         if needed > parts.reader.cluster().feature_level() {
@@ -440,6 +466,22 @@ impl MemberHandle {
 
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
     pub async fn read_barrier(&self) -> Result<(), CallError> {
+        self.ensure_in_place()?;
+        self.await_read_index().await.map_err(|error| self.explained(error, CallError::Displaced))
+    }
+
+    /// Returns whether a quorum confirms within two election timeouts that this member has applied every acknowledged write. A
+    /// displaced member may ask, too.
+    pub async fn confirm_up_to_date(&self) -> bool {
+        let confirming = async {
+            // A change of the leader fails the first attempt.
+            self.await_read_index().await.is_ok() || self.await_read_index().await.is_ok()
+        };
+        let limit = Duration::from_millis(2 * self.inner.parts.election_timeout_ms);
+        tokio::time::timeout(limit, confirming).await.unwrap_or(false)
+    }
+
+    async fn await_read_index(&self) -> Result<(), CallError> {
         let parts = &self.inner.parts;
         if parts.status.is_up_to_date() {
             return Ok(());
@@ -453,7 +495,7 @@ impl MemberHandle {
 
         if let Err(error) = &confirmed {
             parts.metrics.counts.read_indexes_failed.increment();
-            if *error == CallError::TimedOut {
+            if *error == CallError::TimedOut && !self.is_displaced() {
                 parts.metrics.counts.slow_read_indexes.increment();
                 tracing::warn!(
                     timeout = duration_text(self.call_timeout()),
@@ -500,6 +542,7 @@ impl MemberHandle {
     }
 
     async fn request_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
+        self.ensure_in_place()?;
         let (ticket, answer) = self.inner.parts.waiting.register_lease(self.deadline_ms())?;
 
         // Add the request to this thread's batch, which the task `run_lease_batching` posts to the node. Wake that
@@ -516,7 +559,7 @@ impl MemberHandle {
             batches.wake_leases.notify_one();
         }
 
-        answer.await.unwrap_or(Err(CallError::TimedOut))
+        answer.await.unwrap_or_else(|_| Err(self.explained(CallError::TimedOut, CallError::Displaced)))
     }
 
     /// Returns a point-in-time view of the store, which can be read while more entries are applied.
@@ -527,10 +570,11 @@ impl MemberHandle {
     /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is
     /// done.
     pub async fn defragment(&self) -> Result<Defragmented, CallError> {
-        if self.is_displaced() {
-            return Err(CallError::Displaced);
+        tokio::select! {
+            biased;
+            error = self.displaced() => Err(error),
+            defragmented = self.run_on_store(StoreWork::Defragment) => defragmented,
         }
-        self.run_on_store(StoreWork::Defragment).await
     }
 
     /// Queues work for the apply thread, after the entries that already wait there, and returns its result.
@@ -547,6 +591,10 @@ impl MemberHandle {
         let deadline_ms = self.deadline_ms();
         let mut pause = COMPACTION_POLL_MIN;
         while self.reader().pruned_revision() < revision {
+            if self.is_displaced() {
+                return Err(CallError::DisplacedMeanwhile);
+            }
+
             // A large compaction may take longer than the call timeout, so a healthy store gets unlimited time. The
             // deadline applies only if the store is damaged, because its compaction may never finish.
             let is_damaged =

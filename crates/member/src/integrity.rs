@@ -31,15 +31,15 @@ const STEP_BYTES: u64 = 1 << 20;
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 
 /// Handles the corruption that readers find, for as long as the member runs. Single records are requested from other members,
-/// and all other damage is reported to the apply thread. Returns if the disk is displaced, because a repair could overwrite
+/// and all other damage is reported to the apply thread. Pauses while the disk is busy, because a repair could overwrite
 /// someone else's files.
 pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
     let mut is_reported = false;
     let mut next_examination: Option<Instant> = None;
     loop {
         ticker::tick(POLL_INTERVAL).await;
-        if disk.is_displaced() {
-            return;
+        if disk.is_busy() {
+            continue;
         }
         let Some(reason) = reader.repair().damage_reason() else {
             // The store is intact, or has been repaired or replaced.
@@ -90,7 +90,7 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
     }
 }
 
-/// Reads all records repeatedly, at no more than `bytes_per_second`. A scrub also repairs, so it ends if the disk is displaced.
+/// Reads all records repeatedly, at no more than `bytes_per_second`. A scrub also repairs, so it pauses while the disk is busy.
 pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
@@ -99,7 +99,6 @@ pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc
         }
         let started = Instant::now();
         match scrub_once(&reader, &*disk, &metrics, bytes_per_second).await {
-            _ if disk.is_displaced() => return,
             Ok(bytes) => {
                 metrics.scrub.passes.increment();
                 tracing::debug!(
@@ -123,7 +122,10 @@ async fn scrub_once(
 ) -> Result<u64, Error> {
     let mut scrub = reader.health().scrub();
     let (mut total, mut outcome) = (0, Ok(()));
-    while !disk.is_displaced() {
+    loop {
+        while disk.is_busy() {
+            ticker::tick(POLL_INTERVAL).await;
+        }
         let stepped = tokio::task::spawn_blocking(move || (scrub.step(STEP_BYTES), scrub)).await;
         let Ok((step, rest)) = stepped else { return Ok(total) };
         scrub = rest;
@@ -143,7 +145,6 @@ async fn scrub_once(
         }
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
     }
-    Ok(total)
 }
 
 /// Returns whether this is a single-node cluster that raised CORRUPT before it stopped. It forgot which record is corrupt, and

@@ -25,6 +25,9 @@ pub fn reported() -> &'static str {
 /// Quorate's own version.
 pub const QUORATE: &str = env!("CARGO_PKG_VERSION");
 
+/// The end of the version in a snapshot that no quorum has confirmed. It is build metadata, so the version stays valid SemVer.
+pub const MAY_BE_STALE: &str = "+may-be-stale";
+
 /// Returns the storage version: the cluster's version, or [`STORAGE`] while that is empty.
 pub fn storage(cluster_version: &str) -> &str {
     if cluster_version.is_empty() { STORAGE } else { cluster_version }

@@ -262,7 +262,7 @@ impl Server {
     async fn run(self, mut signals: StopSignals) {
         tokio::select! {
             signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
-            () = self.withdraw_if_displaced() => {}
+            () = displacement::monitor(&self.held, &self.member) => {}
             () = self.member.removed() => {
                 // Clients turn to the remaining members at once.
                 self.disconnect_clients().await;
@@ -306,20 +306,8 @@ impl Server {
         die("cannot start again", &quorate_recovery_command::restart().to_string());
     }
 
-    /// Leaves the backup and the leadership to other members once this one is displaced. Never returns: after an exit, a
-    /// supervisor would start a member on a directory that the operator is still working on.
-    async fn withdraw_if_displaced(&self) {
-        displacement::noticed(&self.held).await;
-        self.backup.abandon();
-        self.member.transfer_leadership().await;
-        std::future::pending().await
-    }
-
     async fn stop(self) {
-        // The backup reads the log by its path, where another log may lie by now.
-        if displacement::check_before_stop(&self.held).await {
-            self.backup.abandon();
-        }
+        displacement::check_before_stop(&self.held).await;
 
         let deadline = Instant::now() + STOP_TIMEOUT;
         self.publishing.abort();

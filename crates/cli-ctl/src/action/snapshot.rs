@@ -19,6 +19,7 @@ use quorate_cli_common::progress::Progress;
 use quorate_datadir::lock::is_found_at;
 use quorate_go_compat::word;
 use quorate_go_compat::{io_text, size_text};
+use quorate_net::version::MAY_BE_STALE;
 
 /// A snapshot is a whole number of pages, followed by their SHA-256. The page size is a multiple of `PAGE_BYTES`.
 const HASH_BYTES: u64 = 32;
@@ -81,6 +82,13 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
         let bytes = file.metadata().map_or(0, |file| file.len());
         let replaced = if is_replaced { ", in place of an older file" } else { "" };
         write_out(format!("Size {}{replaced}\n", size_text(bytes)).as_bytes())?;
+    }
+    // The exit code stays 0, because this is also how the survivor of a lost quorum is saved.
+    if invocation.program == QUORATE_PROGRAM && version.ends_with(MAY_BE_STALE) {
+        eprintln!(
+            "Warning: the snapshot may be stale, because no quorum confirmed that this member has every write. If the cluster \
+             still works, save it from another member."
+        );
     }
     if version.is_empty() { Ok(()) } else { write_out(format!("Server version {version}\n").as_bytes()) }
 }

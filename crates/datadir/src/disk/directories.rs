@@ -26,20 +26,22 @@ pub(super) fn create(base: BorrowedFd<'_>, directory: &Path, durability: Durabil
     }
     match create_new(base, directory, durability) {
         // Another process was faster, and may not have synced the parent yet.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync_parent(base, directory, durability),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync(base, parent_of(directory), durability),
         created => created,
     }
 }
 
 fn create_new(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
     create(base, directory.parent().unwrap_or(Path::new("")), durability)?;
+
+    // The parent is opened first, so that a lack of file descriptors leaves no directory that a retry would take for durable.
+    let parent = (durability == Durability::Synced).then(|| open(base, parent_of(directory))).transpose()?;
     mkdirat(base, directory, Mode::RWXU)?;
-    sync_parent(base, directory, durability)
+    parent.map_or(Ok(()), |parent| File::from(parent).sync_all())
 }
 
-fn sync_parent(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
-    let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
-    sync(base, parent.unwrap_or(Path::new(".")), durability)
+fn parent_of(directory: &Path) -> &Path {
+    directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 pub(super) fn sync(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::lock::lock_directory;
+use quorate_store::storage::disk::{read_exact_at, wait_while_busy};
+use std::cell::Cell;
 use std::process::Command;
-use std::time::Duration;
 
 const SEGMENT: &str = "store/1/a.seg";
 
@@ -72,21 +73,91 @@ fn nothing_is_written_after_someone_else_has_changed_the_directory() {
         assert!(disk.rename(SEGMENT, "b").is_err() && disk.link(SEGMENT, "b").is_err());
         assert!(disk.remove(SEGMENT).is_err() && scene.held.reserve(1).is_err());
         assert!(scene.held.mark_superseded().is_err());
+        assert_eq!(
+            disk.list("store/1").unwrap_err().kind(),
+            ErrorKind::ResourceBusy,
+            "an error is never an empty list"
+        );
+        disk.create_or_defer("store/1/b.seg").unwrap().write_at(b"late", 0).unwrap();
 
         assert_eq!(scene.shell(listing), before, "{script}");
-        assert_eq!(scene.held.change(), Some(&*format!("{}/{change}", scene.root.display())));
+        assert_eq!(scene.held.change(), Some(format!("{}/{change}", scene.root.display())));
         assert_eq!(scene.segment.read_at(&mut [0; 9], 0).unwrap(), 3, "open files stay readable");
     }
 }
 
 #[test]
-fn a_change_of_the_log_displaces_the_member_until_it_exits() {
-    let scene = Scene::new("log");
-    scene.shell("mv log/1.wal aside");
-    assert!(scene.held.check_some().unwrap().ends_with("log/1.wal was removed or moved away"));
+fn a_member_goes_on_when_its_own_files_are_back_but_not_with_a_copy() {
+    for path in ["data", "data/member/store", "log", "log/1.wal"] {
+        let scene = Scene::new("back");
+        scene.shell(&format!("mv {path} aside"));
+        assert!(scene.held.check().unwrap().ends_with("was removed or moved away"), "{path}");
 
-    scene.shell("mv aside log/1.wal");
-    assert!(scene.held.check_all().is_some() && scene.held.member_disk().is_displaced());
+        scene.shell(&format!("cp -a aside {path}"));
+        assert!(scene.held.check().unwrap().ends_with("was replaced"), "{path}");
+
+        scene.shell(&format!("rm -r {path}; mv aside {path}"));
+        assert_eq!(scene.held.check(), None, "{path}");
+        scene.held.member_disk().create("store/1/CHECKPOINT").unwrap();
+    }
+}
+
+#[test]
+fn closing_a_removed_file_does_not_end_the_displacement() {
+    let scene = Scene::new("closed");
+    let file = scene.held.member.create("store/1/b.seg").unwrap();
+    scene.shell("rm data/member/store/1/b.seg");
+    assert!(scene.held.check().is_some());
+
+    drop(file);
+    assert!(scene.held.check().is_some());
+}
+
+#[test]
+fn a_deferred_file_reaches_the_disk_with_its_first_sync() {
+    let scene = Scene::new("deferred");
+    scene.shell("mv data aside");
+    let file = scene.held.member.create_or_defer("store/1/b.seg").unwrap();
+    file.write_at(b"late", 0).unwrap();
+    assert_eq!(read_exact_at(&*file, 1, 3).unwrap(), b"ate");
+    assert_eq!(file.read_at(&mut [0; 9], 5).unwrap(), 0);
+    assert_eq!(file.sync().unwrap_err().kind(), ErrorKind::ResourceBusy);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| wait_while_busy(|| file.sync()).unwrap());
+        scene.shell("mv aside data");
+        assert_eq!(scene.held.check(), None);
+    });
+    file.write_at(b"r", 4).unwrap();
+    assert_eq!(scene.shell("cat data/member/store/1/b.seg"), "later");
+}
+
+#[test]
+fn a_missing_directory_without_open_files_displaces_the_member_that_needs_it() {
+    let scene = Scene::new("needed");
+    scene.held.member.create_or_defer("store/2/a.seg").unwrap();
+    assert!(scene.held.check().unwrap().ends_with("store/2 was removed or moved away"));
+}
+
+#[test]
+fn a_call_waits_for_file_descriptors_but_is_not_repeated_after_another_error() {
+    let scene = Scene::new("descriptors");
+    let errors = Cell::new(&[Errno::MFILE, Errno::NFILE, Errno::IO][..]);
+    let failing = |_files: MutexGuard<'_, Files>| Err::<(), _>(errors.replace(&errors.get()[1..])[0].into());
+    let error = wait_while_busy(|| scene.held.member.call(&[], None, failing)).unwrap_err();
+    assert_eq!(Errno::from_io_error(&error), Some(Errno::IO));
+
+    assert!(scene.held.member.is_busy() && !scene.held.member.is_displaced());
+    assert!(scene.held.check().is_none() && !scene.held.member.is_busy());
+}
+
+/// Replacing the new name stands in for a file system that gives each name its own inode number.
+#[test]
+fn a_hard_link_may_have_another_inode_number() {
+    let scene = Scene::new("link");
+    scene.held.member.link(SEGMENT, "b.seg").unwrap();
+    scene.shell("cd data/member; cp b.seg copy; mv copy b.seg");
+    assert_eq!(scene.held.check(), None);
 }
 
 #[test]
@@ -103,17 +174,17 @@ fn the_members_own_changes_and_harmless_ones_displace_nothing() {
     scene.held.reserve(4_096).unwrap();
 
     scene.shell("cp -a data copy; chmod -R g+r data; touch data/member/lock data/member/notes; rm data/member/reserve");
-    assert_eq!(scene.held.check_all(), None);
+    assert_eq!(scene.held.check(), None);
 }
 
 #[test]
-fn routine_checks_reach_every_file_of_a_large_store() {
+fn a_routine_check_reaches_every_file_of_a_large_store() {
     let scene = Scene::new("large");
     let create = |number| scene.held.member.create(&format!("store/1/{number:03}.seg")).unwrap();
-    let _open: Vec<_> = (0..3 * FILES_PER_CHECK).map(create).collect();
+    let _open: Vec<_> = (0..100).map(create).collect();
 
     scene.shell("rm data/member/store/1/050.seg");
-    assert!((0..4).any(|_| scene.held.check_some().is_some()));
+    assert!(scene.held.check().is_some());
 }
 
 /// A directory may also be swapped between a check and the call that follows it.

@@ -138,13 +138,16 @@ impl RunningMember {
     /// Ends the threads after a last checkpoint. If that takes until the deadline, the process exits without it.
     pub async fn stop(self, deadline: Instant) {
         self.mailbox.stop();
+        // The threads wait for the directory, and the caller reports why nothing is saved.
+        if self.handle.is_displaced() {
+            return;
+        }
 
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || threads.into_iter().all(|thread| thread.join().is_ok()));
         match timeout(deadline.saturating_duration_since(Instant::now()), joined).await {
             Ok(Ok(true)) => self.peers.stop(),
             Ok(_) => die("a thread ended in disorder", &"see above"),
-            // No checkpoint is being written, and the caller reports why.
             Err(_) if self.handle.is_displaced() => {}
             Err(_) => {
                 tracing::warn!("saving the store takes too long: nothing is lost, but the next start takes longer");

@@ -32,7 +32,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_recovery_rules::fencing::{Evidence, LocalState, decide};
 use quorate_store::meta::timeline::{TimelineId, timeline_id_in};
 use quorate_store::reader::StoreReader;
-use quorate_store::storage::disk::Disk;
+use quorate_store::storage::disk::{Disk, wait_while_busy};
 use quorate_store::store::Store;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -218,7 +218,7 @@ impl Wiring<'_> {
     ) -> anyhow::Result<JoinHandle<()>> {
         let (files, metrics) = (self.files.clone(), self.metrics.clone());
         thread::spawn("disk", move || {
-            threads::disk::run(wal, &*files, &tasks, |input| node.handle_or_post(input), &metrics)
+            wait_while_busy(|| threads::disk::run(wal, &*files, &tasks, |input| node.handle_or_post(input), &metrics))
         })
         .context("cannot start the disk thread")
     }

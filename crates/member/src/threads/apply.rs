@@ -11,13 +11,14 @@
 //! new changes accumulate before the checkpoint is written, the apply thread waits for it. This bounds how much of the
 //! log a restart has to replay.
 //!
-//! Once the disk is displaced, the thread only applies the entries that it has and serves snapshots.
+//! The thread does not wait for a busy disk, because it serves the snapshots that rescue a removed data directory. It postpones
+//! its background work instead.
 
 use crate::call_error::CallError;
 use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
 use crate::peer::Transport;
-use crate::shutdown::{die, or_die, unless_displaced};
+use crate::shutdown::{die, or_die};
 use crate::tasks::queue::{Receiver, RecvError, Sender};
 use crate::tasks::snapshots::SnapshotSlots;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
@@ -32,7 +33,7 @@ use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::{DiskError, advice};
-use quorate_store::storage::disk::Disk;
+use quorate_store::storage::disk::{Disk, wait_while_busy};
 use quorate_store::storage::revlog::{Compressed, Compression, LowDiskSpace};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -190,7 +191,7 @@ impl ApplyThread {
             }
             if let Some(began) = began_behind {
                 let until = now + ((now - began) * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
-                while maintenance != Maintenance::Idle && Instant::now() < until {
+                while maintenance != Maintenance::Idle && !self.disk.is_busy() && Instant::now() < until {
                     maintenance = self.maintain();
                 }
             }
@@ -199,8 +200,9 @@ impl ApplyThread {
         self.await_checkpoint();
         // A quarantined store holds data that cannot be trusted, so it gets no final checkpoint. The next start detects
         // the damage again, from the CORRUPT alarm or from a failed checksum.
-        if !self.apply_loop.is_quarantined() && !self.disk.is_displaced() {
-            unless_displaced(&*self.disk, self.apply_loop.store.close(), "cannot write the last checkpoint");
+        if !self.apply_loop.is_quarantined() {
+            self.disk.wait_until_in_place();
+            or_die(wait_while_busy(|| self.apply_loop.store.close()), "cannot write the last checkpoint");
         }
     }
 
@@ -236,7 +238,10 @@ impl ApplyThread {
 
     /// Runs one step of the store's background work, such as compaction, and returns whether more work is left.
     fn maintain(&mut self) -> Maintenance {
-        if !self.may_change_files() {
+        if self.disk.is_busy() {
+            return Maintenance::Unknown;
+        }
+        if !self.apply_loop.can_modify_store() {
             return Maintenance::Idle;
         }
         self.delete_unused_snapshot();
@@ -245,7 +250,6 @@ impl ApplyThread {
         let maintenance = match self.apply_loop.store.maintain(self.pacer.step_bytes()) {
             Ok(true) => Maintenance::Pending,
             Ok(false) => Maintenance::Idle,
-            Err(_) if self.disk.is_displaced() => return Maintenance::Idle,
             Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_other_members() => {
                 self.apply_loop.admit(Task::FoundCorruption(error.to_string()));
                 self.report_events();
@@ -319,6 +323,7 @@ impl ApplyThread {
     /// Sends the next segment to the compress thread, if that thread is idle and a segment is ready for compression.
     fn begin_compression(&mut self) {
         if self.may_change_files()
+            && !self.disk.is_busy()
             && let Some(task) = self.apply_loop.store.begin_compression(self.forecast.revisions())
         {
             assert!(self.compressions.force_send(task).is_ok(), "the compress thread outlives the apply thread");
@@ -492,8 +497,7 @@ impl ApplyThread {
     }
 
     fn end_checkpoint(&mut self, written: Result<u64, DiskError>) {
-        let ended = self.apply_loop.store.end_checkpoint(written);
-        let Some(index) = unless_displaced(&*self.disk, ended, "cannot write a checkpoint") else { return };
+        let index = or_die(self.apply_loop.store.end_checkpoint(written), "cannot write a checkpoint");
         tracing::info!("snapshot-index" = index, "saved snapshot to disk");
         self.mailbox.post(Input::Checkpointed { index });
     }
@@ -529,7 +533,7 @@ impl ApplyThread {
             "applying snapshot"
         );
         self.metrics.counts.snapshots_installing.set(1);
-        or_die(self.apply_loop.store.install(received), "cannot install the snapshot that arrived");
+        or_die(wait_while_busy(|| self.apply_loop.store.install(received)), "cannot install the snapshot that arrived");
         self.metrics.counts.snapshots_installing.set(0);
 
         if !self.defragmenting.is_empty() {

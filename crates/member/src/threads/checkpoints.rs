@@ -6,6 +6,7 @@
 use crate::tasks::queue::{Receiver, Sender, bounded};
 use crate::tasks::{ApplyTask, StoreWork};
 use quorate_store::error::DiskError;
+use quorate_store::storage::disk::wait_while_busy;
 use quorate_store::store::checkpoint::CheckpointWriting;
 use quorate_telemetry::metrics::Metrics;
 use std::io;
@@ -31,7 +32,7 @@ impl Checkpoints {
         quorate_net::thread::spawn("checkpoint", move || {
             while let Ok(writing) = work.recv() {
                 let started = Instant::now();
-                let result = writing.write();
+                let result = wait_while_busy(|| writing.write());
                 metrics.backend_commit_seconds.observe(started.elapsed().as_secs_f64());
                 if results.send(result).is_err()
                     || apply.send(ApplyTask::Immediate(StoreWork::CheckpointWritten)).is_err()

@@ -4,10 +4,10 @@
 //! After each successful fsync, the thread reports to the node with [`Input::Persisted`]. These reports are in the
 //! order of the appends. A failed write or fsync ends the process, so nothing is written after a failure.
 //!
-//! Once the disk is displaced, the thread writes and reports nothing, because a restart would not find what it wrote. To the
-//! node that is a disk that hangs: the member acknowledges no entry and casts no vote.
+//! While the disk is displaced, the thread waits, because a restart would not find what it wrote. To the node that is a disk that
+//! hangs: the member acknowledges no entry and casts no vote.
 
-use crate::shutdown::unless_displaced;
+use crate::shutdown::or_die;
 use crate::tasks::queue::Receiver;
 use quorate_consensus::api::{Input, Persist};
 use quorate_consensus::wal::Wal;
@@ -69,16 +69,14 @@ pub(crate) fn run(
         }
 
         if disk.is_displaced() {
-            (truncate, hold) = (None, None);
-            batch.clear();
+            disk.wait_until_in_place();
         }
 
         if let Some(last) = batch.last() {
             let number = last.number;
             let started = Instant::now();
-            let written = wal.append(&batch);
             let failure = "cannot write the log: this member stops, since a failed write leaves nothing certain";
-            let is_durable = unless_displaced(disk, written, failure).is_some();
+            or_die(wal.append(&batch), failure);
 
             let took = started.elapsed();
             metrics.wal_latest_microseconds.set(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
@@ -93,23 +91,20 @@ pub(crate) fn run(
             batch.clear();
             metrics.counts.wal_write_bytes.add((wal.written_bytes() - counted_bytes).cast_signed());
             counted_bytes = wal.written_bytes();
-            if is_durable {
-                report(Input::Persisted { number });
-            }
+            disk.wait_until_in_place();
+            report(Input::Persisted { number });
         }
 
         // Call `hold` before `truncate`, so that truncation keeps the log files that a backup still needs.
         if let Some((from, bytes_max)) = hold {
-            unless_displaced(disk, wal.hold(from, bytes_max), "cannot remove old parts of the log");
+            or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }
         if let Some(up_to) = truncate {
-            unless_displaced(disk, wal.truncate(up_to), "cannot remove old parts of the log");
+            or_die(wal.truncate(up_to), "cannot remove old parts of the log");
         }
 
         if is_stopping {
-            if !disk.is_displaced() {
-                unless_displaced(disk, wal.mark_clean(), "cannot mark the log as cleanly ended");
-            }
+            or_die(wal.mark_clean(), "cannot mark the log as cleanly ended");
             return;
         }
     }

@@ -87,11 +87,15 @@ async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &
             () = until_known(handle, publish) => return,
         };
         let Err(error) = proposed else { return };
-        tracing::warn!(
-            error = error.to_string(),
-            "members-not-connected" = missing(handle.reader(), peers, publish.member_id),
-            "failed to publish local member to cluster through raft: it is tried again until there is a leader"
-        );
+
+        // A displaced member refuses at once, and has logged why.
+        if !handle.is_displaced() {
+            tracing::warn!(
+                error = error.to_string(),
+                "members-not-connected" = missing(handle.reader(), peers, publish.member_id),
+                "failed to publish local member to cluster through raft: it is tried again until there is a leader"
+            );
+        }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -64,7 +64,7 @@ async fn unhealthy_reason(server: &ServerState, serializable: bool, excluded: &[
     if serializable {
         return serializable_read(server).err().map(failed);
     }
-    if server.handle.status().leader == 0 {
+    if server.handle.status().leader == 0 && !server.handle.is_displaced() {
         tracing::warn!("serving /health false; no leader");
         return Some("RAFT NO LEADER".to_owned());
     }

@@ -4,7 +4,7 @@ use crate::error::DiskError;
 use std::io;
 
 pub(crate) use quorate_disk::is_nfs_leftover;
-pub use quorate_disk::{Disk, DiskFile, DiskTimer, read_exact_at};
+pub use quorate_disk::{Disk, DiskFile, DiskTimer, read_exact_at, wait_while_busy, waits_while_busy};
 
 /// Interprets the result of removing a file. Returns `false` if the file is in use and must be removed later. A file that
 /// does not exist counts as removed.

@@ -258,7 +258,11 @@ impl StoreDirectory {
             return Ok(());
         }
         // A newer generation is a snapshot that is arriving.
-        self.remove_generations(|generation| generation < self.generation)
+        match self.remove_generations(|generation| generation < self.generation) {
+            // The next checkpoint tries again.
+            Err(DiskError::Io { cause, .. }) if cause.kind() == io::ErrorKind::ResourceBusy => Ok(()),
+            removed => removed,
+        }
     }
 
     pub(crate) fn remove_other_generations(&self) -> Result<(), DiskError> {

@@ -109,7 +109,8 @@ impl Segment {
     /// Creates an empty segment file. The header stays in memory until the first flush.
     pub(crate) fn create(disk: &dyn Disk, directory: &str, id: u32) -> Result<Arc<Self>, DiskError> {
         let path = segment_path(directory, id);
-        let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
+        // An entry that is being applied holds the lock on the state, so it cannot wait for the disk.
+        let file = disk.create_or_defer(&path).map_err(|error| DiskError::io(&path, error))?;
         Ok(Self::new(id, path, File::Plain(file), 0, encode_header(id).to_vec()))
     }
 
