@@ -57,7 +57,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut prost = prost_build::Config::new();
     prost.out_dir(out).bytes(["."]);
     // Rare and large: every other command would carry its size along.
-    for operation in ["v2_change", "backup_series", "backup_mark", "backup_preflight", "backup_report", "limit_change"] {
+    for operation in ["v2_change", "backup_series", "backup_mark", "backup_preflight", "backup_report", "limit_change"]
+    {
         prost.boxed(format!(".quoratepb.Command.operation.{operation}"));
     }
     prost.compile_fds(descriptors)?;

@@ -2,7 +2,7 @@
 //! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
-//! quota by a fixed margin. [`quorate_store::reader::space`] recognizes them.
+//! quota. [`quorate_store::reader::space`] recognizes them.
 
 use quorate_consensus::api::Refusal;
 use quorate_member::{CallError, MemberHandle, PendingBytes};
@@ -55,7 +55,7 @@ impl QuotaReservations {
 
     /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
     ///
-    /// `ceiling` is called only when the store is full, and returns whether this write may exceed the quota.
+    /// `ceiling` is called only when the store is full, and returns how far this write may exceed the quota.
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
@@ -150,7 +150,7 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let live_bytes = reader.space().live_bytes();
     let is_from_other_member = |alarm: &AlarmMember| alarm.alarm == QUOTA_ALARM && alarm.member_id != own_id;
     let alarm_forbids_growth = reader.space().has_quota_alarm()
-        && (!quota.has_headroom(live_bytes) || reader.health().own_alarms().iter().any(is_from_other_member));
+        && (!quota.has_headroom(live_bytes) || reader.health().automatic_alarms().iter().any(is_from_other_member));
     !alarm_forbids_growth && quota.fits(live_bytes, bytes)
 }
 
@@ -163,7 +163,7 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
 async fn raise_quota_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { QUOTA_ALARM };
-    let is_raised = member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm });
+    let is_raised = member.reader().health().automatic_alarms().contains(&AlarmMember { member_id, alarm });
     if !is_raised && !member.status().is_learner {
         tracing::warn!(
             "quota-size-bytes" = member.limits().quota.reported_bytes(),

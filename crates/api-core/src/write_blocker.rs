@@ -46,10 +46,13 @@ impl ApiState {
     /// has raised for another member's data. A quarantined member always reports a CORRUPT alarm.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         let reader = self.handle.reader();
-        let (own_id, own_alarms) = (self.handle.identity().member_id, reader.health().own_alarms());
+        let (own_id, automatic_alarms) = (self.handle.identity().member_id, reader.health().automatic_alarms());
         let corrupt = AlarmType::Corrupt as i32;
         let is_about_other_member = |alarm: &AlarmMember| {
-            alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
+            alarm.alarm == corrupt
+                && alarm.member_id != 0
+                && alarm.member_id != own_id
+                && automatic_alarms.contains(alarm)
         };
 
         let mut alarms = reader.health().alarms();

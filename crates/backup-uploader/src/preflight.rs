@@ -95,7 +95,7 @@ pub(super) async fn run_for_member(backup: Arc<BackupService>, preflight: Backup
         unix_s: handle.unix_s(),
         problem,
         key_id,
-        home: backup.member.location_hash,
+        location_hash: backup.member.location_hash,
         ..BackupReport::default()
     };
     // If the proposal is lost, the initiating member lists this member as not having answered.

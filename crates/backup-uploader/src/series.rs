@@ -143,7 +143,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
     let (last, url) = (current(backup), &backup.settings.to);
     let is_moving = *url != last.url;
     let is_due = backup.handle.is_leader() && *url != last.flag_url;
-    if !is_due || !is_moving && !backup.handle.reader().backup().has_tokens {
+    if !is_due || !is_moving && !backup.handle.reader().backup().supports_tokens {
         return Ok(());
     }
 

@@ -88,7 +88,8 @@ impl Start {
     /// lineage.
     pub(super) fn has_uploader_moved(&self, reports: &PreflightReports) -> bool {
         let (mark, mut reports) = (&self.mark, reports.iter().filter_map(|(_, report)| report.as_ref()));
-        mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
+        mark.location_hash != 0
+            && reports.any(|report| report.member == mark.member && report.location_hash != mark.location_hash)
     }
 
     /// Whether the destination has a later series of the lineage than this cluster's last. A clone or its original has made it.
@@ -111,7 +112,7 @@ impl Start {
         // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
         let is_unnamed = last.encrypted && last.key_id == 0;
         let is_same_key = if is_unnamed {
-            key_id != 0 && mark.problem.is_empty() && mark.proven.is_some()
+            key_id != 0 && mark.problem.is_empty() && mark.verified_base.is_some()
         } else {
             last.key_id == key_id
         };
@@ -172,10 +173,10 @@ pub(super) enum StopStep {
 /// Decides the next step of a stop that was requested at the log entry `index`. `mark` is that of the running series in `view`.
 pub(super) fn stop_step(view: &BackupView, mark: &BackupMark, index: u64, is_overdue: bool) -> StopStep {
     // A series that another cluster has taken over gets no further upload from this one.
-    if mark.is_taken_over {
+    if mark.has_foreign_writer {
         return StopStep::Stop(None);
     }
-    if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+    if mark.verified_base.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
         return StopStep::Verify;
     }
 
@@ -184,7 +185,7 @@ pub(super) fn stop_step(view: &BackupView, mark: &BackupMark, index: u64, is_ove
         true => UploadDelay::Timeout,
         false => UploadDelay::Reported(mark.problem.clone()),
     };
-    StopStep::Stop(Some(match mark.proven {
+    StopStep::Stop(Some(match mark.verified_base {
         Some(_) => Shortfall::ChangesMissing { revision: mark.revision, cause },
         None => Shortfall::NoBase(cause),
     }))

@@ -136,7 +136,7 @@ fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
     if before.is_none_or(|before| before.member != mark.member) && mark.member == own_id {
         tracing::info!(index = mark.index, "this member uploads the backup from here on");
     }
-    if before.is_none_or(|before| !before.is_taken_over) && mark.is_taken_over {
+    if before.is_none_or(|before| !before.has_foreign_writer) && mark.has_foreign_writer {
         tracing::error!(
             "another cluster writes to the backup, so this one uploads nothing; see `quorate ctl backup status`"
         );

@@ -41,10 +41,15 @@ impl Health {
         };
         let describe = |report: &BackupReport| {
             let text = format!("member {} could not take over: {}", name_of(report.member)?, report.problem);
-            Some((report.is_apart, text))
+            Some((report.sees_other_destination, text))
         };
-        let (apart, others): (Vec<_>, Vec<_>) =
-            view.state.reports.iter().filter(is_current).filter_map(describe).partition(|(is_apart, _)| *is_apart);
+        let (apart, others): (Vec<_>, Vec<_>) = view
+            .state
+            .reports
+            .iter()
+            .filter(is_current)
+            .filter_map(describe)
+            .partition(|(sees_other_destination, _)| *sees_other_destination);
 
         let mut warnings: Vec<String> = others.into_iter().map(|(_, text)| text).collect();
         warnings.extend((!mark.warning.is_empty()).then(|| mark.warning.clone()));
@@ -56,7 +61,7 @@ impl Health {
         }
 
         let uploader = name_of(mark.member).unwrap_or_else(|| format!("{:x}", mark.member));
-        let problem = if mark.is_taken_over {
+        let problem = if mark.has_foreign_writer {
             Some(TAKEN_OVER.to_owned())
         } else if !mark.problem.is_empty() {
             Some(format!("member {uploader} cannot upload: {}; the members keep the log and try again", mark.problem))
@@ -78,9 +83,9 @@ fn delay(view: &BackupView, series: &BackupSeries, mark: &BackupMark, now_s: i64
     const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
     let checked_s = latest_past([mark.checked_unix_s, series.unix_s], now_s);
     // An uploader of release 0.2.0 checks nothing.
-    if view.has_tokens && now_s - checked_s > CHECKED_S_MAX {
+    if view.supports_tokens && now_s - checked_s > CHECKED_S_MAX {
         Some(format!("no member has checked the storage since {}: {ADVICE}", format_time(checked_s)))
-    } else if mark.base_index == 0 || view.has_tokens && mark.proven.is_none() {
+    } else if mark.base_index == 0 || view.supports_tokens && mark.verified_base.is_none() {
         Some(NO_BASE.to_owned())
     } else {
         (waiting_s > WAITING_S_MAX).then(|| format!("the changes of the last {waiting_s} s are not uploaded: {ADVICE}"))
@@ -93,25 +98,28 @@ mod tests {
     use quorate_proto::quoratepb::{BackupCopy, BackupState};
 
     fn health(change: impl FnOnce(&mut BackupMark, &mut Vec<BackupReport>)) -> Health {
-        let proven = Some(BackupCopy::default());
-        let mut mark = BackupMark { member: 1, base_index: 3, proven, checked_unix_s: 990, ..BackupMark::default() };
+        let verified_base = Some(BackupCopy::default());
+        let mut mark =
+            BackupMark { member: 1, base_index: 3, verified_base, checked_unix_s: 990, ..BackupMark::default() };
         let mut reports = Vec::new();
         change(&mut mark, &mut reports);
 
         let series = Some(BackupSeries { series_id: 5, ..BackupSeries::default() });
         let state = BackupState { series, mark: Some(mark), reports, preflight: None };
-        Health::of(&BackupView { state, has_tokens: true, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
+        Health::of(&BackupView { state, supports_tokens: true, ..BackupView::default() }, 1_000, |id| {
+            Some(format!("m{id}"))
+        })
     }
 
-    fn report(unix_s: i64, is_apart: bool) -> BackupReport {
-        BackupReport { member: 2, unix_s, is_apart, problem: "no".to_owned(), ..BackupReport::default() }
+    fn report(unix_s: i64, sees_other_destination: bool) -> BackupReport {
+        BackupReport { member: 2, unix_s, sees_other_destination, problem: "no".to_owned(), ..BackupReport::default() }
     }
 
     #[test]
     fn silence_is_a_problem() {
         assert_eq!(health(|_, _| {}), Health::default());
         assert!(health(|mark, _| mark.checked_unix_s = 900).problem.unwrap().contains("no member has checked"));
-        assert!(health(|mark, _| mark.proven = None).problem.unwrap().contains("nothing can be restored"));
+        assert!(health(|mark, _| mark.verified_base = None).problem.unwrap().contains("nothing can be restored"));
 
         let waiting = |covered_s| health(|mark, _| (mark.revision, mark.covered_unix_s) = (-1, covered_s));
         assert_eq!(waiting(990), Health { waiting_s: 10, ..Health::default() });

@@ -132,7 +132,7 @@ impl HttpResponse {
     }
 }
 
-/// The client.
+/// A client of the v2 API. It opens a connection for each request.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(super) endpoints: Vec<String>,

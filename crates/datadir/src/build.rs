@@ -205,7 +205,7 @@ fn make<'a>(
             .iter_mut()
             .for_each(|timeline| timeline.first_term = timeline.first_term.max(checkpoint.applied_term));
         if plan.clears_corrupt_alarms {
-            for alarms in [&mut checkpoint.alarms, &mut checkpoint.own_alarms] {
+            for alarms in [&mut checkpoint.alarms, &mut checkpoint.automatic_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
             }
         }
@@ -233,8 +233,8 @@ fn keep_remaining_times(checkpoint: &mut Checkpoint, before: &[LeaseRecord]) {
 /// there is room.
 fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
     let is_own =
-        |alarm: &&AlarmMember| checkpoint.own_alarms.contains(alarm) || alarm.alarm == AlarmType::Nospace as i32;
-    checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
+        |alarm: &&AlarmMember| checkpoint.automatic_alarms.contains(alarm) || alarm.alarm == AlarmType::Nospace as i32;
+    checkpoint.automatic_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
 /// Marks the directory durably as unfinished until `work` has succeeded. The process may be killed at any moment, and a store

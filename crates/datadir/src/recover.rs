@@ -121,7 +121,7 @@ impl Survivor {
         let mut timeline = checkpoint.timeline.unwrap_or_default();
         let naming = self.log.entries.iter().find_map(|entry| Some((timeline_id_in(entry.data.clone())?, entry.index)));
         if let Some(naming) = naming.filter(|_| timeline.id == 0) {
-            (timeline.id, timeline.named_index) = naming;
+            (timeline.id, timeline.id_entry_index) = naming;
         }
 
         DataSummary {

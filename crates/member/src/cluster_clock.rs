@@ -103,8 +103,8 @@ impl ClusterClock {
         self.0.read().monotonic_at(now)
     }
 
-    /// Adopts a peer's monotonic clock if it is older than this member's. A reading is outdated when it arrives, so if two
-    /// clocks started together, each member would see its own as the older one. In that case the lower origin wins.
+    /// Adopts a peer's monotonic clock if it has run longer than this member's. A reading spends some time on the network, so if two
+    /// clocks started together, each member would find that its own has run longer. In that case the lower origin wins.
     pub fn sync_monotonic(&self, now: Instant, reading: MonotonicReading) {
         let mut state = self.0.write();
         let own = state.monotonic_at(now);

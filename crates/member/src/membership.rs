@@ -1,4 +1,5 @@
-//! Logs changes of the membership, and makes the process exit when its member has been removed.
+//! Logs changes of the membership, and makes the process exit when its member has been removed. It also holds the
+//! member's fencing decision.
 //!
 //! The store owns the member table, and the module `peer` owns the connections.
 

@@ -54,7 +54,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
 fn clearable_alarms(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
     let own_id = handle.identity().member_id;
     let leads = handle.is_leader();
-    let mut alarms = handle.reader().health().own_alarms();
+    let mut alarms = handle.reader().health().automatic_alarms();
     alarms.retain(|alarm| {
         let is_behind = peers.active_since(alarm.member_id).is_none() || handle.sees_lagging(alarm.member_id);
         let is_mine = alarm.member_id == own_id || (leads && is_behind);

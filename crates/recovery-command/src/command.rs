@@ -15,7 +15,7 @@ use quorate_recovery_rules::liveness::LivenessProbe;
 use quorate_recovery_rules::member_report::{MemberReport, foreign_members, is_settled, names, unregistered_members};
 use quorate_recovery_rules::peer_error::PeerError;
 use quorate_recovery_rules::plan::{self, BACKUP, Candidate, Plan};
-use quorate_recovery_rules::preconditions::{self, RecoveryAction, ensure_quorum_lost};
+use quorate_recovery_rules::preconditions::{self, RecoveryAction, ensure_may_recover};
 use quorate_recovery_rules::refusal::UnusableBackup;
 use quorate_recovery_rules::{summary, votes};
 use quorate_store::meta::members::is_plain_learner;
@@ -23,6 +23,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The step that discards a prepared timeline.
+const CANCEL: Step = Step::Begin(false);
 
 /// The interval at which a busy member is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,13 +81,13 @@ impl Recovery {
 
         // A dry run takes no step that changes a member, so it may show what a recovery with --fence would do.
         let mut unfenced = BTreeSet::new();
-        if self.options.is_dry_run && flags.wants_change() && !flags.is_drill {
+        if self.options.is_dry_run && flags.may_replace_serving() && !flags.is_drill {
             let serving = found.iter().filter(|member| member.has_leader()).map(MemberReport::fence_id);
             unfenced.extend(serving.filter(|&id| id != 0 && !flags.fences(id)));
-            flags.fenced.extend(&unfenced);
+            flags.may_fence.extend(&unfenced);
         }
 
-        self.client.set_fenced(flags.fenced.clone());
+        self.client.set_fenced(flags.may_fence.clone());
         self.options.flags = flags;
         let outcome = self.recover(found).await;
         for id in unfenced {
@@ -104,7 +107,7 @@ impl Recovery {
         // The operator sees what the backup holds even if the recovery is then refused.
         self.client.set_sample_indexes(sample_indexes(reports.iter().filter_map(MemberReport::data_summary)));
         let backup = if flags.is_undo { Ok(None) } else { self.inspect_backup(&reports).await };
-        ensure_quorum_lost(&found, flags)?;
+        ensure_may_recover(&found, flags)?;
 
         let of_backup = backup.iter().flatten().map(|backup| &backup.data_summary);
         self.client
@@ -130,7 +133,7 @@ impl Recovery {
         let builder = plan.chosen.member;
         if let Err(error) = self.begin(&reports, &plan).await {
             // The member also removes the prepared directory at its next start.
-            let _ = self.client.call(&builder.member, Some(Step::Begin(false))).await;
+            let _ = self.client.call(&builder.member, Some(CANCEL)).await;
             return Err(error);
         }
         self.await_leader(builder).await?;
@@ -195,9 +198,9 @@ impl Recovery {
 
     /// Shows and returns the data that the members have put aside in their last recovery.
     async fn inspect_kept<'a>(&self, reports: &'a [MemberReport]) -> Result<Vec<Candidate<'a>>, CommandError> {
-        let source = RecoverySource { is_kept: true, ..RecoverySource::default() };
+        let source = RecoverySource { is_set_aside: true, ..RecoverySource::default() };
         let mut kept = Vec::new();
-        for member in reports.iter().filter(|member| member.timeline().is_recovery && !member.is_fenced()) {
+        for member in reports.iter().filter(|member| member.timeline().is_recovery && !member.is_superseded()) {
             let reply = self.client.call(&member.member, Some(Step::Inspect(source.clone()))).await;
             let failed = |error| CommandError::KeptDataUnreadable { member: member.name().to_owned(), error };
             if let Some(data_summary) = reply.map_err(failed)?.inspected {
@@ -215,8 +218,8 @@ impl Recovery {
         let claim = LivenessRequest { claim: self.client.run_id(), ..plan.probe_request.clone() };
         let mut probe =
             LivenessProbe::new(reports, flags, &claim, self.probe_destinations(prober, &plan.probe_request).await?);
-        // A cluster that `--fence` names gets no claim, because it would ignore the notice if it had failed to write its
-        // answer.
+        // Claims are left only if some timeline must be silent. A cluster that `--fence` names would ignore its notice if it had
+        // failed to answer a claim.
         if probe.wait_ms() > 0 {
             probe = LivenessProbe::new(reports, flags, &claim, self.probe_destinations(prober, &claim).await?);
         }
@@ -284,7 +287,7 @@ impl Recovery {
 
     async fn ensure_still_lost(&self, earlier: &[MemberReport]) -> Result<(), CommandError> {
         let found = self.client.collect_reports(earlier).await;
-        ensure_quorum_lost(&found, &self.options.flags)?;
+        ensure_may_recover(&found, &self.options.flags)?;
 
         // A member on which another run has begun a timeline may not have its leader yet.
         for (then, now) in earlier.iter().zip(&found).filter(|(then, _)| then.answer.is_ok()) {
@@ -446,7 +449,13 @@ fn backup_source<'a>(options: &'a Options, reports: &'a [MemberReport]) -> Optio
         Some(Target::Time(unix_s)) => (0, (*unix_s).max(1)),
         Some(Target::End) | None => (0, 0),
     };
-    Some(RecoverySource { destination: destination.clone(), series: series.clone(), revision, unix_s, is_kept: false })
+    Some(RecoverySource {
+        destination: destination.clone(),
+        series: series.clone(),
+        revision,
+        unix_s,
+        is_set_aside: false,
+    })
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ fn split(arguments: &[String], now: Duration) -> Result<(Options, Vec<String>), 
             }
             "--fence" => {
                 let id = u64::from_str_radix(value()?, 16);
-                flags.fenced.push(id.map_err(|_| OptionsError::InvalidFenceId)?);
+                flags.may_fence.push(id.map_err(|_| OptionsError::InvalidFenceId)?);
             }
             "--dry-run" | "--yes" | "--drill" | "--undo" if attached.is_some() => {
                 return Err(OptionsError::UnexpectedValue { flag: name.to_owned() });
@@ -162,14 +162,14 @@ mod tests {
         assert!(options.assumes_yes && options.is_dry_run && options.flags.is_drill && !options.flags.is_undo);
 
         let (options, _) = parse("").unwrap();
-        assert!(!options.assumes_yes && !options.is_dry_run && !options.flags.wants_change());
+        assert!(!options.assumes_yes && !options.is_dry_run && !options.flags.may_replace_serving());
     }
 
     #[test]
     fn lost_members_and_fenced_clusters_accumulate() {
         let flags = flags("--lost=a,b --fence=00000000000000ff --lost c --fence 10");
         assert_eq!(flags.lost, ["a", "b", "c"]);
-        assert_eq!(flags.fenced, [255, 16]);
+        assert_eq!(flags.may_fence, [255, 16]);
     }
 
     #[test]

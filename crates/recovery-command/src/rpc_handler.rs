@@ -20,7 +20,7 @@ use quorate_proto::quoratepb::{
     BackupSeries, DataSummary, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest,
 };
 use quorate_recovery_rules::DRILL_ADVICE;
-use quorate_recovery_rules::member_report::{committed, fence_id};
+use quorate_recovery_rules::member_report::{applied_index_of, fence_id};
 use quorate_server_config::{Config, InitialClusterState};
 use quorate_store::error::Error;
 use quorate_telemetry::logging::FATAL;
@@ -125,14 +125,15 @@ impl RecoveryHandler {
         let mut reply = self.describe(handle, members);
         let last_index = reply.data_summary.as_ref().map_or(0, |data_summary| data_summary.index);
         // The store of a cluster with a clone may have been repaired from that clone, and then the log proves nothing.
-        let applied_index = reply.data_summary.as_ref().filter(|_| !handle.is_some_and(has_clone)).map_or(0, committed);
+        let applied_index =
+            reply.data_summary.as_ref().filter(|_| !handle.is_some_and(has_clone)).map_or(0, applied_index_of);
         let own_id = |data_summary: &DataSummary| {
             fence_id(data_summary.timeline.map_or(0, |timeline| timeline.id), data_summary.cluster_id)
         };
-        let is_fenced =
+        let may_be_stopped =
             reply.data_summary.as_ref().is_some_and(|data_summary| request.fenced.contains(&own_id(data_summary)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
-        let last_index = (!is_fenced).then_some(last_index);
+        let last_index = (!may_be_stopped).then_some(last_index);
         let has_drill = reply.succession.as_ref().is_some_and(|succession| succession.is_drill);
         let keep = if request.is_drill && has_drill { Keep::UntilNextDrill } else { Keep::Always };
 
@@ -140,7 +141,7 @@ impl RecoveryHandler {
             None => Ok(()),
             Some(Step::Begin(false)) => self.cancel(request.run),
             Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
-            Some(_) if reply.has_leader && !is_fenced => Err(StepError::HasLeader),
+            Some(_) if reply.has_leader && !may_be_stopped => Err(StepError::HasLeader),
             Some(Step::Inspect(source)) => {
                 let work =
                     move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);
@@ -180,7 +181,7 @@ impl RecoveryHandler {
             leader_priority: config.consensus.leader_priority,
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
-            can_probe: true,
+            supports_probe: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
             ..backup_report(series, &config.backup.to)
         }
@@ -306,7 +307,7 @@ async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), St
 
 /// Returns whether another cluster has written to this one's backup.
 fn has_clone(handle: &MemberHandle) -> bool {
-    handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_taken_over)
+    handle.reader().backup().running().is_some_and(|(_, mark)| mark.has_foreign_writer)
 }
 
 fn data_summary(handle: &MemberHandle) -> DataSummary {

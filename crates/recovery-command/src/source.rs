@@ -67,7 +67,7 @@ pub(super) fn inspect(
     applied_index: u64,
 ) -> Result<Option<DataSummary>, StepError> {
     let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
-    if source.is_kept {
+    if source.is_set_aside {
         Ok(open_kept(config)?.map(|kept| kept.data_summary()))
     } else if source.destination.is_empty() {
         Ok(Some(DataSummary { samples: own_samples(config, indexes, applied_index), ..DataSummary::default() }))
@@ -192,7 +192,7 @@ pub(super) fn prepare(
 
     let built = match &plan.source {
         None => copy(open_in_use(&directories).map_err(StepError::data_directory)?, progress)?,
-        Some(source) if source.is_kept => copy(open_kept(config)?.ok_or(StepError::NoKeptData)?, progress)?,
+        Some(source) if source.is_set_aside => copy(open_kept(config)?.ok_or(StepError::NoKeptData)?, progress)?,
         Some(source) if is_snapshot_file(source)? => restore(
             Path::new(&source.destination),
             &prepared,
@@ -334,7 +334,8 @@ mod tests {
     #[test]
     fn kept_data_is_not_offered_without_its_log() {
         let directory = TempDirectory::new("kept");
-        let (config, source) = (directory.config(""), RecoverySource { is_kept: true, ..RecoverySource::default() });
+        let (config, source) =
+            (directory.config(""), RecoverySource { is_set_aside: true, ..RecoverySource::default() });
         assert_eq!(inspect(&config, &source, &[], 0).unwrap(), None);
 
         let kept = config.directories.data.join("before-recovery-1");

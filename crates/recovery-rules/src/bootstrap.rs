@@ -133,13 +133,13 @@ impl BootstrapPoll {
     }
 
     /// This member's report that it has no data, or `None` while it has an objection.
-    pub fn emptiness(&self) -> Option<EmptyReport> {
+    pub fn empty_report(&self) -> Option<EmptyReport> {
         self.objection.is_none().then(|| EmptyReport { cluster_id: self.cluster_id, members: self.members() })
     }
 
     /// The report that this member's requests carry. A replica sends none, because the receiver may have it listed as a voter.
-    pub fn offered_emptiness(&self) -> Option<EmptyReport> {
-        self.emptiness().filter(|_| !self.own.is_replica)
+    pub fn outgoing_empty_report(&self) -> Option<EmptyReport> {
+        self.empty_report().filter(|_| !self.own.is_replica)
     }
 
     /// Whether this member asks the leader to add it. A member that may still bootstrap must not ask: its request could arrive
@@ -153,7 +153,7 @@ impl BootstrapPoll {
     pub fn receive_request(&mut self, sender: &Member, emptiness: Option<EmptyReport>) -> JoinReply {
         let is_own = |member: &Member| member.id != 0 && share_url(member, &self.own);
         let is_taken_for_voter = emptiness.as_ref().is_some_and(|emptiness| emptiness.members.iter().any(is_own));
-        let state = match self.emptiness() {
+        let state = match self.empty_report() {
             _ if self.own.is_replica && is_taken_for_voter => State::Waiting(NO_INITIAL_MEMBER.to_owned()),
             Some(own) => State::Empty(own),
             None => State::Waiting(self.objection.clone().unwrap_or_default()),

@@ -4,7 +4,7 @@
 //! leaders of their own, and so reach a higher term with less data. Two checks detect that: a newer log must have every
 //! committed entry of an older one, and both must have the same entries where they overlap.
 
-use crate::member_report::{committed, identity};
+use crate::member_report::{applied_index_of, identity};
 use quorate_proto::quoratepb::{DataSummary, EntrySample, LogEntry};
 use std::cmp::Ordering;
 
@@ -18,7 +18,7 @@ pub fn sample(entry: &LogEntry) -> EntrySample {
 
 /// Returns the entries to compare. The last committed entry of each log is where it overlaps with all longer ones.
 pub fn sample_indexes<'a>(summaries: impl IntoIterator<Item = &'a DataSummary>) -> Vec<u64> {
-    let mut indexes: Vec<u64> = summaries.into_iter().map(committed).filter(|index| *index > 0).collect();
+    let mut indexes: Vec<u64> = summaries.into_iter().map(applied_index_of).filter(|index| *index > 0).collect();
     indexes.sort_unstable_by(|one, other| other.cmp(one));
     indexes.dedup();
     indexes.truncate(SAMPLES_MAX);
@@ -43,15 +43,22 @@ pub fn compare(one: &DataSummary, other: &DataSummary) -> Option<Ordering> {
     let by_term = if one.term == 0 || other.term == 0 { Ordering::Equal } else { one.term.cmp(&other.term) };
     let order = by_term.then(one.index.cmp(&other.index));
     let (newer, older) = if order.is_ge() { (one, other) } else { (other, one) };
-    (newer.index >= committed(older) && !lacks_proof(newer, older)).then_some(order)
+    (newer.index >= applied_index_of(older) && !lacks_proof(newer, older)).then_some(order)
 }
 
-/// Whether a member is past a backup's end, but can show neither that entry nor that its own cluster uploaded it. It keeps its
-/// log from its last upload on, unless it got a snapshot, which may have come from members that were rolled back.
+/// Whether a member seems to be ahead of a backup, but may have diverged from it. Normally, the member proves that it continues
+/// the backup: either it knows that its own cluster uploaded the backup's last entry, or that entry is still in its log. Neither
+/// holds if it received a snapshot from members that were rolled back.
 fn lacks_proof(member: &DataSummary, backup: &DataSummary) -> bool {
     let has_end = |data_summary: &DataSummary| data_summary.samples.iter().any(|sample| sample.index == backup.index);
-    let is_beyond_upload = (1..backup.index).contains(&member.uploaded_index) && backup.index <= committed(member);
-    backup.unix_s != 0 && is_beyond_upload && has_end(backup) && !has_end(member)
+    let is_beyond_upload =
+        (1..backup.index).contains(&member.uploaded_index) && backup.index <= applied_index_of(member);
+    is_continuous_backup(backup) && is_beyond_upload && has_end(backup) && !has_end(member)
+}
+
+/// Only the summary of a continuous backup has a time. Those of members and snapshot files have none.
+pub(crate) fn is_continuous_backup(data: &DataSummary) -> bool {
+    data.unix_s != 0
 }
 
 fn is_child(child: &DataSummary, parent: &DataSummary) -> bool {
@@ -62,9 +69,8 @@ fn is_child(child: &DataSummary, parent: &DataSummary) -> bool {
 /// Whether a child has all that its parent has. That is known only of a member whose new timeline is not in the backup yet. A child
 /// in the backup may be a copy's, and a member of the parent may have gone on, or have been rolled back.
 fn continues(child: &DataSummary, parent: &DataSummary) -> bool {
-    let is_backup = |data_summary: &DataSummary| data_summary.unix_s != 0;
-    !is_backup(child)
-        && is_backup(parent)
+    !is_continuous_backup(child)
+        && is_continuous_backup(parent)
         && child.timeline.is_some_and(|timeline| parent.revision <= timeline.parted_revision)
 }
 
@@ -75,7 +81,7 @@ mod tests {
     use std::cmp::Ordering::{Equal, Greater, Less};
 
     fn data_summary(id: u64, parent: u64, term: u64, index: u64) -> DataSummary {
-        let timeline = Some(Timeline { id, parent, named_index: 3, parted_revision: 30, ..Timeline::default() });
+        let timeline = Some(Timeline { id, parent, id_entry_index: 3, parted_revision: 30, ..Timeline::default() });
         DataSummary { timeline, term, index, revision: 30, ..DataSummary::default() }
     }
 

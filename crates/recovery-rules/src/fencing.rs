@@ -28,7 +28,8 @@ pub enum Evidence {
 /// The state of the member that has the evidence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalState {
-    /// Whether this is the first answer that the process has received from that peer or destination.
+    /// Whether this is the process's first answer from that peer, or its first poll of that destination. A poll that fails counts,
+    /// or a notice that a copy writes hours later would stop a cluster that has served meanwhile.
     pub is_starting: bool,
     /// Whether the member knows a leader.
     pub has_leader: bool,

@@ -15,7 +15,7 @@ pub struct RecoveryFlags {
     /// `--lost`.
     pub lost: Vec<String>,
     /// `--fence`: the clusters that may be stopped although they serve.
-    pub fenced: Vec<u64>,
+    pub may_fence: Vec<u64>,
     /// `--lock-pause`.
     pub lock_pause_s: i64,
     /// `--drill`.
@@ -27,12 +27,12 @@ pub struct RecoveryFlags {
 impl RecoveryFlags {
     /// Whether `--fence` allows the recovery to stop the cluster with this id.
     pub fn fences(&self, fence_id: u64) -> bool {
-        fence_id != 0 && self.fenced.contains(&fence_id)
+        fence_id != 0 && self.may_fence.contains(&fence_id)
     }
 
     /// Whether the operator wants other data than the newest, or a copy. There is no other reason to replace a cluster that
     /// serves.
-    pub fn wants_change(&self) -> bool {
+    pub fn may_replace_serving(&self) -> bool {
         self.from.is_some() || self.has_target || self.is_drill || self.is_undo
     }
 
@@ -40,7 +40,10 @@ impl RecoveryFlags {
     /// if `--fence` named them, so that the same command can be repeated every night.
     pub fn with_earlier_drills(&self, found: &[MemberReport]) -> Self {
         let drills = found.iter().filter(|member| self.replaces_drill_of(member));
-        Self { fenced: self.fenced.iter().copied().chain(drills.map(MemberReport::fence_id)).collect(), ..self.clone() }
+        Self {
+            may_fence: self.may_fence.iter().copied().chain(drills.map(MemberReport::fence_id)).collect(),
+            ..self.clone()
+        }
     }
 
     /// Whether this is a drill, and the member has the data of an earlier one.

@@ -2,15 +2,17 @@
 //!
 //! A **timeline** is the sequence of changes that follows one bootstrap, restore, import or recovery. The rules keep two
 //! timelines of one cluster from serving at the same time (split brain), and keep a copy of a cluster from stopping its
-//! original. A copy of a disk has every file that the original has, so no file can prove that a cluster is lost. The only proof
-//! is that the cluster does not answer when it is probed.
+//! original. A copy of a disk has every file that the original has, so no file can show that a cluster is lost. The only evidence
+//! is that the cluster does not answer when it is probed. An original that is down or cut off just then looks lost, too, which is
+//! why copies need `--drill` ("Limits of fencing" in docs/disaster-recovery.md).
 //!
-//! **Bootstrap.** A member without data bootstraps a cluster only if every known member reports that it has no data either, or
+//! **Bootstrap.** With `--initial-cluster-state=auto`, a member without data bootstraps a cluster only if every known member reports that it has no data either, or
 //! has seen no election, and if the backup does not hold the cluster. Otherwise it waits until a leader adds it.
 //!
 //! **Recovery.** `quorate recover` begins a new timeline only if no member has a leader, the members with data are no quorum,
 //! and `--lost` names every member that does not answer. It then probes the old cluster through the backup destination, which a
-//! site that is cut off may still reach. Any sign of life refuses the recovery. Only `--fence`, with the id of a cluster,
+//! site that is cut off may still reach. Any sign of life refuses the recovery. If the destination cannot be
+//! probed, the recovery reports that risk and goes on. Only `--fence`, with the id of a cluster,
 //! allows a recovery to stop that cluster while it serves.
 //!
 //! **Choice of data.** The recovery takes the data of the member or backup that has every committed change of all the others.
@@ -20,7 +22,8 @@
 //! **Fencing.** The recovered cluster tells the timelines that it has replaced, at their peer ports and with a notice in the
 //! backup destination. A member that learns of a *certain* replacement is fenced: it serves no client, even after a restart. If
 //! the recovery could not probe the old cluster, the replacement is *unconfirmed*. A member that is just starting then waits,
-//! and a running cluster with a leader withdraws the notice and keeps serving.
+//! and a running cluster with a leader withdraws the notice and keeps serving. A member that is fenced or waits is
+//! called *superseded*.
 //!
 //! **Drills.** `--drill` recovers a copy with a new cluster id. It probes nobody and has no backup. Without `--fence` it
 //! replaces only earlier drills, and it fences nothing else.

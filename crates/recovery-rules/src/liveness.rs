@@ -291,8 +291,8 @@ mod tests {
         };
         let reports = [MemberReport { member: Default::default(), answer: Ok(reply) }];
         let probe_request = LivenessRequest { timelines: vec![7], claim: 2, ..LivenessRequest::default() };
-        let notices = |destination, fenced| {
-            let flags = RecoveryFlags { fenced, ..RecoveryFlags::default() };
+        let notices = |destination, may_fence| {
+            let flags = RecoveryFlags { may_fence, ..RecoveryFlags::default() };
             let notices = LivenessProbe::new(&reports, &flags, &probe_request, vec![destination]).notices();
             Vec::from_iter(notices.iter().map(|notice| (notice.timeline, notice.is_certain)))
         };

@@ -68,7 +68,8 @@ impl MemberReport {
         self.reply().is_some_and(|reply| reply.is_auto)
     }
 
-    pub fn is_fenced(&self) -> bool {
+    /// Whether the member is fenced, or waits because of an unconfirmed notice. Either way, it does not vote.
+    pub fn is_superseded(&self) -> bool {
         self.reply().is_some_and(|reply| reply.is_superseded)
     }
 
@@ -97,12 +98,12 @@ pub fn fence_id(timeline: u64, cluster_id: u64) -> u64 {
 }
 
 /// Returns the last entry that the data has applied, and so knows to be committed.
-pub fn committed(data_summary: &DataSummary) -> u64 {
+pub fn applied_index_of(data_summary: &DataSummary) -> u64 {
     data_summary.index.saturating_sub(data_summary.unapplied)
 }
 
 pub(crate) fn identity(data_summary: &DataSummary) -> TimelineId {
-    TimelineId::of(&data_summary.timeline.unwrap_or_default(), committed(data_summary))
+    TimelineId::of(&data_summary.timeline.unwrap_or_default(), applied_index_of(data_summary))
 }
 
 /// Returns the members' names in order.

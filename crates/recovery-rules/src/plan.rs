@@ -2,7 +2,7 @@
 //!
 //! Invariant: without `--from` or `--to`, the chosen data has every committed change of every other candidate.
 
-use crate::compare::compare;
+use crate::compare::{compare, is_continuous_backup};
 use crate::flags::RecoveryFlags;
 use crate::liveness::{LivenessProbe, related_timelines};
 use crate::member_report::MemberReport;
@@ -34,7 +34,7 @@ pub struct Candidate<'a> {
 impl Candidate<'_> {
     /// Whether the data is a continuous backup or a snapshot file.
     pub fn is_backup(&self) -> bool {
-        self.source.as_ref().is_some_and(|source| !source.is_kept)
+        self.source.as_ref().is_some_and(|source| !source.is_set_aside)
     }
 
     /// The value of `--from` that selects this data.
@@ -83,7 +83,7 @@ pub fn recovery<'a>(
         }
         (Some(name), _) if name != BACKUP && !name.contains('/') => Err(Refusal::UnknownSource(name.to_owned())),
         (None, Err(reason)) if !flags.has_target && has_survivor => {
-            Err(Refusal::UnseenBackup { reason, name: newest(&candidates)?.name().to_owned() })
+            Err(Refusal::BackupMayBeNewer { reason, name: newest(&candidates)?.name().to_owned() })
         }
         (_, Err(reason)) => Err(Refusal::UnusableBackup(reason)),
         (None, _) if !flags.has_target => newest(&candidates),
@@ -100,19 +100,20 @@ pub fn undo<'a>(
     flags: &RecoveryFlags,
     kept: Vec<Candidate<'a>>,
 ) -> Result<Plan<'a>, Refusal> {
-    let is_fenced = |timeline: u64| reports.iter().any(|member| member.is_fenced() && member.timeline().id == timeline);
+    let is_fenced =
+        |timeline: u64| reports.iter().any(|member| member.is_superseded() && member.timeline().id == timeline);
     let mut candidates = current_data(reports);
     candidates.retain(|candidate| is_fenced(candidate.timeline()));
     candidates.iter_mut().for_each(|candidate| candidate.data_summary.is_doubtful = false);
 
-    // A member that joined after the recovery keeps data of the parent timeline, which is not listed as given up. If all
-    // members keep such data, one of them took part without data, so the kept data is from an earlier recovery.
+    // A recovery from the backup lists no timeline as given up, although members that returned later have set its parent's data
+    // aside. That data is the last recovery's only if some member keeps none of it. If all do, they kept it in an earlier recovery.
     let of_parent = kept.iter().filter(|kept| kept.timeline() == kept.member.timeline().parent).count();
-    let are_late = of_parent < reports.iter().filter(|member| member.answer.is_ok()).count();
+    let have_joined_later = of_parent < reports.iter().filter(|member| member.answer.is_ok()).count();
     let is_of_last_recovery = |kept: &Candidate<'_>| {
         let (own, succession, old) = (kept.member.timeline(), kept.member.succession(), kept.timeline());
-        let was_given_up =
-            succession.given_up.contains(&old) || own.parent == old && (are_late || !succession.knows_given_up);
+        let was_given_up = succession.given_up.contains(&old)
+            || own.parent == old && (have_joined_later || !succession.knows_given_up);
         !is_fenced(own.id) && own.is_recovery && was_given_up
     };
     candidates.extend(kept.into_iter().filter(is_of_last_recovery));
@@ -169,13 +170,13 @@ impl<'a> Plan<'a> {
         chosen: Candidate<'a>,
     ) -> Result<Self, Refusal> {
         let builder = chosen.member;
-        if !builder.reply().is_some_and(|reply| reply.can_probe) {
+        if !builder.reply().is_some_and(|reply| reply.supports_probe) {
             return Err(Refusal::EarlierRelease(builder.name().to_owned()));
         }
 
         let voters = votes::voters(reports, [builder.name()]);
-        let displaced =
-            reports.iter().filter(|member| member.answer.is_err() && votes::include_replica(reports, &voters));
+        let lost_voters =
+            reports.iter().filter(|member| member.answer.is_err() && votes::has_replica_voter(reports, &voters));
         let summaries = || {
             reports
                 .iter()
@@ -205,7 +206,7 @@ impl<'a> Plan<'a> {
                 .unwrap_or(0),
             lock_pause_s: (flags.lock_pause_s - proven_outage_s(reports, flags)).max(0),
             witnessed: witnessed.into_iter().collect(),
-            displaced: displaced.map(|member| member.name().to_owned()).collect(),
+            lost_voters: lost_voters.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(reports.iter().filter(|member| member.name() != builder.name()), &voters),
             taken_timeline: chosen.timeline(),
             cluster_id: reports
@@ -230,8 +231,14 @@ impl<'a> Plan<'a> {
 
     /// The member that probes the backup destinations: the one that could read the backup, if any could.
     pub fn prober(&self) -> &'a MemberReport {
-        let can_probe = |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.can_probe);
-        self.candidates.iter().filter(can_probe).find(|candidate| candidate.is_backup()).unwrap_or(&self.chosen).member
+        let supports_probe =
+            |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.supports_probe);
+        self.candidates
+            .iter()
+            .filter(supports_probe)
+            .find(|candidate| candidate.is_backup())
+            .unwrap_or(&self.chosen)
+            .member
     }
 
     /// Returns the instructions for the building member, with the results of the liveness probe.
@@ -261,7 +268,7 @@ impl<'a> Plan<'a> {
 fn proven_outage_s(reports: &[MemberReport], flags: &RecoveryFlags) -> i64 {
     // Only a member with data knows who the cluster's members are. Empty members may have waited on other machines while the
     // cluster served, and one that `--fence` names may still serve.
-    if !flags.fenced.is_empty() || current_data(reports).is_empty() {
+    if !flags.may_fence.is_empty() || current_data(reports).is_empty() {
         return 0;
     }
 
@@ -273,7 +280,7 @@ fn proven_outage_s(reports: &[MemberReport], flags: &RecoveryFlags) -> i64 {
 fn probe_request_for(reports: &[MemberReport], candidates: &[Candidate<'_>]) -> LivenessRequest {
     let replies = reports.iter().filter_map(MemberReport::reply);
     let known = replies.flat_map(|reply| [&reply.backup_url, &reply.configured_backup_url]);
-    let backups = candidates.iter().filter(|candidate| candidate.data_summary.unix_s != 0);
+    let backups = candidates.iter().filter(|candidate| is_continuous_backup(&candidate.data_summary));
     let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.destination));
     let urls = BTreeSet::from_iter(known.chain(sources).filter(|url| !url.is_empty()).cloned());
 
@@ -311,8 +318,8 @@ fn succession(instructions: &RecoveryPlan, known: &[StoredSeries]) -> Succession
     // A drill records no data that it has given up, because an undo would give it its original's id and backup again.
     if instructions.is_drill {
         let timelines = instructions.earlier_drills.iter().map(|&id| Replaced { id, is_witnessed: true }).collect();
-        let displaced = instructions.displaced.clone();
-        return Succession { timelines, displaced, knows_given_up: true, ..Succession::default() };
+        let lost_voters = instructions.lost_voters.clone();
+        return Succession { timelines, lost_voters, knows_given_up: true, ..Succession::default() };
     }
 
     let ids = related_timelines(known, instructions.witnessed.iter().copied().chain([instructions.taken_timeline]));
@@ -323,7 +330,7 @@ fn succession(instructions: &RecoveryPlan, known: &[StoredSeries]) -> Succession
     timelines.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == instructions.taken_timeline));
     Succession {
         timelines,
-        displaced: instructions.displaced.clone(),
+        lost_voters: instructions.lost_voters.clone(),
         notices: instructions.notices.clone(),
         given_up: instructions.witnessed.clone(),
         is_undo: instructions.is_undo,
@@ -340,7 +347,7 @@ mod tests {
 
     fn data_summary(id: u64, term: u64, index: u64) -> DataSummary {
         DataSummary {
-            timeline: Some(Timeline { id, named_index: 3, ..Timeline::default() }),
+            timeline: Some(Timeline { id, id_entry_index: 3, ..Timeline::default() }),
             term,
             index,
             ..DataSummary::default()
@@ -352,7 +359,7 @@ mod tests {
         let reply = RecoveryReply {
             member: Some(member.clone()),
             data_summary: Some(data_summary),
-            can_probe: true,
+            supports_probe: true,
             ..RecoveryReply::default()
         };
         MemberReport { member, answer: Ok(reply) }
@@ -415,7 +422,7 @@ mod tests {
                 Some(Succession { knows_given_up: true, ..Succession::default() });
             recovered
         });
-        let source = Some(RecoverySource { is_kept: true, ..RecoverySource::default() });
+        let source = Some(RecoverySource { is_set_aside: true, ..RecoverySource::default() });
         let chosen = |keepers: &[MemberReport]| {
             let kept = keepers.iter().map(|member| Candidate {
                 member,
@@ -443,7 +450,7 @@ mod tests {
             let mut reports = [member("m1", false, data_summary(7, 2, 9))];
             let reply = reports[0].answer.as_mut().unwrap();
             (reply.leaderless_s, reply.data_summary) = (45, reply.data_summary.take().filter(|_| has_data));
-            let flags = RecoveryFlags { lock_pause_s: 60, fenced: fenced.to_vec(), ..RecoveryFlags::default() };
+            let flags = RecoveryFlags { lock_pause_s: 60, may_fence: fenced.to_vec(), ..RecoveryFlags::default() };
             from_backup(&reports, &flags).instructions.lock_pause_s
         };
         assert_eq!(

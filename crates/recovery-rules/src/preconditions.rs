@@ -7,7 +7,7 @@ use crate::refusal::Refusal;
 /// The next step of the command.
 #[derive(Clone, Copy, Debug)]
 pub enum RecoveryAction<'a> {
-    /// Begin a new timeline, if [`ensure_quorum_lost`] allows it.
+    /// Begin a new timeline, if [`ensure_may_recover`] allows it.
     BeginTimeline,
     /// This member's cluster was recovered and serves. Make the members that were left behind join it.
     JoinRemaining(&'a MemberReport),
@@ -29,7 +29,7 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
     let others = names(foreign_members.iter().copied(), ", ");
 
     let id = serving.fence_id();
-    if flags.wants_change() && flags.fences(id) {
+    if flags.may_replace_serving() && flags.fences(id) {
         return Ok(RecoveryAction::BeginTimeline);
     }
 
@@ -37,15 +37,15 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
     // command.
     let repeats_undo = flags.is_undo && serving.succession().is_undo;
     let has_stale_id = serving.succession().timelines.iter().any(|replaced| flags.fences(replaced.id));
-    if flags.wants_change() && !(repeats_undo && is_unfinished) {
+    if flags.may_replace_serving() && !(repeats_undo && is_unfinished) {
         return Err(if flags.is_drill {
             Refusal::DrillOnServing { name, id }
         } else if is_unfinished && !flags.is_undo {
             Refusal::Unfinished { id }
         } else if repeats_undo || has_stale_id && !flags.is_undo {
             Refusal::Replaced { id }
-        } else if id != 0 && serving.reply().is_some_and(|reply| reply.can_probe) {
-            Refusal::NotFenced { name, id }
+        } else if id != 0 && serving.reply().is_some_and(|reply| reply.supports_probe) {
+            Refusal::NeedsFenceFlag { name, id }
         } else {
             Refusal::Serves(name)
         });
@@ -61,21 +61,21 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
     }
 }
 
-/// Refuses a recovery that is not needed, that could cause a split brain, or that the members could not join. `found` has all
+/// Refuses a recovery that is not needed, that could cause a split brain, or that the members could not join. `all_reports` has all
 /// reports, including those of the members that `--lost` names.
-pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
+pub fn ensure_may_recover(all_reports: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
     if flags.is_drill {
-        ensure_drill_is_harmless(found, flags)?;
+        ensure_drill_is_harmless(all_reports, flags)?;
     }
 
     // A drill cannot harm the members that it leaves out.
-    let found = if flags.is_drill { flags.without_lost(found.to_vec()) } else { found.to_vec() };
-    let protected = || found.iter().filter(|member| !flags.fences(member.fence_id()));
+    let all_reports = if flags.is_drill { flags.without_lost(all_reports.to_vec()) } else { all_reports.to_vec() };
+    let protected = || all_reports.iter().filter(|member| !flags.fences(member.fence_id()));
     if let Some(serving) = protected().find(|member| member.has_leader()) {
         return Err(Refusal::Serves(serving.name().to_owned()));
     }
     let (answering, silent): (Vec<&MemberReport>, Vec<&MemberReport>) =
-        found.iter().partition(|member| member.answer.is_ok());
+        all_reports.iter().partition(|member| member.answer.is_ok());
     if answering.is_empty() {
         return Err(Refusal::NoMember);
     }
@@ -84,9 +84,9 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
         let voters: Vec<u64> =
             survivor.member_list().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
         let can_vote = |other: &&MemberReport| {
-            voters.contains(&other.id()) && !other.is_foreign_to(survivor) && !other.is_fenced()
+            voters.contains(&other.id()) && !other.is_foreign_to(survivor) && !other.is_superseded()
         };
-        let alive: Vec<&MemberReport> = found.iter().filter(can_vote).collect();
+        let alive: Vec<&MemberReport> = all_reports.iter().filter(can_vote).collect();
         if alive.len() > voters.len() / 2 {
             return Err(Refusal::Quorum(names(alive, ", ")));
         }
@@ -105,13 +105,14 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
 }
 
 /// Refuses a drill that would put a real cluster's data aside unasked, or that would leave a part of a cluster serving.
-fn ensure_drill_is_harmless(found: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
-    let reports = flags.without_lost(found.to_vec());
+fn ensure_drill_is_harmless(all_reports: &[MemberReport], flags: &RecoveryFlags) -> Result<(), Refusal> {
+    let reports = flags.without_lost(all_reports.to_vec());
     let mut holders = reports.iter().filter(|member| member.data_summary().is_some());
 
     // A drill fences nobody, so these would keep their quorum beside the copy.
     let is_replaced = |member: &MemberReport| holders.clone().any(|holder| holder.fence_id() == member.fence_id());
-    let left_out = found.iter().zip(&reports).filter(|(_, report)| report.answer.is_err()).map(|(member, _)| member);
+    let left_out =
+        all_reports.iter().zip(&reports).filter(|(_, report)| report.answer.is_err()).map(|(member, _)| member);
     let serving: Vec<&MemberReport> = left_out.filter(|member| member.has_leader() && is_replaced(member)).collect();
     if !serving.is_empty() {
         return Err(Refusal::DrillBesideServing(names(serving, ", ")));
@@ -138,14 +139,14 @@ mod tests {
         let members: Vec<Member> = (1..=states.len() as u64).map(member).collect();
         let reports = |(own, state): (&Member, char)| {
             let timeline =
-                Some(Timeline { id: if state == 'o' { 8 } else { 7 }, named_index: 3, ..Timeline::default() });
+                Some(Timeline { id: if state == 'o' { 8 } else { 7 }, id_entry_index: 3, ..Timeline::default() });
             let reply = RecoveryReply {
                 member: Some(Member { id: if state == 'e' { 0 } else { own.id }, ..own.clone() }),
                 members: members.clone(),
                 data_summary: (state != 'e').then(|| DataSummary { timeline, index: 9, ..DataSummary::default() }),
                 has_leader: state == 'l',
                 is_auto: true,
-                can_probe: true,
+                supports_probe: true,
                 ..RecoveryReply::default()
             };
             MemberReport { member: own.clone(), answer: if state == 's' { Err(PeerError::NoUrl) } else { Ok(reply) } }
@@ -154,8 +155,9 @@ mod tests {
     }
 
     fn outcome(states: &str, flags: &RecoveryFlags) -> Result<(), Refusal> {
-        let found = cluster(states);
-        choose_action(&flags.without_lost(found.clone()), flags).and_then(|_| ensure_quorum_lost(&found, flags))
+        let all_reports = cluster(states);
+        choose_action(&flags.without_lost(all_reports.clone()), flags)
+            .and_then(|_| ensure_may_recover(&all_reports, flags))
     }
 
     #[test]
@@ -191,7 +193,7 @@ mod tests {
             }
             reports
         };
-        let back = |fenced| RecoveryFlags { has_target: true, fenced, ..RecoveryFlags::default() };
+        let back = |may_fence| RecoveryFlags { has_target: true, may_fence, ..RecoveryFlags::default() };
 
         assert!(matches!(choose_action(&recovered("l"), &back(vec![8])), Err(Refusal::Replaced { id: 7 })));
         for states in ["lo", "le"] {
@@ -208,13 +210,13 @@ mod tests {
         let undo = RecoveryFlags { is_undo: true, ..RecoveryFlags::default() };
         let drill = RecoveryFlags { is_drill: true, ..RecoveryFlags::default() };
         for (states, flags) in [("dll", &lost), ("lll", &back), ("lll", &undo), ("lll", &drill)] {
-            let outcomes = [0, 1, 7].map(|id| outcome(states, &RecoveryFlags { fenced: vec![id], ..flags.clone() }));
+            let outcomes = [0, 1, 7].map(|id| outcome(states, &RecoveryFlags { may_fence: vec![id], ..flags.clone() }));
             assert_eq!(outcomes.map(|outcome| outcome.is_ok()), [false, false, true], "{flags:?}");
         }
 
         assert!(outcome("lll", &back).unwrap_err().to_string().contains("--fence=0000000000000007"));
         assert!(
-            outcome("lll", &RecoveryFlags { fenced: vec![7], ..RecoveryFlags::default() }).is_err(),
+            outcome("lll", &RecoveryFlags { may_fence: vec![7], ..RecoveryFlags::default() }).is_err(),
             "nothing is to change"
         );
         assert_eq!(outcome("ell", &RecoveryFlags { is_drill: true, ..lost }), Ok(()));

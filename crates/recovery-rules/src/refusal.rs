@@ -29,7 +29,7 @@ pub enum Refusal {
     #[error(
         "{name} has a leader, so its cluster serves. To stop it and replace its data, add --fence={id:016x}. Nothing was changed"
     )]
-    NotFenced { name: String, id: u64 },
+    NeedsFenceFlag { name: String, id: u64 },
     #[error(
         "{name} has a leader, so its cluster serves, and a drill belongs on other machines. Only if this cluster is itself a copy, \
          add --fence={id:016x} to replace it. Nothing was changed"
@@ -87,7 +87,7 @@ pub enum Refusal {
     #[error("{0}")]
     UnusableBackup(UnusableBackup),
     #[error("{reason}, and may have newer data. To go on without it, add --from={name}")]
-    UnseenBackup { reason: UnusableBackup, name: String },
+    BackupMayBeNewer { reason: UnusableBackup, name: String },
     #[error("{0} has no data, or does not answer")]
     EmptySource(String),
     #[error("--from={0} names no member. A backup needs its URL, and a file its whole path")]

@@ -4,7 +4,7 @@ use crate::compare::compare;
 use crate::flags::RecoveryFlags;
 use crate::member_report::{MemberReport, names};
 use crate::plan::Plan;
-use crate::votes::include_replica;
+use crate::votes::has_replica_voter;
 use quorate_backup::restore_plan::format_time;
 use quorate_go_compat::counted;
 use quorate_proto::quoratepb::DataSummary;
@@ -49,7 +49,9 @@ pub fn consequences(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan
     let mut lines = vec!["\nIf the recovery goes ahead:".to_owned()];
     lines.push(match &chosen.source {
         None => format!("Taken: the data of {}", builder.name()),
-        Some(source) if source.is_kept => format!("Taken: the data that {} had before the recovery", builder.name()),
+        Some(source) if source.is_set_aside => {
+            format!("Taken: the data that {} had before the recovery", builder.name())
+        }
         Some(_) => "Taken: the data of the backup".to_owned(),
     });
     lines.extend(losses(reports, flags, plan));
@@ -136,13 +138,13 @@ fn losses(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan<'_>) -> V
 
 /// Names the voters of the new cluster, if a replica is among them.
 pub fn votes(reports: &[MemberReport], voters: &BTreeSet<&str>) -> Option<String> {
-    include_replica(reports, voters).then(|| format!("Votes: {}", Vec::from_iter(voters.iter().copied()).join(", ")))
+    has_replica_voter(reports, voters).then(|| format!("Votes: {}", Vec::from_iter(voters.iter().copied()).join(", ")))
 }
 
 /// Says what the operator must still do about the members that did not answer.
 pub fn absent(reports: &[MemberReport], voters: &BTreeSet<&str>) -> Option<String> {
     let silent = names(reports.iter().filter(|member| member.answer.is_err()), ", ");
-    let advice = match include_replica(reports, voters) {
+    let advice = match has_replica_voter(reports, voters) {
         true => {
             "Replicas have the votes now. To go back to these members, start them and run `quorate recover` (docs/sites.md)."
         }

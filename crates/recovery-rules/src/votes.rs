@@ -59,7 +59,7 @@ pub fn placeholder(invited: &Member, id: u64) -> Member {
 }
 
 /// Returns whether a replica is among these voters.
-pub fn include_replica(reports: &[MemberReport], voters: &BTreeSet<&str>) -> bool {
+pub fn has_replica_voter(reports: &[MemberReport], voters: &BTreeSet<&str>) -> bool {
     reports.iter().any(|member| member.is_replica() && voters.contains(member.name()))
 }
 

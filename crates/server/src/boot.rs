@@ -273,7 +273,7 @@ impl Server {
             () = self.member.superseded() => {
                 // The process stays, since `quorate recover` must reach it.
                 tokio::select! {
-                    () = self.withdraw_as_replaced() => {}
+                    () = self.stop_serving_as_superseded() => {}
                     signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
                 }
             }
@@ -291,7 +291,7 @@ impl Server {
 
     /// Stops serving after a recovery has replaced this member's cluster. A member that only waits starts again once the
     /// notice changes.
-    async fn withdraw_as_replaced(&self) {
+    async fn stop_serving_as_superseded(&self) {
         // The file comes first, since a signal may cut the rest short.
         let is_fenced = self.member.peers().config().removal.fencing_decision() == FencingDecision::Fence;
         if is_fenced && let Err(error) = self.held.mark_superseded() {

@@ -159,7 +159,7 @@ impl StoreReader {
         BackupView {
             state: state.backup.record().unwrap_or_default(),
             applied: state.boundary(),
-            has_tokens: state.feature_level >= FeatureLevel::V0_3,
+            supports_tokens: state.feature_level >= FeatureLevel::V0_3,
             timeline: state.timeline,
             fingerprint: state.fingerprint,
         }

@@ -44,8 +44,8 @@ struct Body<'a> {
 }
 
 impl Body<'_> {
-    /// Only the time of day is left for a token from before a restart of all members. A token from the near future is fresh, since
-    /// clocks differ a little; the age of one from the far future is unknown.
+    /// Returns the token's age by the cluster's monotonic clock, or by the time of day if all members have restarted since. Clocks
+    /// differ a little, so a time of issue in the future counts like one that is as far in the past.
     fn age(&self, now: ClockReading) -> Duration {
         Duration::from_millis(match (self.cluster, now.cluster) {
             (Some(issued), Some(now)) if issued.origin_ms == now.origin_ms => now.age_ms.abs_diff(issued.age_ms),

@@ -21,7 +21,12 @@ fn running() -> BackupState {
         retention: KEPT,
         ..BackupSeries::default()
     };
-    let mark = BackupMark { member: 1, home: 11, proven: Some(BackupCopy::default()), ..BackupMark::default() };
+    let mark = BackupMark {
+        member: 1,
+        location_hash: 11,
+        verified_base: Some(BackupCopy::default()),
+        ..BackupMark::default()
+    };
     BackupState { series: Some(series), mark: Some(mark), ..BackupState::default() }
 }
 
@@ -136,14 +141,14 @@ fn a_series_without_a_key_id_continues_only_if_its_uploader_has_proven_the_key()
         })
     };
     assert_eq!(ids(unnamed(|_| {}), "", KEY).0, RUNNING);
-    assert_eq!(ids(unnamed(|mark| mark.proven = None), "", KEY).0, NEW);
+    assert_eq!(ids(unnamed(|mark| mark.verified_base = None), "", KEY).0, NEW);
     assert_eq!(ids(unnamed(|mark| mark.problem = "another key".to_owned()), "", KEY).0, NEW);
 }
 
 #[test]
 fn a_cluster_that_may_be_a_clone_begins_a_lineage_of_its_own() {
     let with_problem = |error: UploadError| changed(|_, mark| mark.problem = error.to_string());
-    let taken_over = changed(|_, mark| mark.is_taken_over = true);
+    let taken_over = changed(|_, mark| mark.has_foreign_writer = true);
     for state in [taken_over, with_problem(UploadError::Moved), with_problem(UploadError::BackupAhead)] {
         assert_eq!(ids(state, "", 0), (NEW, NEW));
     }
@@ -155,14 +160,14 @@ fn a_cluster_that_may_be_a_clone_begins_a_lineage_of_its_own() {
 
 #[test]
 fn only_the_uploaders_new_location_counts_as_a_move() {
-    let has_moved = |state, member, home| {
-        let report = BackupReport { member, home, ..BackupReport::default() };
+    let has_moved = |state, member, location_hash| {
+        let report = BackupReport { member, location_hash, ..BackupReport::default() };
         start(state, to("")).has_uploader_moved(&vec![("m".to_owned(), Some(report))])
     };
     assert!(has_moved(running(), 1, 12));
     assert!(!has_moved(running(), 1, 11));
     assert!(!has_moved(running(), 2, 12));
-    assert!(!has_moved(changed(|_, mark| mark.home = 0), 1, 12));
+    assert!(!has_moved(changed(|_, mark| mark.location_hash = 0), 1, 12));
 }
 
 #[test]
@@ -226,14 +231,14 @@ fn a_stop_waits_for_the_last_changes_until_a_problem_or_the_timeout() {
     assert!(matches!(step(&BackupMark { index: 20, ..behind.clone() }, false), StopStep::Verify));
     // The last entry has changed no data.
     assert!(matches!(step(&BackupMark { revision: 8, ..behind.clone() }, false), StopStep::Verify));
-    assert!(matches!(step(&BackupMark { is_taken_over: true, ..behind.clone() }, false), StopStep::Stop(None)));
+    assert!(matches!(step(&BackupMark { has_foreign_writer: true, ..behind.clone() }, false), StopStep::Stop(None)));
 
     assert_eq!(
         shortfall(&behind, true),
         "the backup has stopped, but it lacks the changes after revision 7: the upload took too long"
     );
     assert_eq!(
-        shortfall(&BackupMark { index: 20, proven: None, problem: "full".to_owned(), ..behind }, false),
+        shortfall(&BackupMark { index: 20, verified_base: None, problem: "full".to_owned(), ..behind }, false),
         "the backup has stopped, but it lacks a copy of the store: full"
     );
 }

@@ -63,7 +63,7 @@ pub(super) struct Coverage {
     /// The newest usable base, its length, and the total length and number of the log objects after it.
     pub(super) newest: Option<(BaseName, u64, (u64, u64))>,
     /// The oldest base from which all objects up to the newest upload were read back.
-    pub(super) proven: Option<BaseName>,
+    pub(super) verified_base: Option<BaseName>,
     /// Whether objects that the newest restore point needs are still to be read.
     pub(super) is_reading: bool,
 }
@@ -269,8 +269,8 @@ impl Inventory {
             let log_bytes = logs.iter().map(|&log| usable.object(ObjectName::Log(log)).bytes).sum();
             (base, usable.object(ObjectName::Base(base)).bytes, (log_bytes, logs.len() as u64))
         });
-        let proven = reaching(&self.listing.filtered(|path| self.state(path) == Some(&ObjectState::Intact)))
+        let verified_base = reaching(&self.listing.filtered(|path| self.state(path) == Some(&ObjectState::Intact)))
             .map(|range| range.from);
-        Coverage { range, kept, newest, proven, is_reading: self.is_reading() }
+        Coverage { range, kept, newest, verified_base, is_reading: self.is_reading() }
     }
 }

@@ -122,7 +122,7 @@ impl Context<'_> {
     /// Returns the command that replaces the mark `current` with `mark`.
     fn proposal(&self, current: &BackupMark, mark: BackupMark) -> Operation {
         let (sequence, series) =
-            if self.view.has_tokens { (current.sequence + 1, None) } else { (0, Some(self.series.clone())) };
+            if self.view.supports_tokens { (current.sequence + 1, None) } else { (0, Some(self.series.clone())) };
         Operation::BackupMark(Box::new(BackupMark { sequence, series, ..mark }))
     }
 }
@@ -172,7 +172,7 @@ impl SeriesWorker {
             return TickOutput::default();
         }
         self.update_role(input, view);
-        if self.mark.is_taken_over {
+        if self.mark.has_foreign_writer {
             return TickOutput::default();
         }
 
@@ -194,7 +194,7 @@ impl SeriesWorker {
         self.series.clone_from(series);
         self.mark.clone_from(mark);
 
-        let uploads = mark.member == self.member.id && !mark.is_taken_over;
+        let uploads = mark.member == self.member.id && !mark.has_foreign_writer;
         match self.role {
             Role::Standby(_) if uploads => {
                 self.role = Role::Uploader(Box::new(Uploader::new(&self.member, mark, input)))
@@ -216,7 +216,7 @@ impl SeriesWorker {
         let Self { member, series, directory, mark, log, encoder, budget, role, .. } = &mut self;
         let mut context = Context { member, series, directory, view, input, storage, log, encoder, budget };
         match role {
-            _ if mark.is_taken_over => Ok(()),
+            _ if mark.has_foreign_writer => Ok(()),
             // A member that replays its log passes through old series, which must get nothing more.
             Role::Uploader(uploader) if reason == StopReason::SeriesEnded && !uploader.owns_series() => Ok(()),
             Role::Uploader(uploader) => uploader.finish(reason, &mut context, mark),

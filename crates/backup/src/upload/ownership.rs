@@ -26,7 +26,7 @@ pub(super) const MOVED_WAIT_MS: u64 = 45_000;
 pub fn is_contested(mark: &BackupMark) -> bool {
     // A mark carries its problem only as text, and the members of every release must recognize these two.
     let has_problem = |error: &UploadError| mark.problem == error.to_string();
-    mark.is_taken_over || [UploadError::Moved, UploadError::BackupAhead].iter().any(has_problem)
+    mark.has_foreign_writer || [UploadError::Moved, UploadError::BackupAhead].iter().any(has_problem)
 }
 
 /// Checks that the cluster with this mark wrote the manifest. Fails with `NotOwned` if the manifest is missing or older than

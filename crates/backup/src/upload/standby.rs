@@ -22,10 +22,18 @@ const WRITE_TEST_MS: u64 = 3_600_000;
 /// A manifest that is this many tokens behind the mark is not the one that the uploader writes.
 const TOKENS_BEHIND_MAX: u64 = 2;
 
+/// What a standby compares to tell whether the uploader advances.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Progress {
+    uploader: u64,
+    index: u64,
+    listed_unix_s: i64,
+}
+
 #[derive(Default)]
 pub(super) struct Standby {
-    /// The uploader and its progress, and the time at which they last changed.
-    observed: Option<((u64, u64, i64), u64)>,
+    /// The uploader's progress, and the time at which it last changed.
+    observed: Option<(Progress, u64)>,
     /// Why this member could not upload.
     problem: Option<UploadError>,
     check_ms: u64,
@@ -48,10 +56,14 @@ impl Standby {
         }
 
         // The marks of an uploader with a problem do not count as progress.
-        let progress =
-            if mark.problem.is_empty() { (mark.member, mark.index, mark.checked_unix_s) } else { (mark.member, 0, 0) };
-        let is_idle =
-            !context.view.has_tokens && context.view.is_covered_by(mark) && mark.problem.is_empty() && mark.member != 0;
+        let progress = match mark.problem.is_empty() {
+            true => Progress { uploader: mark.member, index: mark.index, listed_unix_s: mark.checked_unix_s },
+            false => Progress { uploader: mark.member, ..Progress::default() },
+        };
+        let is_idle = !context.view.supports_tokens
+            && context.view.is_covered_by(mark)
+            && mark.problem.is_empty()
+            && mark.member != 0;
         let since_ms = self
             .observed
             .filter(|(observed, _)| *observed == progress && !is_idle)
@@ -61,7 +73,7 @@ impl Standby {
         // An idle cluster is checked once for each manifest.
         let state = (mark.index, mark.token_count, mark.problem.is_empty());
         let is_due = now_ms >= self.check_ms && (self.problem.is_some() || self.check_ms == 0 || state != self.checked);
-        if mark.member != 0 && (is_due || mark.proven.is_some() != self.expected_manifest) {
+        if mark.member != 0 && (is_due || mark.verified_base.is_some() != self.expected_manifest) {
             self.checked = state;
             self.check(context, mark);
         }
@@ -70,8 +82,9 @@ impl Standby {
         }
 
         let proposal = if self.should_take_over(context, mark, now_ms - since_ms) {
-            let claim = BackupMark { member: context.member.id, home: context.member.location_hash, ..mark.clone() };
-            Some(context.proposal(mark, claim))
+            let takeover =
+                BackupMark { member: context.member.id, location_hash: context.member.location_hash, ..mark.clone() };
+            Some(context.proposal(mark, takeover))
         } else {
             self.report(context)
         };
@@ -79,7 +92,7 @@ impl Standby {
     }
 
     fn check(&mut self, context: &Context<'_>, mark: &BackupMark) {
-        self.expected_manifest = mark.proven.is_some();
+        self.expected_manifest = mark.verified_base.is_some();
         let not_shared = || self.expected_manifest.then_some(UploadError::NotShared);
         self.problem = match context.check_key().and_then(|()| ownership::read_own_manifest(context, mark)) {
             Ok(manifest) if manifest.token_count + TOKENS_BEHIND_MAX <= mark.token_count && mark.problem.is_empty() => {
@@ -91,7 +104,7 @@ impl Standby {
             Err(error) => Some(error),
         };
 
-        // A replica never uploads, so without this test it would first write during a recovery.
+        // A replica never becomes the uploader, so without this test it would first write during a recovery.
         if context.input.is_replica && self.problem.is_none() && context.input.now_ms >= self.write_test_ms {
             match preflight::test_writes(
                 context.storage,
@@ -106,7 +119,7 @@ impl Standby {
     }
 
     /// Whether this member reaches the destination, but does not find there what the uploader wrote.
-    fn is_apart(&self) -> bool {
+    fn sees_other_destination(&self) -> bool {
         matches!(self.problem, Some(UploadError::NotShared))
     }
 
@@ -114,7 +127,7 @@ impl Standby {
         let timeout_ms = match mark {
             _ if context.input.is_replica => return false,
             BackupMark { member: 0, .. } => 0,
-            _ if self.problem.is_some() && !self.is_apart() => return false,
+            _ if self.problem.is_some() && !self.sees_other_destination() => return false,
             _ if context.input.is_uploader_gone => TIMEOUT_GONE_MS,
             BackupMark { problem, .. } if !problem.is_empty() => TIMEOUT_PROBLEM_MS,
             _ => TIMEOUT_MS,
@@ -134,20 +147,21 @@ impl Standby {
     fn report(&self, context: &Context<'_>) -> Option<Operation> {
         let reported = context.view.state.reports.iter().find(|report| report.member == context.member.id);
         let is_current = match (reported, &self.problem) {
-            (Some(reported), _) if reported.home != context.member.location_hash => false,
+            (Some(reported), _) if reported.location_hash != context.member.location_hash => false,
             (Some(reported), None) => reported.problem.is_empty(),
             (Some(reported), Some(_)) => {
                 !reported.problem.is_empty()
-                    && reported.is_apart == self.is_apart()
+                    && reported.sees_other_destination == self.sees_other_destination()
                     && context.input.unix_s.abs_diff(reported.unix_s) * 1_000 < CHECK_INTERVAL_MS
             }
             _ => false,
         };
-        if is_current || !context.view.has_tokens {
+        if is_current || !context.view.supports_tokens {
             return None;
         }
 
-        let (problem, is_apart) = (self.problem.as_ref().map(problem_text).unwrap_or_default(), self.is_apart());
+        let (problem, sees_other_destination) =
+            (self.problem.as_ref().map(problem_text).unwrap_or_default(), self.sees_other_destination());
         let (subject, member, key_id) =
             (context.series.series_id, context.member.id, id_of(context.member.key.as_ref()));
         let report = BackupReport {
@@ -155,9 +169,9 @@ impl Standby {
             member,
             unix_s: context.input.unix_s,
             problem,
-            is_apart,
+            sees_other_destination,
             key_id,
-            home: context.member.location_hash,
+            location_hash: context.member.location_hash,
         };
         Some(Operation::BackupReport(Box::new(report)))
     }
@@ -170,5 +184,5 @@ pub(super) fn has_moved(context: &Context<'_>) -> bool {
         .state
         .reports
         .iter()
-        .any(|report| report.member == context.member.id && report.home != context.member.location_hash)
+        .any(|report| report.member == context.member.id && report.location_hash != context.member.location_hash)
 }

@@ -1,6 +1,6 @@
 //! The member that uploads: it owns the series, uploads the log, checks the storage, and reports to the cluster with marks.
 //!
-//! Invariant: the base in a mark was found in the storage, and what a mark calls proven was read back from there.
+//! Invariant: the base in a mark was found in the storage, and what a mark calls verified was read back from there.
 
 use super::inventory::{Coverage, Inventory};
 use super::log::LogUpload;
@@ -153,9 +153,9 @@ impl Uploader {
             Ok(Err(TakenOver)) => {
                 // The store accepts this only if no mark came since, so a member that is behind cannot end its own cluster's
                 // backup.
-                let taken_over = BackupMark { is_taken_over: true, ..mark.clone() };
+                let taken_over = BackupMark { has_foreign_writer: true, ..mark.clone() };
                 return TickOutput {
-                    proposal: context.view.has_tokens.then(|| context.proposal(mark, taken_over)),
+                    proposal: context.view.supports_tokens.then(|| context.proposal(mark, taken_over)),
                     is_behind: false,
                 };
             }
@@ -286,7 +286,7 @@ impl Uploader {
             (may_skip && uploaded.is_err() || matches!(uploaded, Err(UploadError::LogGap))).then_some(since_ms);
         let uploaded = uploaded?;
         self.has_uploaded = true;
-        if self.inventory.forget(&uploaded.removed) && self.progress.proven.is_none() {
+        if self.inventory.forget(&uploaded.removed) && self.progress.verified_base.is_none() {
             self.next_listing_ms = 0;
         }
         if uploaded.follows_gap {
@@ -354,7 +354,8 @@ impl Uploader {
         if self.moved_until_ms.is_some_and(|until_ms| context.input.now_ms < until_ms) {
             return Ok(());
         }
-        (self.moved_until_ms, self.progress.home, self.has_valid_listing) = (None, context.member.location_hash, true);
+        (self.moved_until_ms, self.progress.location_hash, self.has_valid_listing) =
+            (None, context.member.location_hash, true);
         if self.progress.checked_unix_s == 0 {
             // If the probe fails, a running parent still reveals itself with its next manifest.
             let _ = ownership::probe_related_series(context);
@@ -368,7 +369,7 @@ impl Uploader {
         }
         if has_probe || self.is_manifest_due(context) {
             self.token.get_or_insert_with(|| {
-                if context.view.has_tokens { context.encoder.random.next_u64().max(1) } else { 0 }
+                if context.view.supports_tokens { context.encoder.random.next_u64().max(1) } else { 0 }
             });
         }
         self.update_coverage(context);
@@ -407,26 +408,27 @@ impl Uploader {
 
     /// Updates the progress with what the storage can restore.
     fn update_coverage(&mut self, context: &Context<'_>) {
-        let Coverage { range, kept, newest, proven, is_reading } = self.inventory.coverage();
+        let Coverage { range, kept, newest, verified_base, is_reading } = self.inventory.coverage();
         let (Some(range), Some((base, base_bytes, (log_bytes, log_objects)))) = (range, newest) else {
             return self.record_no_usable_base(context, kept.is_none());
         };
         (self.progress.base_index, self.progress.base_bytes) = (base.index, base_bytes);
         (self.progress.log_bytes, self.progress.log_objects) = (log_bytes, log_objects);
 
-        // The loss of the proven base is expected only after a pruning, which keeps a base from before the period of full
+        // The loss of the verified base is expected only after a pruning, which keeps a base from before the period of full
         // retention.
-        let lacks_proven =
-            |range: RestorableRange| self.progress.proven.is_some_and(|proven| proven.index < range.from.index);
+        let lacks_proven = |range: RestorableRange| {
+            self.progress.verified_base.is_some_and(|verified_base| verified_base.index < range.from.index)
+        };
         let (has_shrunk, has_lost) = (lacks_proven(range), kept.is_none_or(lacks_proven));
         let is_pruned = range.from.unix_s <= context.input.unix_s.saturating_sub(retention_of(context).all_s);
         let copy = |BaseName { index, revision, unix_s }| BackupCopy { index, revision, unix_s };
         if has_lost && !is_pruned {
-            (self.progress.lost_unix_s, self.progress.proven) = (context.input.unix_s, proven.map(copy));
-        } else if let Some(proven) = proven.filter(|_| !is_reading).or(has_shrunk.then_some(range.from)) {
-            self.progress.proven = Some(copy(proven));
+            (self.progress.lost_unix_s, self.progress.verified_base) = (context.input.unix_s, verified_base.map(copy));
+        } else if let Some(verified_base) = verified_base.filter(|_| !is_reading).or(has_shrunk.then_some(range.from)) {
+            self.progress.verified_base = Some(copy(verified_base));
         }
-        if proven.is_some() && self.bases.problem.is_none() && !self.needs_base() {
+        if verified_base.is_some() && self.bases.problem.is_none() && !self.needs_base() {
             self.bases = Backoff::default();
         }
 
@@ -441,7 +443,7 @@ impl Uploader {
         if is_permanent && self.progress.base_index != 0 {
             self.progress.lost_unix_s = context.input.unix_s;
         }
-        (self.progress.base_index, self.progress.proven) = (0, None);
+        (self.progress.base_index, self.progress.verified_base) = (0, None);
     }
 
     fn write_manifest(
@@ -575,7 +577,7 @@ struct TakenOver;
 
 /// Whether this member uploaded last, but ran with another data directory or other URLs then.
 pub(super) fn has_moved(member: &LocalMember, mark: &BackupMark) -> bool {
-    mark.member == member.id && mark.home != 0 && mark.home != member.location_hash
+    mark.member == member.id && mark.location_hash != 0 && mark.location_hash != member.location_hash
 }
 
 fn retention_of(context: &Context<'_>) -> BackupRetention {

@@ -24,7 +24,7 @@ fn restart(cluster: &mut TestCluster) {
 fn a_copy_that_cannot_be_read_for_a_while_is_not_offered_and_not_lost() {
     for error in [StorageError::Unavailable("503".to_owned()), StorageError::Refused("archived".to_owned())] {
         let (mut cluster, mut random) = running(1, false);
-        let (first, oldest) = (cluster.stored_series().bases[0], cluster.mark().proven);
+        let (first, oldest) = (cluster.stored_series().bases[0], cluster.mark().verified_base);
         let name = cluster.stored_series().object(ObjectName::Base(first)).name.clone();
         cluster.prunes = true;
 
@@ -35,12 +35,12 @@ fn a_copy_that_cannot_be_read_for_a_while_is_not_offered_and_not_lost() {
             health.problem.is_none() && health.warnings.len() == 1 && health.warnings[0].contains(&error.to_string()),
             "{health:?}"
         );
-        assert!(cluster.mark().proven.unwrap().index > first.index);
+        assert!(cluster.mark().verified_base.unwrap().index > first.index);
         cluster.assert_restored("from the new copy");
 
         cluster.storage.fail_reads(&name, None);
         cluster.advance(600, &mut random);
-        assert_eq!((cluster.health(), cluster.mark().proven), (Default::default(), oldest));
+        assert_eq!((cluster.health(), cluster.mark().verified_base), (Default::default(), oldest));
         assert!(cluster.restore(Target::Revision(first.revision + 2)).is_ok());
     }
 }

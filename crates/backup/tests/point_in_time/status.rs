@@ -99,7 +99,7 @@ fn whatever_happens_to_the_objects_status_tells_the_truth_and_the_backup_recover
 
             assert_eq!(cluster.health().problem, None, "{case}");
             cluster.assert_restored(&case);
-            for revision in [cluster.mark().proven.unwrap().revision, cluster.newest().revision] {
+            for revision in [cluster.mark().verified_base.unwrap().revision, cluster.newest().revision] {
                 let found =
                     cluster.restore(Target::Revision(revision)).unwrap_or_else(|error| panic!("{case}: {error}"));
                 assert_eq!(found.revision, revision, "{case}");
@@ -209,7 +209,7 @@ fn of_a_cluster_and_its_clone_only_one_goes_on() {
             [&original, &clone].into_iter().filter(|cluster| cluster.health().problem.is_none()).collect();
         assert!(safe.len() <= 1, "seed {seed}");
         safe.iter().for_each(|cluster| cluster.assert_restored(&format!("seed {seed}")));
-        assert!(!has_moved || clone.mark().is_taken_over && original.health().problem.is_none(), "seed {seed}");
+        assert!(!has_moved || clone.mark().has_foreign_writer && original.health().problem.is_none(), "seed {seed}");
     }
 }
 
@@ -252,7 +252,7 @@ fn a_cluster_prunes_nothing_of_another() {
 #[test]
 fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
     let (mut cluster, mut random) = running(1, false);
-    let proven = cluster.mark().proven;
+    let verified_base = cluster.mark().verified_base;
     cluster.change(&mut random);
     let encoder = &mut ChunkEncoder { key: None, random: StdRng::seed_from_u64(0) };
     base::write(
@@ -267,7 +267,7 @@ fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
     cluster.machines[0].worker.as_mut().unwrap().record_base(Default::default(), Ok(()));
 
     cluster.advance(5, &mut random);
-    assert_eq!((cluster.health(), cluster.mark().proven), (Default::default(), proven));
+    assert_eq!((cluster.health(), cluster.mark().verified_base), (Default::default(), verified_base));
 }
 
 #[test]

@@ -123,15 +123,15 @@ fn configuration_lines(series: &BackupSeries, mark: &BackupMark) -> Vec<String> 
 
 /// Describes the available restore points, and the changes that are not uploaded yet.
 fn progress_lines(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
-    if mark.is_taken_over {
+    if mark.has_foreign_writer {
         return Vec::new();
     }
     // An uploader of release 0.2.0 does not verify its uploads.
-    if mark.base_index == 0 || mark.proven.is_none() && mark.checked_unix_s != 0 {
+    if mark.base_index == 0 || mark.verified_base.is_none() && mark.checked_unix_s != 0 {
         return vec!["Nothing can be restored yet: a copy of the store is needed first.".to_owned()];
     }
 
-    let read_back = mark.proven.filter(|_| mark.problem.is_empty()).map(|copy| {
+    let read_back = mark.verified_base.filter(|_| mark.problem.is_empty()).map(|copy| {
         let (since, checked) = (format_time(after(copy.unix_s)), format_time(mark.checked_unix_s));
         format!("Can be restored: any moment since {since} (revision {}); checked at {checked}", copy.revision)
     });
@@ -169,7 +169,7 @@ mod tests {
             unix_s: 90,
             base_index: 3,
             checked_unix_s: 92,
-            proven: Some(BackupCopy { index: 3, revision: 2, unix_s: 61 }),
+            verified_base: Some(BackupCopy { index: 3, revision: 2, unix_s: 61 }),
             key_ids: vec![1, 2],
             ..BackupMark::default()
         };
@@ -194,7 +194,7 @@ Everything is uploaded.
         );
         assert!(status(mark.clone(), 1).ends_with("Not uploaded yet: up to 1 change of the last 5s\n"));
         for unsafe_mark in
-            [BackupMark { proven: None, ..mark.clone() }, BackupMark { problem: "no".to_owned(), ..mark }]
+            [BackupMark { verified_base: None, ..mark.clone() }, BackupMark { problem: "no".to_owned(), ..mark }]
         {
             let text = status(unsafe_mark, 0);
             assert!(!text.contains("Everything is uploaded") && !text.contains("Can be restored"), "{text}");

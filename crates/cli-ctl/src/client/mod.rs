@@ -246,7 +246,7 @@ impl Client {
             return result;
         };
 
-        // A timeout would make the user look for a error of the cluster.
+        // Reporting the timeout would hide the real reason.
         if has_retry_timeout || refusal.message.starts_with(OWN_ERROR) {
             return Err(refusal);
         }
@@ -298,7 +298,7 @@ impl Client {
                     match call.retry {
                         Retry::UntilDeadline => true,
                         Retry::UnlessLocksPaused => !is_lock_pause(&error),
-                        Retry::Never => is_unprocessed || endpoints > 1 && is_rejected_unapplied(&error),
+                        Retry::OnlyIfUnapplied => is_unprocessed || endpoints > 1 && is_rejected_unapplied(&error),
                     }
                 }
                 None => false,

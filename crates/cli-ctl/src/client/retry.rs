@@ -1,4 +1,5 @@
-//! Decides how a call, a lease renewal or a watch recovers from an error.
+//! Decides which errors are transient, and what the client does before it retries a call, a lease renewal or a watch. Whether a
+//! write may be sent again is decided in `Client::call_with_retries`.
 //!
 //! All three ask [`Client::prepare_retry`], whether the error came as a status or as the reason of a cancelled watch.
 

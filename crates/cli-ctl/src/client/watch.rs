@@ -1,6 +1,7 @@
 //! A watch that resumes after a broken connection.
 //!
-//! Invariant: every event is delivered exactly once, also across a change of endpoint.
+//! Invariant: every event is delivered exactly once, also across a change of endpoint, unless the caller asks for
+//! [`Watch::repeating_last`].
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Maps each request to its gRPC method, and says whether it may be retried.
 //!
-//! Invariant: a request that is not idempotent is [`Retry::Never`]. A lease grant is the exception, since a surplus
+//! Invariant: a request that is not idempotent is [`Retry::OnlyIfUnapplied`]. A lease grant is the exception, since a surplus
 //! lease expires by itself.
 
 use quorate_proto::Message;
@@ -21,8 +21,8 @@ pub enum Retry {
     UntilDeadline,
     /// The same, except that the caller has its own way around the pause of new locks after a recovery.
     UnlessLocksPaused,
-    /// The request is not repeated if it may have taken effect.
-    Never,
+    /// The request is sent again only if it has certainly had no effect.
+    OnlyIfUnapplied,
 }
 
 /// Whether a member without a leader can answer a request.
@@ -65,47 +65,47 @@ macro_rules! calls {
 
 calls! {
     pb::RangeRequest => pb::RangeResponse: Range, UntilDeadline, for_range;
-    pb::PutRequest => pb::PutResponse: Put, Never, needed;
-    pb::DeleteRangeRequest => pb::DeleteRangeResponse: DeleteRange, Never, needed;
-    pb::TxnRequest => pb::TxnResponse: Txn, Never, for_txn;
-    pb::CompactionRequest => pb::CompactionResponse: Compact, Never, needed;
+    pb::PutRequest => pb::PutResponse: Put, OnlyIfUnapplied, needed;
+    pb::DeleteRangeRequest => pb::DeleteRangeResponse: DeleteRange, OnlyIfUnapplied, needed;
+    pb::TxnRequest => pb::TxnResponse: Txn, OnlyIfUnapplied, for_txn;
+    pb::CompactionRequest => pb::CompactionResponse: Compact, OnlyIfUnapplied, needed;
     pb::LeaseGrantRequest => pb::LeaseGrantResponse: LeaseGrant, UntilDeadline, needed;
     pb::LeaseRevokeRequest => pb::LeaseRevokeResponse: LeaseRevoke, UntilDeadline, needed;
     pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse: LeaseTimeToLive, UntilDeadline, needed;
     pb::LeaseLeasesRequest => pb::LeaseLeasesResponse: LeaseLeases, UntilDeadline, preferred;
     pb::MemberListRequest => pb::MemberListResponse: MemberList, UntilDeadline, for_member_list;
-    pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, Never, preferred;
-    pb::MemberRemoveRequest => pb::MemberRemoveResponse: MemberRemove, Never, preferred;
-    pb::MemberUpdateRequest => pb::MemberUpdateResponse: MemberUpdate, Never, preferred;
-    pb::MemberPromoteRequest => pb::MemberPromoteResponse: MemberPromote, Never, preferred;
+    pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, OnlyIfUnapplied, preferred;
+    pb::MemberRemoveRequest => pb::MemberRemoveResponse: MemberRemove, OnlyIfUnapplied, preferred;
+    pb::MemberUpdateRequest => pb::MemberUpdateResponse: MemberUpdate, OnlyIfUnapplied, preferred;
+    pb::MemberPromoteRequest => pb::MemberPromoteResponse: MemberPromote, OnlyIfUnapplied, preferred;
     pb::AlarmRequest => pb::AlarmResponse: Alarm, UntilDeadline, preferred;
     pb::StatusRequest => pb::StatusResponse: Status, UntilDeadline;
     pb::HashKvRequest => pb::HashKvResponse: HashKv, UntilDeadline;
-    pb::DefragmentRequest => pb::DefragmentResponse: Defragment, Never;
+    pb::DefragmentRequest => pb::DefragmentResponse: Defragment, OnlyIfUnapplied;
     pb::MoveLeaderRequest => pb::MoveLeaderResponse: MoveLeader, UntilDeadline;
-    pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, Never, preferred;
+    pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, OnlyIfUnapplied, preferred;
     pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline, preferred;
-    pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, Never, needed;
-    pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, Never, needed;
+    pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, OnlyIfUnapplied, needed;
+    pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, OnlyIfUnapplied, needed;
     pb::AuthStatusRequest => pb::AuthStatusResponse: AuthStatus, UntilDeadline, needed;
-    pb::AuthUserAddRequest => pb::AuthUserAddResponse: UserAdd, Never, needed;
+    pb::AuthUserAddRequest => pb::AuthUserAddResponse: UserAdd, OnlyIfUnapplied, needed;
     pb::AuthUserGetRequest => pb::AuthUserGetResponse: UserGet, UntilDeadline, needed;
     pb::AuthUserListRequest => pb::AuthUserListResponse: UserList, UntilDeadline, needed;
-    pb::AuthUserDeleteRequest => pb::AuthUserDeleteResponse: UserDelete, Never, needed;
-    pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse: UserChangePassword, Never, needed;
-    pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse: UserGrantRole, Never, needed;
-    pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse: UserRevokeRole, Never, needed;
-    pb::AuthRoleAddRequest => pb::AuthRoleAddResponse: RoleAdd, Never, needed;
+    pb::AuthUserDeleteRequest => pb::AuthUserDeleteResponse: UserDelete, OnlyIfUnapplied, needed;
+    pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse: UserChangePassword, OnlyIfUnapplied, needed;
+    pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse: UserGrantRole, OnlyIfUnapplied, needed;
+    pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse: UserRevokeRole, OnlyIfUnapplied, needed;
+    pb::AuthRoleAddRequest => pb::AuthRoleAddResponse: RoleAdd, OnlyIfUnapplied, needed;
     pb::AuthRoleGetRequest => pb::AuthRoleGetResponse: RoleGet, UntilDeadline, needed;
     pb::AuthRoleListRequest => pb::AuthRoleListResponse: RoleList, UntilDeadline, needed;
-    pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never, needed;
-    pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never, needed;
-    pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never, needed;
+    pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, OnlyIfUnapplied, needed;
+    pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, OnlyIfUnapplied, needed;
+    pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, OnlyIfUnapplied, needed;
     StatusQuery => StatusQueryReply: Status, UntilDeadline, preferred;
     BackupRequest => BackupResponse: Backup, UntilDeadline, preferred;
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
-    own::KillRequest => own::KillResponse: Kill, Never;
-    own::LimitRequest => own::LimitResponse: Limit, Never, preferred;
+    own::KillRequest => own::KillResponse: Kill, OnlyIfUnapplied;
+    own::LimitRequest => own::LimitResponse: Limit, OnlyIfUnapplied, preferred;
     own::UsageRequest => own::UsageResponse: Usage, UntilDeadline, preferred;
     own::HistoryRequest => own::HistoryResponse: History, UntilDeadline, preferred;
 }

@@ -978,7 +978,7 @@ pub struct BackupMark {
     pub token_count: u64,
     /// A hash of the uploader's data directory and URLs.
     #[prost(fixed64, tag = "18")]
-    pub home: u64,
+    pub location_hash: u64,
     /// The store's digest. At feature level 3, a hash of the leases, the compacted revision and whether authentication is on; below it, 0.
     #[prost(fixed64, tag = "19")]
     pub others: u64,
@@ -990,13 +990,13 @@ pub struct BackupMark {
     pub covered_unix_s: i64,
     /// All objects from this copy on were read back and verified. Absent: none was.
     #[prost(message, optional, tag = "22")]
-    pub proven: ::core::option::Option<BackupCopy>,
+    pub verified_base: ::core::option::Option<BackupCopy>,
     /// When objects were last found missing or corrupt, s since 1970.
     #[prost(int64, tag = "23")]
     pub lost_unix_s: i64,
     /// Another cluster has written to the directory of the series. Nobody uploads until a new series is started.
     #[prost(bool, tag = "24")]
-    pub is_taken_over: bool,
+    pub has_foreign_writer: bool,
     /// A failure that puts no restore point at risk.
     #[prost(string, tag = "25")]
     pub warning: ::prost::alloc::string::String,
@@ -1070,13 +1070,13 @@ pub struct BackupReport {
     pub problem: ::prost::alloc::string::String,
     /// The member reaches the destination, but does not find what the uploader wrote there.
     #[prost(bool, tag = "5")]
-    pub is_apart: bool,
+    pub sees_other_destination: bool,
     /// The id of the key in the member's key file; 0: it has none.
     #[prost(fixed64, tag = "6")]
     pub key_id: u64,
     /// As in `BackupMark`.
     #[prost(fixed64, tag = "7")]
-    pub home: u64,
+    pub location_hash: u64,
 }
 /// The uploader's description of a series, stored in the directory of that series. It is never encrypted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1977,7 +1977,7 @@ pub struct Checkpoint {
     pub v2: ::core::option::Option<V2Record>,
     /// Those of `alarms` that the cluster raised by itself; it also clears them by itself.
     #[prost(message, repeated, tag = "41")]
-    pub own_alarms: ::prost::alloc::vec::Vec<super::etcdserverpb::AlarmMember>,
+    pub automatic_alarms: ::prost::alloc::vec::Vec<super::etcdserverpb::AlarmMember>,
     /// The newest round of digest checks; absent: there was none.
     #[prost(message, optional, tag = "42")]
     pub digest_round: ::core::option::Option<DigestRound>,
@@ -2019,7 +2019,7 @@ pub struct Succession {
     pub timelines: ::prost::alloc::vec::Vec<Replaced>,
     /// The names of the lost voters whose votes went to replicas, until they are back.
     #[prost(string, repeated, tag = "2")]
-    pub displaced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub lost_voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The notices that the cluster writes while its backup runs at their URL.
     #[prost(message, repeated, tag = "3")]
     pub notices: ::prost::alloc::vec::Vec<Notice>,
@@ -2066,7 +2066,7 @@ pub struct Timeline {
     pub id: u64,
     /// The index of the entry that assigned the id.
     #[prost(uint64, tag = "2")]
-    pub named_index: u64,
+    pub id_entry_index: u64,
     /// The timeline that the data was taken from (0 if it is not known), and its revision at that point.
     #[prost(fixed64, tag = "3")]
     pub parent: u64,
@@ -2081,7 +2081,7 @@ pub struct Timeline {
     /// Leases whose `renewals` are at most this value are left from a parent that lost writes. They cannot be renewed, and no keys
     /// can be attached to them.
     #[prost(uint64, tag = "7")]
-    pub frozen_leases: u64,
+    pub frozen_up_to_renewal: u64,
 }
 /// A learner, and the voter that is removed when the learner is promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2254,10 +2254,10 @@ pub mod recovery_request {
         /// Build the data directory of a new timeline beside the current one.
         #[prost(message, tag = "5")]
         Prepare(super::RecoveryPlan),
-        /// Set the current data directory aside, and restart on the prepared one.
+        /// True: set the current data directory aside, and restart on the prepared one. False: cancel, and discard the prepared one.
         #[prost(bool, tag = "6")]
         Begin(bool),
-        /// Set the current data directory aside, and restart without data.
+        /// Set the current data directory aside, and restart without data. The value is ignored.
         #[prost(bool, tag = "7")]
         SetDataAside(bool),
         /// For a recovered cluster: reserve a membership at these peer URLs, for a replica or a future voter.
@@ -2343,7 +2343,7 @@ pub struct RecoverySource {
     pub unix_s: i64,
     /// Instead of a destination, use the data that the member set aside in its last recovery.
     #[prost(bool, tag = "5")]
-    pub is_kept: bool,
+    pub is_set_aside: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveryPlan {
@@ -2362,7 +2362,7 @@ pub struct RecoveryPlan {
     pub witnessed: ::prost::alloc::vec::Vec<u64>,
     /// As in Succession.
     #[prost(string, repeated, tag = "6")]
-    pub displaced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub lost_voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The other members: their peer URLs, and whether each is to be a replica.
     #[prost(message, repeated, tag = "7")]
     pub invited: ::prost::alloc::vec::Vec<super::etcdserverpb::Member>,
@@ -2471,7 +2471,7 @@ pub struct RecoveryReply {
     pub leader_priority: i64,
     /// It supports `probe_liveness`, drills and kept data, as releases from 0.5 on do.
     #[prost(bool, tag = "14")]
-    pub can_probe: bool,
+    pub supports_probe: bool,
     /// The answer to `probe_liveness`, in the order of the URLs.
     #[prost(message, repeated, tag = "15")]
     pub destinations: ::prost::alloc::vec::Vec<Destination>,

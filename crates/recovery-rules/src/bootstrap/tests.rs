@@ -18,7 +18,7 @@ fn poll(id: u64) -> BootstrapPoll {
 
 fn exchange(sender: &mut BootstrapPoll, receiver: &mut BootstrapPoll) {
     let index = sender.peers.iter().position(|other| other.matches(&receiver.own)).unwrap();
-    let emptiness = sender.emptiness();
+    let emptiness = sender.empty_report();
     let reply = receiver.receive_request(&sender.own, emptiness.clone());
     sender.receive_reply(index, emptiness.is_some(), Ok(reply));
 }
@@ -60,7 +60,7 @@ fn members_without_names_are_known_by_their_urls() {
     exchange(&mut one, &mut two);
 
     // The third member's record leads to the second.
-    one.receive_reply(1, true, Ok(two.receive_request(&one.own, one.emptiness())));
+    one.receive_reply(1, true, Ok(two.receive_request(&one.own, one.empty_report())));
     assert_eq!(one.decision(), BootstrapDecision::Wait);
     assert!(one.reason().ends_with("; http://m3:2380: another member answers at this URL"), "{}", one.reason());
 

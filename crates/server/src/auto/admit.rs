@@ -138,7 +138,7 @@ impl Admitter {
             return Ok(awaited.id);
         }
 
-        self.ensure_not_displaced(&joiner, &membership)?;
+        self.ensure_vote_not_reassigned(&joiner, &membership)?;
 
         let join_plan = membership.plan_join(&joiner, self.learners_max, cluster_level)?;
         if let Some(id) = join_plan.predecessors.iter().find(|&&id| self.is_reachable(id)) {
@@ -162,10 +162,10 @@ impl Admitter {
     }
 
     /// Refuses a vote to a member of a lost site, because the quorum would then need both sites.
-    fn ensure_not_displaced(&self, joiner: &Member, membership: &Membership) -> Result<(), AdmissionError> {
-        let displaced = self.handle.reader().cluster().succession().displaced;
+    fn ensure_vote_not_reassigned(&self, joiner: &Member, membership: &Membership) -> Result<(), AdmissionError> {
+        let lost_voters = self.handle.reader().cluster().succession().lost_voters;
         let is_known = membership.iter().any(|member| member.name == joiner.name);
-        if displaced.contains(&joiner.name) && !joiner.is_replica && !is_known {
+        if lost_voters.contains(&joiner.name) && !joiner.is_replica && !is_known {
             return Err(AdmissionError::VoteReassigned);
         }
         Ok(())

@@ -110,7 +110,7 @@ async fn poll_peers(poll: &Mutex<BootstrapPoll>, request: &JoinRequest, dialer: 
         sleep(pause).await;
         let (urls, request) = {
             let poll = poll.lock();
-            let (emptiness, wants_to_join) = (poll.offered_emptiness(), poll.wants_to_join());
+            let (emptiness, wants_to_join) = (poll.outgoing_empty_report(), poll.wants_to_join());
             (poll.urls(index), JoinRequest { emptiness, wants_to_join, ..request.clone() })
         };
         let is_mutual = request.emptiness.is_some();

@@ -63,7 +63,7 @@ impl World {
     }
 
     fn exchange(&mut self, index: usize, other: usize) {
-        let (urls, emptiness) = (self.poll(index).urls(other), self.poll(index).offered_emptiness());
+        let (urls, emptiness) = (self.poll(index).urls(other), self.poll(index).outgoing_empty_report());
         let found =
             (0..self.machines.len()).find(|&at| self.machines[at].member.peer_ur_ls == urls && self.reaches(index, at));
 

@@ -16,7 +16,7 @@ use quorate_recovery_rules::liveness::{LivenessProbe, probe_destination};
 use quorate_recovery_rules::member_report::{MemberReport, foreign_members, unregistered_members};
 use quorate_recovery_rules::peer_error::PeerError;
 use quorate_recovery_rules::plan::{self, Candidate, Plan};
-use quorate_recovery_rules::preconditions::{RecoveryAction, choose_action, ensure_quorum_lost};
+use quorate_recovery_rules::preconditions::{RecoveryAction, choose_action, ensure_may_recover};
 use quorate_recovery_rules::refusal::{Refusal, UnusableBackup};
 use quorate_recovery_rules::votes;
 use quorate_store::meta::timeline::{NextSeries, begin};
@@ -69,11 +69,11 @@ impl World {
             self.counts.refused_for_divergence += u64::from(matches!(refusal, Refusal::Diverged { .. }));
             match refusal {
                 Refusal::Diverged { one, other, .. } => flags.from = Some(if self.random.coin() { one } else { other }),
-                Refusal::UnseenBackup { name, .. } => flags.from = Some(name),
-                Refusal::NotFenced { id, .. }
+                Refusal::BackupMayBeNewer { name, .. } => flags.from = Some(name),
+                Refusal::NeedsFenceFlag { id, .. }
                 | Refusal::DrillOnServing { id, .. }
-                | Refusal::DrillOnData { id, .. } => flags.fenced.push(id),
-                Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => flags.fenced.push(id),
+                | Refusal::DrillOnData { id, .. } => flags.may_fence.push(id),
+                Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => flags.may_fence.push(id),
                 _ => return,
             }
         }
@@ -89,7 +89,7 @@ impl World {
         if let RecoveryAction::JoinRemaining(serving) = choose_action(&flags.without_lost(first.clone()), flags)? {
             return self.join_remaining(index, flags, serving.name());
         }
-        ensure_quorum_lost(&first, flags)?;
+        ensure_may_recover(&first, flags)?;
 
         let newest = self.destination.series.values().next_back().map(|series| series.data.data_summary(&[]));
         let indexes = sample_indexes(first.iter().filter_map(MemberReport::data_summary).chain(&newest));
@@ -123,7 +123,7 @@ impl World {
         }
         self.may_be_killed()?;
 
-        ensure_quorum_lost(&self.collect_reports(index, &[]), flags)?;
+        ensure_may_recover(&self.collect_reports(index, &[]), flags)?;
         if self.plant != Some(Plant::IgnoreAnswers) {
             probe.ensure_silent(&self.probe_destinations(prober, &plan.probe_request))?;
         }
@@ -166,7 +166,7 @@ impl World {
             has_leader: process.has_leader,
             is_superseded,
             is_auto: true,
-            can_probe: true,
+            supports_probe: true,
             is_backup_running: series.series_id != 0,
             backup_url: if series.url.is_empty() { machine.flag_url.clone() } else { series.url },
             configured_backup_url: machine.flag_url.clone(),
@@ -205,7 +205,7 @@ impl World {
     }
 
     fn inspect_kept<'a>(&self, index: usize, reports: &'a [MemberReport]) -> Vec<Candidate<'a>> {
-        let source = RecoverySource { is_kept: true, ..RecoverySource::default() };
+        let source = RecoverySource { is_set_aside: true, ..RecoverySource::default() };
         let kept = |member: &'a MemberReport| {
             let data_summary = self.machines[self.find(index, member.name())?].kept.as_ref()?.data_summary(&[]);
             Some(Candidate { member, source: Some(source.clone()), data_summary })
@@ -217,7 +217,7 @@ impl World {
         let machine = &self.machines[self.find(index, candidate.member.name()).expect("it has answered")];
         let data = match &candidate.source {
             None => machine.disk.as_ref(),
-            Some(source) if source.is_kept => machine.kept.as_ref(),
+            Some(source) if source.is_set_aside => machine.kept.as_ref(),
             Some(_) => self.destination.series.values().next_back().map(|series| &series.data),
         };
         data.expect("it was described").clone()

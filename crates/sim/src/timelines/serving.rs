@@ -133,7 +133,7 @@ impl World {
         }
         let timeline = data.state.timeline.get_or_insert_default();
         if timeline.id == 0 {
-            (timeline.id, timeline.named_index) = (self.random.bits().max(1), data.log.len() as u64);
+            (timeline.id, timeline.id_entry_index) = (self.random.bits().max(1), data.log.len() as u64);
         }
 
         let flag_url = self.machines[leader].flag_url.clone();
@@ -165,7 +165,7 @@ impl World {
         for index in 0..self.machines.len() {
             let own = &self.machines[index].member;
             let listed_member = data.state.members.iter().find(|member| share_url(member, own));
-            let is_displaced = listed_member.is_none() && data.succession().displaced.contains(&own.name);
+            let is_displaced = listed_member.is_none() && data.succession().lost_voters.contains(&own.name);
             if self.machines[index].disk.is_some() || !self.reaches(leader, index) || is_displaced {
                 continue;
             }

@@ -159,13 +159,13 @@ impl World {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let marks = processes.filter_map(|process| process.reader.backup().state.mark);
         let Some(mark) = marks.max_by_key(|mark| (mark.sequence, mark.index)) else { return Ok(()) };
-        if mark.is_taken_over {
+        if mark.has_foreign_writer {
             return Err(Violation::new(NAME, "the cluster takes its own backup for another's".to_owned()));
         }
 
         // A run is too short for the members to notice all tampering, but no restore may give a wrong store.
         let is_promised = !self.backups.is_tampered_with;
-        if mark.proven.is_some() && mark.problem.is_empty() {
+        if mark.verified_base.is_some() && mark.problem.is_empty() {
             let reached = self.restore(&all_series, Target::End, is_promised)?;
             if is_promised && reached < mark.index {
                 let what = format!("entry {} was said to be uploaded, and the backup leads to {reached}", mark.index);

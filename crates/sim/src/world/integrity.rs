@@ -111,7 +111,7 @@ impl World {
                 || machine.process.as_ref().is_some_and(|process| {
                     process.apply_loop.can_modify_store()
                         && machine.diverged_since.is_none()
-                        && process.reader.health().own_alarms().is_empty()
+                        && process.reader.health().automatic_alarms().is_empty()
                 })
         })
     }

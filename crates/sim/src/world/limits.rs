@@ -74,7 +74,7 @@ impl World {
         let (id, leads) = (member as u64 + 1, process.status.leader == member as u64 + 1);
         if self.quota.has_headroom(process.reader.space().live_bytes()) && self.options.plant != Some(Plant::KeepAlarm)
         {
-            let mut alarms = process.reader.health().own_alarms();
+            let mut alarms = process.reader.health().automatic_alarms();
             alarms.retain(|alarm| alarm.alarm == AlarmType::Nospace as i32);
             for alarm in alarms {
                 let is_gone = self.machines[alarm.member_id as usize - 1].process.is_none();

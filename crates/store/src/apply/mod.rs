@@ -335,7 +335,7 @@ impl<'a> Applier<'a> {
         for member in named {
             let alarm = Alarm { member_id: member, kind: AlarmType::Corrupt as i32 };
             if self.state.alarms.insert(alarm) {
-                self.state.own_alarms.insert(alarm);
+                self.state.automatic_alarms.insert(alarm);
             }
             self.outcome.differing.push(member);
         }
@@ -359,9 +359,9 @@ impl<'a> Applier<'a> {
             Ok(AlarmAction::Activate) if request.alarm != none => {
                 let is_new = self.state.alarms.insert(requested);
                 match issuer {
-                    Issuer::Cluster if is_new => drop(self.state.own_alarms.insert(requested)),
+                    Issuer::Cluster if is_new => drop(self.state.automatic_alarms.insert(requested)),
                     Issuer::Cluster => {}
-                    Issuer::Client => drop(self.state.own_alarms.remove(&requested)),
+                    Issuer::Client => drop(self.state.automatic_alarms.remove(&requested)),
                 }
                 self.outcome.alarms_changed = true;
                 vec![requested.to_proto()]
@@ -373,12 +373,12 @@ impl<'a> Applier<'a> {
                     .alarms
                     .iter()
                     .filter(|alarm| all || **alarm == requested)
-                    .filter(|alarm| issuer == Issuer::Client || self.state.own_alarms.contains(*alarm))
+                    .filter(|alarm| issuer == Issuer::Client || self.state.automatic_alarms.contains(*alarm))
                     .copied()
                     .collect();
                 for alarm in &gone {
                     self.state.alarms.remove(alarm);
-                    self.state.own_alarms.remove(alarm);
+                    self.state.automatic_alarms.remove(alarm);
                 }
                 self.outcome.alarms_changed |= !gone.is_empty();
                 gone.into_iter().map(Alarm::to_proto).collect()
@@ -431,7 +431,7 @@ impl<'a> Applier<'a> {
             self.outcome.members_changed = true;
         }
         if request.timeline != 0 && self.state.timeline.id == 0 {
-            (self.state.timeline.id, self.state.timeline.named_index) = (request.timeline, self.index);
+            (self.state.timeline.id, self.state.timeline.id_entry_index) = (request.timeline, self.index);
             self.outcome.members_changed = true;
         }
         Ok(ReplyBody::Done)
@@ -503,7 +503,7 @@ impl<'a> Applier<'a> {
         if let Some(member) = self.state.members.get_mut(request.member_id) {
             // A voter whose vote a recovery gave away has come back.
             if let Some(succession) = self.state.succession.as_mut().filter(|_| !member.is_replica) {
-                succession.displaced.retain(|name| *name != request.name);
+                succession.lost_voters.retain(|name| *name != request.name);
             }
             member.name.clone_from(&request.name);
             member.client_ur_ls.clone_from(&request.client_urls);

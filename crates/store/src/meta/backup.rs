@@ -94,8 +94,8 @@ pub struct BackupView {
     pub state: BackupState,
     /// The last entry that is applied as a whole.
     pub applied: Boundary,
-    /// Whether all members keep the sequence and the tokens of marks: the cluster has feature level 3.
-    pub has_tokens: bool,
+    /// Whether the cluster has feature level 3, from which on all members store `BackupMark::sequence` and `BackupMark::tokens`.
+    pub supports_tokens: bool,
     /// The cluster's timeline.
     pub timeline: Timeline,
     /// The fingerprint of the data that the cluster began with.

@@ -23,9 +23,11 @@ const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
 /// The amount that is added to the known revisions if the clock is behind them.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
-/// The number of unknown elections that the lost members may have held. The term is also raised to the number of milliseconds
-/// since [`EPOCH_S`], which exceeds the term of an earlier recovery that left no trace.
+/// The number of unknown elections that the lost members may have held.
 const TERM_BUMP: u64 = 1_000;
+/// The term is also raised to the number of milliseconds since [`EPOCH_S`], which exceeds the term of an earlier recovery that left
+/// no trace.
+const TERMS_PER_S: u64 = 1_000;
 /// The maximum number of replaced timelines that a recovered cluster remembers.
 const REPLACED_MAX: usize = 32;
 
@@ -87,7 +89,7 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
         parted_revision: revision,
         // The first election adds one.
         first_term: timeline_start.parent_term.saturating_sub(1),
-        frozen_leases: parent.frozen_leases,
+        frozen_up_to_renewal: parent.frozen_up_to_renewal,
         ..Timeline::default()
     };
 
@@ -99,9 +101,9 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
     if let Some(loss) = timeline_start.loss {
         checkpoint.succession = Some(succession(inherited, timeline.parent, &timeline_start.succession));
         protect_clients(checkpoint, loss)?;
-        let by_clock = u64::try_from(loss.unix_s.saturating_sub(EPOCH_S)).unwrap_or(0).saturating_mul(TERM_BUMP);
+        let by_clock = u64::try_from(loss.unix_s.saturating_sub(EPOCH_S)).unwrap_or(0).saturating_mul(TERMS_PER_S);
         timeline.first_term = timeline.first_term.saturating_add(TERM_BUMP).max(by_clock);
-        (timeline.is_recovery, timeline.frozen_leases) = (true, checkpoint.lease_count);
+        (timeline.is_recovery, timeline.frozen_up_to_renewal) = (true, checkpoint.lease_count);
     }
 
     checkpoint.backup =
@@ -233,7 +235,7 @@ pub struct TimelineId {
 impl TimelineId {
     /// Returns the id of a store that has this timeline and has applied the entry `applied_index`.
     pub fn of(timeline: &Timeline, applied_index: u64) -> Self {
-        Self { id: timeline.id, index: if timeline.id == 0 { applied_index } else { timeline.named_index } }
+        Self { id: timeline.id, index: if timeline.id == 0 { applied_index } else { timeline.id_entry_index } }
     }
 
     /// Whether both members may belong to the same timeline. A member without an id belongs to another one if it is past the
@@ -269,7 +271,7 @@ mod tests {
             applied_index: 40,
             revision: 30,
             lease_count: 4,
-            timeline: Some(Timeline { id: 7, named_index: 3, ..Timeline::default() }),
+            timeline: Some(Timeline { id: 7, id_entry_index: 3, ..Timeline::default() }),
             backup: Some(BackupState {
                 series: Some(series),
                 mark: Some(BackupMark::default()),
@@ -297,7 +299,7 @@ mod tests {
     #[test]
     fn no_recovery_repeats_the_revisions_of_an_earlier_one() {
         let first = after_loss(parent(), 35, NOW_S);
-        assert_eq!((first.compact_revision, first.timeline.unwrap().frozen_leases), (first.revision, 5));
+        assert_eq!((first.compact_revision, first.timeline.unwrap().frozen_up_to_renewal), (first.revision, 5));
 
         // The first recovery made 100,000 revisions in a second, and left no trace.
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);

@@ -84,7 +84,7 @@ pub(crate) struct State {
     pub(crate) leases: Leases,
     pub(crate) alarms: BTreeSet<Alarm>,
     /// The subset of `alarms` that the cluster raised itself, without a client's request.
-    pub(crate) own_alarms: BTreeSet<Alarm>,
+    pub(crate) automatic_alarms: BTreeSet<Alarm>,
     /// The latest consistency check, in which each member reports its `digest` for the same Raft log entry.
     pub(crate) digest_round: Round,
     /// Samples of the store's revision with their wall-clock times, used to find the revision at a given time.
@@ -361,7 +361,7 @@ impl State {
     ///   members reported the same digest (hash of the state).
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
-        let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
+        let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.automatic_alarms.contains(alarm);
         self.alarms.iter().any(|alarm| alarm.kind == corrupt && blocks_all(alarm))
     }
 
@@ -371,7 +371,7 @@ impl State {
 
     /// Returns whether a lease is left from a timeline that lost writes. Its holder must not believe in it any longer.
     pub(crate) fn is_frozen(&self, id: i64) -> bool {
-        let frozen = self.timeline.frozen_leases;
+        let frozen = self.timeline.frozen_up_to_renewal;
         frozen != 0 && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)
     }
 
@@ -386,8 +386,8 @@ impl State {
     }
 
     /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.
-    pub(crate) fn own_alarm_members(&self) -> Vec<AlarmMember> {
-        self.own_alarms.iter().copied().map(Alarm::to_proto).collect()
+    pub(crate) fn automatic_alarm_members(&self) -> Vec<AlarmMember> {
+        self.automatic_alarms.iter().copied().map(Alarm::to_proto).collect()
     }
 
     /// Returns the bytes that count toward the quota but are stored outside the revision log: the v2 tree and the

@@ -19,14 +19,14 @@ impl HealthReader<'_> {
     }
 
     /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.
-    pub fn own_alarms(&self) -> Vec<AlarmMember> {
-        self.core.state.read().own_alarm_members()
+    pub fn automatic_alarms(&self) -> Vec<AlarmMember> {
+        self.core.state.read().automatic_alarm_members()
     }
 
     /// Returns whether a CORRUPT alarm that the cluster raised automatically is active for `member_id`. An alarm that a
     /// client raised does not count.
     pub fn has_corrupt_alarm(&self, member_id: u64) -> bool {
-        self.own_alarms().iter().any(|alarm| alarm.member_id == member_id && alarm.alarm() == AlarmType::Corrupt)
+        self.automatic_alarms().iter().any(|alarm| alarm.member_id == member_id && alarm.alarm() == AlarmType::Corrupt)
     }
 
     /// Returns whether the store is quarantined: its state cannot be trusted and must not be served to clients. Takes

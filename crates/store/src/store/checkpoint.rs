@@ -136,7 +136,7 @@ impl Store {
             segments,
             leases: state.leases.records(),
             alarms: state.alarm_members(),
-            own_alarms: state.own_alarm_members(),
+            automatic_alarms: state.automatic_alarm_members(),
             digest_round: state.digest_round.record(),
             time_marks: state.times.record(),
             backup: state.backup.record(),

@@ -148,9 +148,9 @@ impl Store {
                 // Clear the alarms that were raised automatically for members that have since left the cluster.
                 let gone = |state: &State, id: u64| id != 0 && state.members.get(id).is_none();
                 let stale: Vec<_> =
-                    state.own_alarms.iter().copied().filter(|alarm| gone(&state, alarm.member_id)).collect();
+                    state.automatic_alarms.iter().copied().filter(|alarm| gone(&state, alarm.member_id)).collect();
                 for alarm in stale {
-                    state.own_alarms.remove(&alarm);
+                    state.automatic_alarms.remove(&alarm);
                     state.alarms.remove(&alarm);
                     outcome.alarms_changed = true;
                 }

@@ -234,7 +234,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         compact_revision: checkpoint.compact_revision,
         leases,
         alarms: alarm_set(&checkpoint.alarms),
-        own_alarms: alarm_set(&checkpoint.own_alarms),
+        automatic_alarms: alarm_set(&checkpoint.automatic_alarms),
         digest_round: Round::load(checkpoint.digest_round.as_ref()),
         times: Times::load(&checkpoint.time_marks),
         backup: BackupTracker::load(checkpoint.backup.as_ref()),

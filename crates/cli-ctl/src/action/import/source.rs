@@ -49,7 +49,7 @@ impl From<Failure> for AttemptError {
     }
 }
 
-/// A client that retries through outages. After a failure, each clone has its own connection.
+/// A client that retries through outages. Clones retry independently, but share the limit on log lines.
 #[derive(Clone)]
 pub(super) struct Source {
     client: Client,

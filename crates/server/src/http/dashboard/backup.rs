@@ -60,7 +60,7 @@ fn summary(reply: BackupResponse) -> Value {
 
     // Like `ctl backup status`, the page promises only restore points that the uploader has read back.
     let is_sound = series.series_id != 0 && mark.base_index != 0 && mark.problem.is_empty();
-    let oldest = mark.proven.filter(|_| is_sound);
+    let oldest = mark.verified_base.filter(|_| is_sound);
     let oldest =
         oldest.map(|copy| serde_json::json!({ "revision": copy.revision.to_string(), "unix_s": after(copy.unix_s) }));
 

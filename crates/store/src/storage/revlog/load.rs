@@ -282,7 +282,7 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
     Ok(footer.to_footer(records_end))
 }
 
-/// The footer and the summary of contents that are built from a segment's records, in order.
+/// Accumulates a segment's footer and its `Contents` while its records are read in order.
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) footer: FooterBuilder,
