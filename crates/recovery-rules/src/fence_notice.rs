@@ -124,15 +124,15 @@ pub struct FenceWatcher {
     problem: Option<WatchProblem>,
     next_ms: u64,
     is_starting: bool,
-    /// Whether this member's last answer could not be written.
-    has_failed_to_answer: bool,
+    /// The name of the object that this member has last failed to write as its answer.
+    failed_answer: Option<String>,
 }
 
 impl FenceWatcher {
     /// `is_starting` says whether the process has just started and found this backup running.
     pub fn new(pending: Vec<Notice>, is_starting: bool) -> Self {
         let pending = pending.into_iter().map(|notice| (notice, None)).collect();
-        Self { pending, problem: None, next_ms: 0, is_starting, has_failed_to_answer: false }
+        Self { pending, problem: None, next_ms: 0, is_starting, failed_answer: None }
     }
 
     pub fn problem(&self) -> Option<&WatchProblem> {
@@ -152,12 +152,24 @@ impl FenceWatcher {
         }
         self.next_ms = now_ms + POLL_INTERVAL_MS;
 
-        let (is_starting, has_failed_to_answer) = (std::mem::take(&mut self.is_starting), self.has_failed_to_answer);
-        let reaction =
-            self.check_own_timeline(storage, timeline, LocalState { is_starting, has_leader, has_failed_to_answer });
+        let is_starting = std::mem::take(&mut self.is_starting);
+        let reaction = self.has_failed_to_answer(storage, timeline).and_then(|has_failed_to_answer| {
+            self.check_own_timeline(storage, timeline, LocalState { is_starting, has_leader, has_failed_to_answer })
+        });
         self.problem = reaction.clone().err().map(WatchProblem::CannotAnswer);
         self.deliver_pending(now_ms, storage);
         reaction.unwrap_or_default()
+    }
+
+    /// Returns whether the cluster's answer is missing because this member failed to write it. A claim that another member has
+    /// answered since does not count.
+    fn has_failed_to_answer(&mut self, storage: &dyn ObjectStorage, timeline: u64) -> Result<bool, StorageError> {
+        if self.failed_answer == Some(answer_name(timeline))
+            && storage.get(&claim_name(timeline))? == Some(answer(storage, timeline)?)
+        {
+            self.failed_answer = None;
+        }
+        Ok(self.failed_answer.is_some())
     }
 
     /// Reads the notice and the claim for a timeline, and answers them. [`FencingDecision::RejectRecovery`] is returned only for a new answer.
@@ -190,7 +202,7 @@ impl FenceWatcher {
 
     fn write_answer(&mut self, storage: &dyn ObjectStorage, name: &str, text: Bytes) -> Result<(), StorageError> {
         let written = storage.put(name, text);
-        self.has_failed_to_answer = written.is_err();
+        self.failed_answer = written.is_err().then(|| name.to_owned());
         written
     }
 
@@ -315,6 +327,19 @@ mod tests {
 
         recovered_cluster(true).poll(0, NEW, true, &storage);
         assert_eq!(serving.poll(2 * POLL_INTERVAL_MS, OLD, true, &storage), FencingDecision::Fence);
+    }
+
+    #[test]
+    fn a_claim_that_another_member_has_answered_does_not_defeat_a_later_recovery() {
+        let (storage, mut serving) = (MemoryStorage::default(), FenceWatcher::new(Vec::new(), false));
+        claim(&storage, OLD, 1).unwrap();
+        storage.fail(Fault::Refused);
+        serving.poll(0, OLD, true, &storage);
+
+        storage.fail(Fault::None);
+        assert_eq!(decision(&storage, false, true), FencingDecision::RejectRecovery);
+        recovered_cluster(true).poll(0, NEW, true, &storage);
+        assert_eq!(serving.poll(POLL_INTERVAL_MS, OLD, true, &storage), FencingDecision::Fence);
     }
 
     #[test]
