@@ -138,11 +138,15 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
     client.connection(deadline).await.map_err(ReceiveError::Connect)?;
     let parts = client.download(Method::Snapshot, &pb::SnapshotRequest {}, deadline).await;
     let mut parts = parts.map_err(ReceiveError::Stream)?;
-    let mut failed = |error| ReceiveError::Stream(client.classify(error, deadline));
+
     let mut version = String::new();
     let mut length = 0;
     let mut progress = Progress::of_bytes();
-    while let Some(part) = parts.next::<pb::SnapshotResponse>().await.map_err(&mut failed)? {
+    loop {
+        let next = client.wait_for(parts.next::<pb::SnapshotResponse>(), deadline).await;
+        let next = next.and_then(|part| part.map_err(|error| client.classify(error, deadline)));
+        let Some(part) = next.map_err(ReceiveError::Stream)? else { break };
+
         if version.is_empty() {
             version = part.version;
         }
@@ -150,6 +154,7 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
         progress.update_with_total(length, length + part.remaining_bytes);
         file.write_all(&part.blob).map_err(ReceiveError::Write)?;
     }
+
     if length % PAGE_BYTES != HASH_BYTES {
         return Err(ReceiveError::Truncated { bytes: length });
     }
