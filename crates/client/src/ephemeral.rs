@@ -6,16 +6,19 @@
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use etcd_client::{Client, Compare, CompareOp, Event, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{Compare, CompareOp, Event, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::error::{Error, Result, is_lock_pause};
+use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 use crate::resume::{changed, is_deletion};
 use crate::session::{Session, SessionOptions};
-use crate::store::{ANSWER_BYTES_MAX, Backoff, Range, revision_of};
+use crate::store::{Backoff, Range, revision_of};
 use crate::txn::{absent, found};
+
+/// The lease that exists while a recovered Quorate cluster pauses new locks.
+const PAUSE_LEASE: i64 = 0x70_6175_7365;
 
 /// A key of a session. Dropping it deletes the key in the background.
 ///
@@ -152,30 +155,6 @@ enum Placed {
 
 /// Writes the value under the session's lease if the key may be written.
 async fn place(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
-    Ok(placed(session.store().commit(placement(session, key, value, placing)).await?))
-}
-
-/// Works like [`place`] for a presence, which is no lock, and so need not wait while a recovered Quorate cluster pauses locks.
-async fn place_presence(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
-    let txn = placement(session, key, value.clone(), placing);
-    let attempt = |client: Client| {
-        let (mut kv, txn, value) =
-            (client.kv_client().max_decoding_message_size(ANSWER_BYTES_MAX), txn.clone(), value.clone());
-        async move {
-            match kv.txn(txn).await {
-                // The pause refuses only a transaction that would have written the key, and lets a plain put pass.
-                Err(error) if is_lock_pause(&error) => {
-                    let put = kv.put(key, value, Some(PutOptions::new().with_lease(session.lease()))).await?;
-                    Ok(Placed::Ours { revision: revision_of(put.header()) })
-                }
-                response => response.map(placed),
-            }
-        }
-    };
-    session.store().retried(attempt).await
-}
-
-fn placement(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Txn {
     let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(session.lease())));
     let ours = Compare::lease(key, CompareOp::Equal, session.lease());
     // A try that is repeated finds the key to be ours, and writes the same again.
@@ -186,19 +165,44 @@ fn placement(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> 
         Placing::IfOurs => TxnOp::get(key, None),
         Placing::TakingOver => put.clone(),
     };
-    Txn::new().when([ours]).and_then([put]).or_else([otherwise])
-}
-
-fn placed(response: TxnResponse) -> Placed {
+    let txn = Txn::new().when([ours]).and_then([put]).or_else([otherwise]);
+    let response = session.store().commit(txn).await?;
     let revision = revision_of(response.header());
     let mut answer = response.op_responses().into_iter().next();
     if let Some(TxnOpResponse::Txn(inner)) = answer {
         answer = inner.op_responses().into_iter().next();
     }
-    match answer.and_then(found) {
+    Ok(match answer.and_then(found) {
         Some(found) => Placed::Taken { by_lease: found.first().map_or(0, |kv| kv.lease()), revision },
         None => Placed::Ours { revision },
+    })
+}
+
+/// Works like [`place`] for a presence. The pause of locks holds back that transaction, but no plain put. A presence is no lock, so
+/// during the pause it compares and writes in two steps.
+async fn place_presence(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
+    let store = session.store();
+    if !store.has_lease(PAUSE_LEASE).await? {
+        return place(session, key, value, placing).await;
     }
+
+    let read = store.get(key.as_bytes(), GetOptions::new()).await?;
+    let holder = read.kvs().first().map(|kv| kv.lease());
+    let may_write = match placing {
+        _ if holder == Some(session.lease()) => true,
+        Placing::IfAbsent => holder.is_none(),
+        Placing::IfOurs => false,
+        Placing::TakingOver => true,
+    };
+    if !may_write {
+        return Ok(Placed::Taken { by_lease: holder.unwrap_or(0), revision: revision_of(read.header()) });
+    }
+
+    let put = store.retried(|client| {
+        let (value, options) = (value.clone(), PutOptions::new().with_lease(session.lease()));
+        async move { client.kv_client().put(key, value, Some(options)).await }
+    });
+    Ok(Placed::Ours { revision: revision_of(put.await?.header()) })
 }
 
 async fn remove(session: &Session, key: &str) -> Result<()> {

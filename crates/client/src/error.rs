@@ -142,12 +142,6 @@ impl std::error::Error for Error {
     }
 }
 
-/// Returns whether a Quorate cluster refuses a transaction because it pauses new locks after a recovery.
-pub(crate) fn is_lock_pause(error: &etcd_client::Error) -> bool {
-    const START: &str = "quorate: the cluster was just recovered";
-    matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().starts_with(START))
-}
-
 /// Whether the same call may succeed when it is repeated, at another member or later.
 pub(crate) fn is_transient(error: &etcd_client::Error) -> bool {
     use std::error::Error as _;

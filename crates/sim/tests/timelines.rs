@@ -24,13 +24,13 @@ fn each_planted_bug_is_found_by_its_checker() {
     // A rare bug's search begins at a seed that finds it. If the simulator changes, the search goes on from there.
     for (plant, guarantee, first_seed) in [
         (Plant::IgnoreAnswers, "life", 0),
-        (Plant::CertainNotices, "copy", 2_416),
-        (Plant::ForgetNotices, "fence", 0),
+        (Plant::CertainNotices, "copy", 904),
+        (Plant::ForgetNotices, "fence", 895),
         (Plant::RealDrill, "drill", 0),
-        (Plant::TrustTerms, "kept", 0),
+        (Plant::TrustTerms, "kept", 138),
         (Plant::NoClock, "rising", 0),
         (Plant::UnknownReplicas, "bootstrap", 0),
-        (Plant::UnknownIsEmpty, "backed up", 0),
+        (Plant::UnknownIsEmpty, "backed up", 3_534),
     ] {
         let is_found = |seed| run(seed, Some(plant)).violation.is_some_and(|(broken, _)| broken == guarantee);
         assert!((first_seed..first_seed + 5_000).any(is_found), "{plant:?} is not found");

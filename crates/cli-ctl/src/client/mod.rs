@@ -36,8 +36,6 @@ pub(crate) use quorate_net::client::call::{AUTH_IS_OFF, Call};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use watch::Watch;
 
-pub(crate) use retry::is_lock_pause;
-
 use self::retry::{RetryAction, RetryState, is_rejected_unapplied};
 use super::settings::{Identity, Settings};
 use quorate_cli_common::API_VERSION;
@@ -201,18 +199,6 @@ impl Client {
         self.call_as(Retry::UntilDeadline, request, deadline).await
     }
 
-    /// Works like [`Client::call_idempotent`], but fails at once while a recovered cluster pauses new locks.
-    ///
-    /// # Errors
-    /// As [`Client::call`].
-    pub(crate) async fn call_idempotent_unless_paused<Request: Call>(
-        &mut self,
-        request: Request,
-        deadline: Deadline,
-    ) -> Result<Request::Reply, CallError> {
-        self.call_as(Retry::UnlessLocksPaused, request, deadline).await
-    }
-
     async fn call_as<Request: Call>(
         &mut self,
         retry: Retry,
@@ -297,7 +283,6 @@ impl Client {
                     *refusal = Some(error.clone());
                     match call.retry {
                         Retry::UntilDeadline => true,
-                        Retry::UnlessLocksPaused => !is_lock_pause(&error),
                         Retry::OnlyIfUnapplied => is_unprocessed || endpoints > 1 && is_rejected_unapplied(&error),
                     }
                 }

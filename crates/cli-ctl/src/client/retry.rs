@@ -69,11 +69,6 @@ pub(super) fn is_rejected_unapplied(error: &CallError) -> bool {
     MEMBER_CANNOT_WRITE.iter().any(|start| error.message.starts_with(start))
 }
 
-/// Returns whether a recovered cluster has refused a transaction because it would attach a key to a lease.
-pub(crate) fn is_lock_pause(error: &CallError) -> bool {
-    error.message == quorate_store::error::Error::LocksPaused.to_string()
-}
-
 impl Client {
     /// Returns how to retry after an error of an operation with this `deadline`, or `None` if the error is final.
     pub(super) fn retry_action(&self, error: &CallError, deadline: Deadline) -> Option<RetryAction> {

@@ -18,6 +18,7 @@ on_both!(
     calls_given_up_in_a_cut_cost_no_watch,
     an_ephemeral_key_lives_with_its_session,
     a_presence_comes_back,
+    a_presence_keeps_its_rules_beside_the_lease_of_a_lock_pause,
     instances_are_discovered_and_come_back,
 );
 
@@ -217,7 +218,17 @@ async fn an_ephemeral_key_lives_with_its_session(kind: Kind) {
 }
 
 async fn a_presence_comes_back(kind: Kind) {
+    check_presence(&Cluster::start(kind, 1).await).await;
+}
+
+async fn a_presence_keeps_its_rules_beside_the_lease_of_a_lock_pause(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
+    let pause = quorate_client::etcd_client::LeaseGrantOptions::new().with_id(0x70_6175_7365);
+    cluster.client().await.lease_grant(3_600, Some(pause)).await.unwrap();
+    check_presence(&cluster).await;
+}
+
+async fn check_presence(cluster: &Cluster) {
     let proxy = Proxy::to(&cluster.members[0].address).await;
     let far = namespace_at(std::slice::from_ref(&proxy.address)).await;
     let mut client = cluster.client().await;

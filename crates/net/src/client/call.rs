@@ -19,8 +19,6 @@ pub const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 pub enum Retry {
     /// The request only reads, or repeating it does no harm. The list is that of etcd's client.
     UntilDeadline,
-    /// The same, except that the caller has its own way around the pause of new locks after a recovery.
-    UnlessLocksPaused,
     /// The request is sent again only if it has certainly had no effect.
     OnlyIfUnapplied,
 }

@@ -24,13 +24,14 @@ use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_store::kv::lock_queue::{QueueEntry, created_at, put};
+use quorate_store::meta::timeline::PAUSE_LEASE;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::lock::canceled;
 use super::server_error;
 use super::watch_cache::WatchCache;
-use crate::client::{Client, Session, is_lock_pause};
+use crate::client::{Client, Deadline, Session};
 use crate::invocation::Invocation;
 use failing::Report;
 use health::{Checks, Health};
@@ -306,28 +307,40 @@ async fn put_on_lease<'a>(
     let mut client = session.client();
 
     let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
+    let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
     if takeover == Takeover::OwnValue {
-        match client
-            .call_idempotent_unless_paused(
-                put_unless_taken(&key, value.clone(), session.lease),
-                client.command_deadline(),
-            )
-            .await
-        {
-            // A registration is no lock. The pause refuses only a transaction that would have written the key, and no plain put.
-            Err(error) if is_lock_pause(&error) => {}
+        match put_unless_taken(&mut client, put.clone()).await {
             // A user who may only write the key cannot compare it.
             Err(error) if error.code == Code::PermissionDenied => {}
-            written => return written.map(|_| session),
+            written => return written.map(|()| session),
         }
     }
-
-    let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
     client.call_idempotent(put, client.command_deadline()).await.map(|_| session)
 }
 
+/// Writes a key, unless it exists with another value.
+async fn put_unless_taken(client: &mut Client, put: pb::PutRequest) -> Result<(), CallError> {
+    let deadline = client.command_deadline();
+    if !are_locks_paused(client, deadline).await? {
+        return client.call_idempotent(unless_taken(&put.key, put.value, put.lease), deadline).await.map(drop);
+    }
+
+    let found = client.call(pb::RangeRequest { key: put.key.clone(), ..Default::default() }, deadline).await?;
+    if found.kvs.iter().all(|kv| kv.value == put.value) {
+        client.call_idempotent(put, deadline).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a recovered cluster holds back the transactions that attach a key to a lease. It lets plain puts pass, and a
+/// registration is no lock, so it then compares and writes in two steps.
+async fn are_locks_paused(client: &mut Client, deadline: Deadline) -> Result<bool, CallError> {
+    let lease = client.call(pb::LeaseTimeToLiveRequest { id: PAUSE_LEASE, keys: false }, deadline).await?;
+    Ok(lease.ttl >= 0)
+}
+
 /// Returns the transaction that writes a key, unless it exists with another value.
-fn put_unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
+fn unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
     let is_own = pb::Compare {
         target: CompareTarget::Value as i32,
         target_union: Some(TargetUnion::Value(value.clone())),
@@ -363,13 +376,10 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
             // If another process is faster, the watch reports its key.
             None => {
                 let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
-                match client.call_idempotent_unless_paused(QueueEntry::create(&key, value.clone(), lease), None).await {
-                    Err(error) if is_lock_pause(&error) => {
-                        client
-                            .call_idempotent(pb::PutRequest { key, value, lease, ..Default::default() }, None)
-                            .await?;
-                    }
-                    created => drop(created?),
+                if are_locks_paused(client, None).await? {
+                    client.call_idempotent(pb::PutRequest { key, value, lease, ..Default::default() }, None).await?;
+                } else {
+                    client.call_idempotent(QueueEntry::create(&key, value, lease), None).await?;
                 }
             }
         }
