@@ -40,5 +40,9 @@ async function readOwnPermissions(name) {
   $("own-prefixes").replaceChildren("You have permission to read", ...links);
 
   const first = places.find(({ key }) => !key) ?? places[0];
-  if (!place.prefix && !place.key) history.replaceState(null, "", linkTo({ ...first, under: place.under || first.prefix }));
+
+  // After a reload, this runs before the page has followed its address.
+  const wanted = placeOf(location.hash);
+  if (wanted.prefix || wanted.key) return;
+  history.replaceState(null, "", linkTo({ ...first, view: wanted.view, under: wanted.under || first.prefix }));
 }
