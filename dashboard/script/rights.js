@@ -44,5 +44,5 @@ async function readOwnPermissions(name) {
   // After a reload, this runs before the page has followed its address.
   const wanted = placeOf(location.hash);
   if (wanted.prefix || wanted.key) return;
-  history.replaceState(null, "", linkTo({ ...first, view: wanted.view, under: wanted.under || first.prefix }));
+  history.replaceState(null, "", linkTo({ ...wanted, ...first, under: wanted.under || first.prefix }));
 }
