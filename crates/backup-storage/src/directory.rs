@@ -80,7 +80,9 @@ impl Directory {
 
         for series in all_series.iter().filter(|name| directory.is_empty() && series_id_of(name).is_some()) {
             match self.list_into(series, &mut listed) {
-                Err(error) if error.kind() == ErrorKind::PermissionDenied && forbidden == Forbidden::Skip => {}
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound)
+                        && forbidden == Forbidden::Skip => {}
                 outcome => outcome.map_err(|error| self.failed("cannot list", series, &error))?,
             }
         }
@@ -89,10 +91,10 @@ impl Directory {
     }
 
     fn list_into(&self, directory: &str, listed: &mut Vec<ObjectInfo>) -> io::Result<()> {
-        for entry in unless_absent(names_in(&self.root.join(directory)))?.unwrap_or_default() {
+        for entry in unless_removed(&self.root.join(directory), names_in)?.unwrap_or_default() {
             self.progress.fetch_add(1, Relaxed);
             let name = format!("{directory}/{entry}");
-            let Some(file) = unless_absent(fs::metadata(self.root.join(&name)))? else { continue };
+            let Some(file) = unless_removed(&self.root.join(&name), |path| fs::metadata(path))? else { continue };
             if file.is_file() {
                 let version = format!("{} {}.{}", file.ino(), file.ctime(), file.ctime_nsec());
                 listed.push(ObjectInfo { name, bytes: file.len(), version });
@@ -118,6 +120,14 @@ impl Directory {
 
     fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
         errors::from_io(&format!("{what} {}", self.root.join(name).display()), error)
+    }
+}
+
+/// Reads a path that may have been removed meanwhile. A link to nothing is an error, since its volume may only be unmounted.
+fn unless_removed<T>(path: &Path, read: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<Option<T>> {
+    match read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound && path.is_symlink() => Err(error),
+        outcome => unless_absent(outcome),
     }
 }
 

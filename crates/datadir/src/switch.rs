@@ -66,6 +66,8 @@ fn holds_only(directory: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
 /// Schedules the switch durably, with a marker file whose name is that under which the current data will be kept. Returns the
 /// data directory that will keep this data, if there is any.
 pub fn schedule(directories: &DataDirectories, stamp: &str, keep: Keep) -> anyhow::Result<Option<PathBuf>> {
+    directories.ensure_readable()?;
+
     let suffix = if keep == Keep::UntilNextDrill { OF_DRILL } else { "" };
     let (switch, name) = (directories.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}{suffix}"));
     let marked =
@@ -82,6 +84,10 @@ pub fn apply_scheduled(directories: &DataDirectories) -> anyhow::Result<bool> {
     let Some(name) = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).min() else { return Ok(false) };
     let _lock = lock_directory(&switch, Durability::Synced)?;
     ensure_unused(&directories.member())?;
+
+    // A store that cannot be read would pass for none, and the files beside it would be removed instead of kept.
+    directories.ensure_readable()?;
+    prepared(directories).ensure_readable()?;
 
     let steps = || -> io::Result<()> {
         if !switch.join(VACATED).exists() {
@@ -224,6 +230,22 @@ mod tests {
             discard(&directories).unwrap();
             assert!(saved.exists());
         }
+        fs::remove_dir_all(&root).unwrap();
+    }
+
+    #[test]
+    fn a_store_that_cannot_be_read_stops_the_switch_and_the_log_stays() {
+        let root = std::env::temp_dir().join(format!("quorate-unreadable-{}", std::process::id()));
+        let directories = DataDirectories::new(root.clone());
+        fill(&directories, "old");
+        schedule(&directories, "1", Keep::Always).unwrap();
+
+        // Unlike a missing permission, a loop of links also stops root.
+        let store = directories.member().join("store");
+        fs::remove_dir_all(&store).unwrap();
+        std::os::unix::fs::symlink("store", &store).unwrap();
+        assert!(apply_scheduled(&directories).is_err() && schedule(&directories, "2", Keep::Always).is_err());
+        assert!(directories.wal_directory().join(SEGMENT).exists());
         fs::remove_dir_all(&root).unwrap();
     }
 

@@ -87,6 +87,11 @@ pub(super) enum CommandError {
 pub(super) enum StepError {
     #[error("it has a leader, so a quorum serves")]
     HasLeader,
+    #[error(
+        "its data directory was removed, moved or replaced while it ran. Put the directory back, or save a snapshot from it if you \
+         need its data, and restart it"
+    )]
+    Displaced,
     /// A job cannot begin, because another one is running or was polled recently.
     #[error("another recovery is under way there, or was interrupted a moment ago")]
     JobExists,

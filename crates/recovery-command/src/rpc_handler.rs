@@ -142,6 +142,12 @@ impl RecoveryHandler {
             Some(Step::Begin(false)) => self.cancel(request.run),
             Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
             Some(_) if reply.has_leader && !may_be_stopped => Err(StepError::HasLeader),
+            // The member has reported the data in its open files, but these steps would use what is now at the path.
+            Some(Step::Prepare(_) | Step::Begin(true) | Step::SetDataAside(_))
+                if handle.is_some_and(MemberHandle::is_displaced) =>
+            {
+                Err(StepError::Displaced)
+            }
             Some(Step::Inspect(source)) => {
                 let work =
                     move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);

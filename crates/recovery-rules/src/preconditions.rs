@@ -2,6 +2,7 @@
 
 use crate::flags::RecoveryFlags;
 use crate::member_report::{MemberReport, foreign_members, names, unregistered_members};
+use crate::plan::BACKUP;
 use crate::refusal::Refusal;
 
 /// The next step of the command.
@@ -109,17 +110,21 @@ fn ensure_drill_is_harmless(all_reports: &[MemberReport], flags: &RecoveryFlags)
     let reports = flags.without_lost(all_reports.to_vec());
     let mut holders = reports.iter().filter(|member| member.data_summary().is_some());
 
-    // A drill fences nobody, so these would keep their quorum beside the copy.
-    let is_replaced = |member: &MemberReport| holders.clone().any(|holder| holder.fence_id() == member.fence_id());
+    // A drill does not stop the members that it leaves out, so they would serve beside a copy on one of their own machines.
+    let shares_machines = |member: &MemberReport| {
+        holders.clone().any(|holder| holder.fence_id() == member.fence_id() || member.has_replaced(holder))
+    };
     let left_out =
         all_reports.iter().zip(&reports).filter(|(_, report)| report.answer.is_err()).map(|(member, _)| member);
-    let serving: Vec<&MemberReport> = left_out.filter(|member| member.has_leader() && is_replaced(member)).collect();
+    let serving: Vec<&MemberReport> =
+        left_out.filter(|member| member.has_leader() && shares_machines(member)).collect();
     if !serving.is_empty() {
         return Err(Refusal::DrillBesideServing(names(serving, ", ")));
     }
 
     // A cloned disk is the source of its drill. Data that the drill does not even read is more likely a real cluster's.
-    let names_other_source = flags.from.as_ref().is_some_and(|from| from.contains('/'));
+    let names_other_source =
+        flags.has_target || flags.from.as_ref().is_some_and(|from| from == BACKUP || from.contains('/'));
     match holders.find(|holder| names_other_source && !flags.fences(holder.fence_id())) {
         Some(holder) => Err(Refusal::DrillOnData { name: holder.name().to_owned(), id: holder.fence_id() }),
         None => Ok(()),
@@ -201,6 +206,24 @@ mod tests {
             assert!(matches!(choose_action(&recovered(states), &back(vec![7])), Ok(RecoveryAction::BeginTimeline)));
             assert!(matches!(choose_action(&recovered(states), &back(Vec::new())), Err(Refusal::Unfinished { .. })));
         }
+    }
+
+    #[test]
+    fn a_drill_of_the_backup_replaces_no_other_data_however_the_backup_is_named() {
+        let lost = vec!["m2".to_owned(), "m3".to_owned()];
+        let drill = RecoveryFlags { is_drill: true, lost, ..RecoveryFlags::default() };
+        for (from, has_target) in [(Some("/backup"), false), (Some(BACKUP), false), (None, true)] {
+            let flags = RecoveryFlags { from: from.map(str::to_owned), has_target, ..drill.clone() };
+            assert!(matches!(outcome("dss", &flags), Err(Refusal::DrillOnData { id: 7, .. })), "{flags:?}");
+            assert_eq!(outcome("ess", &flags), Ok(()));
+        }
+        assert_eq!(outcome("dss", &drill), Ok(()));
+
+        // The others have replaced the first member's cluster, so it is still one of their machines.
+        let mut reports = cluster("oll");
+        let timelines = vec![Replaced { id: 8, is_witnessed: true }];
+        reports[1].answer.as_mut().unwrap().succession = Some(Succession { timelines, ..Succession::default() });
+        assert!(matches!(ensure_may_recover(&reports, &drill), Err(Refusal::DrillBesideServing(_))));
     }
 
     #[test]

@@ -190,6 +190,41 @@ func putUntilRefused(t *testing.T, s *Server) (err error) {
 	return err
 }
 
+func TestAMemberNoticesAReplacementThatItMayNotRead(t *testing.T) {
+	a, _, _ := backedUp(t)
+	own := a.Members[0]
+	own.Kill()
+	if os.Geteuid() == 0 {
+		own.Wrapper = []string{"setpriv", "--bounding-set=-dac_override,-dac_read_search"}
+	}
+	own.Start(a.first, "auto")
+	own.CloseConn()
+	a.put(own, "before")
+
+	// The closed directory takes the place in one step, so that the member never finds the path missing.
+	closed := own.DataDir + ".closed"
+	Must(t, os.Mkdir(closed, 0))
+	Must(t, unix.Renameat2(unix.AT_FDCWD, closed, unix.AT_FDCWD, own.DataDir, unix.RENAME_EXCHANGE))
+	wantDisplaced(t, "a put", putUntilRefused(t, own))
+}
+
+func TestARecoveryDoesNotRestartTheLastCopy(t *testing.T) {
+	a, _, _ := backedUp(t)
+	own := a.Members[0]
+	awaitBackup(t, own)
+	id := a.timeline()
+	Must(t, os.RemoveAll(filepath.Join(own.DataDir, "member")))
+	wantDisplaced(t, "a put", putUntilRefused(t, own))
+
+	said, err := a.tryRecover("--yes", "--from=backup", "--fence="+id)
+	if err == nil || !strings.Contains(said, "save a snapshot from it") {
+		t.Errorf("%v: %s", err, said)
+	}
+	if said, err := saveWithEtcdctl(t, own); err != nil {
+		t.Errorf("%v: %s", err, said)
+	}
+}
+
 func TestADisplacedFollowerGivesTheReason(t *testing.T) {
 	needsQuorate(t)
 	t.Parallel()

@@ -16,12 +16,16 @@ import (
 	. "quorate/tests/harness"
 )
 
+func (a *automatic) tryRecover(flags ...string) (string, error) {
+	own := a.Members[0]
+	return quorate(a.t, append([]string{"recover", "--name", own.Name, "--initial-advertise-peer-urls", own.PeerURL,
+		"--initial-cluster", a.first, "--initial-cluster-token", "recovery"}, flags...)...)
+}
+
 // recoverOnce runs `quorate recover` a single time, as cron does, and requires it to succeed.
 func (a *automatic) recoverOnce(flags ...string) string {
 	a.t.Helper()
-	own := a.Members[0]
-	said, err := quorate(a.t, append([]string{"recover", "--name", own.Name, "--initial-advertise-peer-urls", own.PeerURL,
-		"--initial-cluster", a.first, "--initial-cluster-token", "recovery"}, flags...)...)
+	said, err := a.tryRecover(flags...)
 	if err != nil {
 		a.t.Fatalf("recover %v: %v\n%s", flags, err, said)
 	}

@@ -56,6 +56,7 @@ fn nothing_is_written_after_someone_else_has_changed_the_directory() {
     for (script, change) in [
         ("cp -a data/member new; mv data/member old; mv new data/member", "data/member was replaced"),
         ("mv data old", "data/member was removed or moved away"),
+        ("mv data old; ln -s data data", "data/member was removed or moved away"),
         ("rm -r data/*", "data/member was removed or moved away"),
         ("rm -r data/member/*", "data/member/lock was removed or moved away"),
         (": > data/member/lock", "data/member/lock was overwritten"),
