@@ -17,6 +17,7 @@ use rand::seq::SliceRandom;
 use serde_json::Value;
 use std::error::Error;
 use std::fmt::{self, Display, Formatter};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -188,7 +189,8 @@ impl Client {
             let head = (!request.is_long_poll && !self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
             let far_future = Instant::now() + Duration::from_secs(86_400 * 365);
             let until = [head, deadline].into_iter().flatten().min().unwrap_or(far_future);
-            match timeout_at(until, self.send_following_redirects(endpoint, request)).await {
+            let is_sent = AtomicBool::new(false);
+            match timeout_at(until, self.send_following_redirects(endpoint, request, &is_sent)).await {
                 Ok(Ok(response)) if response.status / 100 == 5 => {
                     let text = match response.status {
                         500 | 503 => format!("client: etcd member {endpoint} has no leader"),
@@ -208,6 +210,11 @@ impl Client {
                 Err(_) => {
                     let text = format!("client: endpoint {endpoint} exceeded header timeout");
                     failures.push(EndpointError { text, is_connection: false });
+
+                    // A member that hangs applies the write when it wakes up, after the repetition and after later writes.
+                    if request.method != "GET" && is_sent.load(Relaxed) && !request.is_one_shot {
+                        break;
+                    }
                 }
             }
             if let Some(failure) = failures.pop_if(|_| request.is_one_shot) {
@@ -227,7 +234,8 @@ impl Client {
         deadline: Option<Instant>,
     ) -> Result<HttpResponse, String> {
         let Some(endpoint) = self.endpoints.first() else { return Err(ClientError::NoEndpoints.to_string()) };
-        let sending = self.send_following_redirects(endpoint, request);
+        let is_sent = AtomicBool::new(false);
+        let sending = self.send_following_redirects(endpoint, request, &is_sent);
         let result = match deadline {
             Some(deadline) => timeout_at(deadline, sending).await.map_err(|_| ClientError::Deadline.to_string())?,
             None => sending.await,
@@ -239,10 +247,11 @@ impl Client {
         &self,
         endpoint: &str,
         request: &HttpRequest,
+        is_sent: &AtomicBool,
     ) -> Result<HttpResponse, EndpointError> {
         let mut path = format!("{}{}", path_prefix(endpoint), request.path);
         for _ in 0..=REDIRECTS_MAX {
-            match self.send_once(endpoint, request, &path).await? {
+            match self.send_once(endpoint, request, &path, is_sent).await? {
                 Ok(response) => return Ok(response),
                 Err(location) => path = location,
             }
@@ -250,12 +259,13 @@ impl Client {
         Err(EndpointError { text: "client: too many redirects".to_owned(), is_connection: false })
     }
 
-    /// Makes one HTTP request. The inner error is the path of a redirect on the same server.
+    /// Makes one HTTP request, and sets `is_sent` once it is connected. The inner error is the path of a redirect on the same server.
     async fn send_once(
         &self,
         endpoint: &str,
         request: &HttpRequest,
         path: &str,
+        is_sent: &AtomicBool,
     ) -> Result<Result<HttpResponse, String>, EndpointError> {
         let other = |text: String| EndpointError { text, is_connection: false };
         if !endpoint.contains("://") {
@@ -289,6 +299,7 @@ impl Client {
             body = text.clone().into();
         }
         let outgoing = builder.body(Full::new(body)).map_err(|error| other(error.to_string()))?;
+        is_sent.store(true, Relaxed);
         let reply = http1::send(stream, outgoing).await.map_err(read)?;
         if reply.head.status.is_redirection() {
             let location = reply.head.headers.get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -14,10 +15,13 @@ import (
 
 // silentServer completes HTTP/2's handshake and answers pings, but no request.
 func silentServer(t *testing.T) string {
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, request *http.Request) {
-		<-request.Context().Done()
-	}))
+	return cleartextServer(t, func(_ http.ResponseWriter, request *http.Request) { <-request.Context().Done() })
+}
+
+func cleartextServer(t *testing.T, handler http.HandlerFunc) string {
+	server := httptest.NewUnstartedServer(handler)
 	server.Config.Protocols = &http.Protocols{}
+	server.Config.Protocols.SetHTTP1(true)
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
 	server.Start()
 	t.Cleanup(server.Close)
@@ -49,4 +53,47 @@ func TestRequestsLeaveAnEndpointThatStaysSilent(t *testing.T) {
 	ctl := "ctl --endpoints=" + silentServer(t) + "," + s.ClientURL
 	says(t, ctl+" put greeting hello", 0, "OK")
 	says(t, ctl+" get greeting", 0, "hello")
+}
+
+// failsAfterProbe answers the first call, which is the probe of a new connection, and passes the others to `fail`.
+func failsAfterProbe(t *testing.T, fail http.HandlerFunc) string {
+	var calls atomic.Int32
+	return cleartextServer(t, func(writer http.ResponseWriter, request *http.Request) {
+		if calls.Add(1) > 1 {
+			fail(writer, request)
+		}
+	})
+}
+
+func TestAReadLeavesAnEndpointThatHangsAfterConnecting(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	says(t, "ctl --endpoints="+s.ClientURL+" put greeting hello", 0, "OK")
+	hang := func(_ http.ResponseWriter, request *http.Request) { <-request.Context().Done() }
+	endpoints := failsAfterProbe(t, hang) + "," + s.ClientURL
+	says(t, "ctl --endpoints="+endpoints+" --keepalive-timeout=1s --command-timeout=50s get greeting", 0, "hello")
+}
+
+func TestAReadLeavesTheFirstOfTwoEndpointsAfterAReset(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	says(t, "ctl --endpoints="+s.ClientURL+" put greeting hello", 0, "OK")
+	resets := cleartextServer(t, func(_ http.ResponseWriter, request *http.Request) {
+		if !strings.Contains(request.URL.Path, "Health") {
+			panic(http.ErrAbortHandler)
+		}
+	})
+	says(t, "ctl --endpoints="+resets+","+s.ClientURL+" get greeting", 0, "hello")
+}
+
+func TestAWriteOfV2IsNotSentAgainAfterATimeout(t *testing.T) {
+	var writes atomic.Int32
+	hang := func(_ http.ResponseWriter, request *http.Request) {
+		writes.Add(1)
+		_ = request.ParseForm()
+		<-request.Context().Done()
+	}
+	endpoints := cleartextServer(t, hang) + "," + cleartextServer(t, hang)
+	said, err := calledAs(t, "quorate", "ctl --v2 --no-sync --total-timeout=50s --endpoints="+endpoints+" set a b").CombinedOutput()
+	if err == nil || writes.Load() != 1 {
+		t.Errorf("%d writes, %v: %s", writes.Load(), err, said)
+	}
 }

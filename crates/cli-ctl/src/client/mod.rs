@@ -57,6 +57,9 @@ pub(crate) const OWN_ERROR: &str = "quorate: ";
 /// The time at which a call gives up; None is never.
 pub(crate) type Deadline = Option<Instant>;
 
+/// The rate at which a request is assumed to travel, before the server's silence counts.
+const SLOW_LINK_BYTES_PER_S: u64 = 16 << 10;
+
 /// An encoded request with one reply. Calls are made and repeated in this form, so that their code is compiled once
 /// for all types of requests.
 struct Unary {
@@ -250,7 +253,7 @@ impl Client {
         refusal: &mut Option<CallError>,
     ) -> Result<Bytes, CallError> {
         let mut retries = RetryState::default();
-        let mut retry_deadline = deadline;
+        let (mut retry_deadline, mut silent_endpoints) = (deadline, 0);
         let retry_timeout_end = || call.retry_timeout.and_then(deadline_after);
         loop {
             let channel = self.connection(retry_deadline.or_else(retry_timeout_end)).await?;
@@ -267,13 +270,23 @@ impl Client {
             }
 
             let attempt = channel.unary(call.method, metadata, call.framed.clone(), self.settings.receive_bytes_max);
+            let may_move = call.retry == Retry::UntilDeadline && endpoints > 1;
+            let silence_limit = self.silence_limit(&call, may_move);
             let (is_unprocessed, error) =
-                match before(deadline, while_responsive(&channel, call.retry_timeout, attempt)).await?? {
-                    Ok(reply) => {
+                match before(deadline, while_responsive(&channel, silence_limit, attempt)).await? {
+                    Ok(Ok(reply)) => {
                         retries.end();
                         return Ok(reply);
                     }
-                    Err(error) => (error.is_unprocessed(), self.classify(error, deadline)),
+                    Ok(Err(error)) => (error.is_unprocessed(), self.classify(error, deadline)),
+                    Err(silence) => {
+                        self.leave_endpoint();
+                        silent_endpoints += 1;
+                        if may_move && (deadline.is_some() || silent_endpoints < endpoints) {
+                            continue;
+                        }
+                        return Err(silence);
+                    }
                 };
 
             retry_deadline = retry_deadline.or_else(retry_timeout_end);
@@ -294,6 +307,18 @@ impl Client {
             }
             self.prepare_retry(error, &mut retries, retry_deadline).await?;
         }
+    }
+
+    /// Returns how long a call waits for a server that responds to nothing, unless it waits until its deadline. A call that
+    /// `may_move` to another endpoint does not spend a long deadline on one. The commands that keep running rely on pings for that.
+    fn silence_limit(&self, call: &Unary, may_move: bool) -> Option<Duration> {
+        let is_one_shot = self.settings.outage_limit().is_some();
+        let before_moving =
+            Some(self.settings.keepalive_timeout).filter(|limit| may_move && is_one_shot && !limit.is_zero());
+
+        // A server cannot respond before the request has reached it.
+        let upload = Duration::from_secs(call.framed.len() as u64 / SLOW_LINK_BYTES_PER_S);
+        call.retry_timeout.or(before_moving).map(|limit| limit.saturating_add(upload))
     }
 
     /// Works like [`Client::call`], for the requests on which etcdctl sets no deadline. The reply may take any time, as

@@ -113,7 +113,10 @@ impl Client {
         // The first refusal of a token says nothing against the member.
         if action == RetryAction::NextMember || retries.logins > 0 {
             self.report_outage(&error, retries, deadline);
-            self.leave_endpoint();
+            // A transport error has already left the endpoint, and a second step could lead back to it.
+            if self.channel.is_some() {
+                self.leave_endpoint();
+            }
             let pause = (PAUSES.0 * (1 << retries.count.min(8))).min(PAUSES.1);
             retries.count = retries.count.saturating_add(1);
             before(deadline, sleep(pause)).await?;

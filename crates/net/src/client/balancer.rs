@@ -20,12 +20,15 @@ use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::Message;
 use quorate_proto::method::Method;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// For this long after a failure, a server is tried last.
 const BACKOFF: Duration = Duration::from_secs(1);
+/// How often one call returns to an endpoint that has not processed it.
+const REPEATS_MAX: u32 = 3;
 const NO_ENDPOINT: &str = "there is no endpoint";
 
 /// How the connections to the servers are opened and kept.
@@ -145,8 +148,9 @@ impl Balancer {
             channels.rotate_left(first);
 
             let is_due = |channel: &&Channel| channel.connected().is_none() && !channel.has_failed_within(BACKOFF);
-            for channel in channels.iter().filter(is_due).cloned() {
+            for channel in channels.iter().filter(is_due) {
                 // The channel logs a failure, and a later call tries again.
+                let channel = channel.clone();
                 tokio::spawn(async move { channel.connect().await.map(drop) });
             }
             channels.sort_by_key(|channel| (channel.has_failed_within(BACKOFF), channel.connected().is_none()));
@@ -175,7 +179,8 @@ impl Balancer {
         }
 
         let mut last = NO_ENDPOINT.to_owned();
-        for channel in channels {
+        let (mut channels, mut repeats) = (VecDeque::from(channels), 0);
+        while let Some(channel) = channels.pop_front() {
             let mut sender = match channel.connect().await {
                 Ok(sender) => sender,
                 Err(error) => {
@@ -199,7 +204,14 @@ impl Balancer {
             };
             last = failure.error().to_string();
             channel.record_failure(&last);
-            body = match (failure.take_message(), &resend) {
+
+            // A load balancer that reloads refuses the call, and accepts it on a new connection.
+            let unsent = failure.take_message();
+            if (unsent.is_some() || is_refused_stream(failure.error())) && repeats < REPEATS_MAX {
+                repeats += 1;
+                channels.push_back(channel.clone());
+            }
+            body = match (unsent, &resend) {
                 (Some(unsent), _) => unsent.into_body(),
                 (None, Resend::Harmless(message)) => message_body(message.clone()),
                 (None, Resend::IfUnprocessed(message)) if is_refused_stream(failure.error()) => {

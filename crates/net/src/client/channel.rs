@@ -6,6 +6,7 @@
 mod tests;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,6 +30,9 @@ use crate::grpc::request::framed;
 
 /// With smaller windows, a server that answers many small calls closes a tool's connection.
 const TOOL_WINDOWS: Windows = Windows { stream_bytes: 16 << 20, connection_bytes: 16 << 20 };
+
+/// A server that sends this much is not silent. A load balancer's own pings and acknowledgements are less.
+const SIGN_OF_LIFE_BYTES: u64 = 512;
 
 /// How a channel opens and keeps its connection.
 #[derive(Clone, Debug)]
@@ -67,6 +71,7 @@ struct Shared {
     state: Mutex<State>,
     /// Held by the caller that connects, so that the others wait and share its result.
     connecting: tokio::sync::Mutex<()>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +86,7 @@ impl Channel {
     pub fn new(target: Target, label: String, settings: ChannelSettings) -> Self {
         let origin = origin(&target, if settings.tls.is_some() { "https" } else { "http" });
         let (state, connecting) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self(Arc::new(Shared { target, label, settings, origin, state, connecting }))
+        Self(Arc::new(Shared { target, label, settings, origin, state, connecting, received_bytes: Arc::default() }))
     }
 
     /// Sends one framed request, and returns its encoded reply of at most `bytes_max`.
@@ -138,14 +143,18 @@ impl Channel {
         })
     }
 
-    /// Returns when the server has not answered a trivial call within `limit`. It is called at this interval. Unlike a ping, a
-    /// call also passes through a load balancer.
+    /// Returns when the server has neither answered a trivial call nor sent other data within `limit`. It is called at this
+    /// interval. Unlike a ping, a call also passes through a load balancer.
     pub async fn until_unresponsive(&self, limit: Duration) {
         loop {
             tokio::time::sleep(limit).await;
             // A connection that is closed or going away reports its end to the calls on it.
             let Some(mut sender) = self.connected() else { continue };
-            if timeout(limit, sender.send_request(self.probe())).await.is_err() {
+
+            // On a slow link, the answer waits behind a large reply.
+            let before = self.0.received_bytes.load(Relaxed);
+            let is_answered = timeout(limit, sender.send_request(self.probe())).await.is_ok();
+            if !is_answered && self.0.received_bytes.load(Relaxed) - before < SIGN_OF_LIFE_BYTES {
                 return;
             }
         }
@@ -209,14 +218,17 @@ impl Channel {
             set_socket_options(&socket).map_err(|error| socket_error(target, &error))?;
         }
 
-        let (stream, greeted) = Greeted::new(start_tls(socket, target, settings.tls.as_ref()).await?);
+        let stream = start_tls(socket, target, settings.tls.as_ref()).await?;
+        let (stream, greeted) = Greeted::new(stream, self.0.received_bytes.clone());
         let sender = http2::start_with(Box::new(stream), label.clone(), settings.windows, settings.pings).await;
         let mut sender = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
-        greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned())))?;
 
-        // A load balancer without a backend also greets. Only a response proves that there is a server.
-        if settings.probes {
-            sender.send_request(self.probe()).await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
+        // A load balancer without a backend also greets, so only a response proves that there is a server. The probe is sent before
+        // the greeting arrives, and costs no further round trip.
+        let probe = settings.probes.then(|| sender.send_request(self.probe()));
+        greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned())))?;
+        if let Some(probe) = probe {
+            probe.await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
         }
         Ok(sender)
     }

@@ -1,7 +1,10 @@
-//! Detects the greeting of an HTTP/2 server, which RFC 9113 calls its connection preface.
+//! Detects the greeting of an HTTP/2 server, which RFC 9113 calls its connection preface, and counts the bytes
+//! that follow it.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -25,14 +28,15 @@ pub(super) struct Greeted<S> {
     greeting: Option<Greeting>,
     /// The bytes of the first frame that have arrived so far.
     head: Vec<u8>,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl<S> Greeted<S> {
     /// Wraps a stream. The receiver fires when the server has sent data. Only that proves that the server speaks
     /// HTTP/2, and has accepted this client's certificate.
-    pub(super) fn new(stream: S) -> (Self, oneshot::Receiver<Result<(), DialError>>) {
+    pub(super) fn new(stream: S, received_bytes: Arc<AtomicU64>) -> (Self, oneshot::Receiver<Result<(), DialError>>) {
         let (greeting, greeted) = oneshot::channel();
-        (Self { stream, greeting: Some(greeting), head: Vec::new() }, greeted)
+        (Self { stream, greeting: Some(greeting), head: Vec::new(), received_bytes }, greeted)
     }
 }
 
@@ -44,6 +48,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.received_bytes.fetch_add((buffer.filled().len() - before) as u64, Relaxed);
+
         if let Poll::Ready(result) = &polled
             && self.greeting.is_some()
         {
@@ -110,7 +116,7 @@ mod tests {
             (vec![b"HTTP/1.1 400 Bad Request"], preface("http2: frame too large")),
         ] {
             let (near, mut far) = tokio::io::duplex(64);
-            let (mut stream, greeted) = Greeted::new(near);
+            let (mut stream, greeted) = Greeted::new(near, Arc::default());
             for piece in &pieces {
                 far.write_all(piece).await.expect("room");
                 assert!(stream.read(&mut [0; 64]).await.expect("bytes") > 0);
