@@ -142,3 +142,24 @@ fn unless_absent<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
         outcome => outcome.map(Some),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_to_an_unmounted_volume_is_no_empty_series() {
+        const SERIES: &str = "2026-01-02T03-04-05.000-0000000000000001";
+        assert!(series_id_of(SERIES).is_some());
+
+        let root = std::env::temp_dir().join(format!("quorate-dangling-{}", std::process::id()));
+        for link in [root.join(SERIES), root.join(SERIES).join(KINDS[0])] {
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink(root.join("unmounted"), &link).unwrap();
+            let directory = Directory { root: root.clone(), progress: AtomicU64::new(0) };
+            assert!(directory.list("", Forbidden::Fail).is_err(), "{}", link.display());
+            assert!(directory.list("", Forbidden::Skip).unwrap().is_empty());
+            fs::remove_dir_all(&root).unwrap();
+        }
+    }
+}

@@ -199,7 +199,7 @@ func TestAMemberNoticesAReplacementThatItMayNotRead(t *testing.T) {
 	}
 	own.Start(a.first, "auto")
 	own.CloseConn()
-	a.put(own, "before")
+	own.AwaitReady()
 
 	// The closed directory takes the place in one step, so that the member never finds the path missing.
 	closed := own.DataDir + ".closed"
