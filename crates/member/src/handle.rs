@@ -121,6 +121,13 @@ struct Inner {
     displaced: Notify,
 }
 
+/// What a displaced member does with a request for a read index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhileDisplaced {
+    Refuse,
+    Ask,
+}
+
 /// Requests that one client thread has collected and not yet posted to the node's mailbox.
 #[derive(Default)]
 struct ThreadBatches {
@@ -465,9 +472,9 @@ impl MemberHandle {
     }
 
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
-    pub async fn read_barrier(&self) -> Result<(), CallError> {
-        self.ensure_in_place()?;
-        self.await_read_index().await.map_err(|error| self.explained(error, CallError::Displaced))
+    pub fn read_barrier(&self) -> impl Future<Output = Result<(), CallError>> + Send {
+        // An `async` wrapper would make the future of every call larger.
+        self.await_read_index(WhileDisplaced::Refuse)
     }
 
     /// Returns whether a quorum confirms within two election timeouts that this member has applied every acknowledged write. A
@@ -475,13 +482,18 @@ impl MemberHandle {
     pub async fn confirm_up_to_date(&self) -> bool {
         let confirming = async {
             // A change of the leader fails the first attempt.
-            self.await_read_index().await.is_ok() || self.await_read_index().await.is_ok()
+            let attempt = || self.await_read_index(WhileDisplaced::Ask);
+            attempt().await.is_ok() || attempt().await.is_ok()
         };
         let limit = Duration::from_millis(2 * self.inner.parts.election_timeout_ms);
         tokio::time::timeout(limit, confirming).await.unwrap_or(false)
     }
 
-    async fn await_read_index(&self) -> Result<(), CallError> {
+    async fn await_read_index(&self, while_displaced: WhileDisplaced) -> Result<(), CallError> {
+        if while_displaced == WhileDisplaced::Refuse {
+            self.ensure_in_place()?;
+        }
+
         let parts = &self.inner.parts;
         if parts.status.is_up_to_date() {
             return Ok(());
@@ -503,7 +515,7 @@ impl MemberHandle {
                 );
             }
         }
-        confirmed
+        confirmed.map_err(|error| self.explained(error, CallError::Displaced))
     }
 
     /// Registers a read in this thread's batch, whose reads share one request for a read index.
