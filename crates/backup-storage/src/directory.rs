@@ -126,7 +126,10 @@ impl Directory {
 /// Reads a path that may have been removed meanwhile. A link to nothing is an error, since its volume may only be unmounted.
 fn unless_removed<T>(path: &Path, read: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<Option<T>> {
     match read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound && path.is_symlink() => Err(error),
+        Err(error) if error.kind() == ErrorKind::NotFound && path.is_symlink() => {
+            let advice = "is a link to nothing; mount its volume, or remove the link";
+            Err(io::Error::new(ErrorKind::NotFound, format!("{} {advice}", path.display())))
+        }
         outcome => unless_absent(outcome),
     }
 }

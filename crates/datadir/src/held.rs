@@ -125,8 +125,6 @@ struct Directory {
     path: PathBuf,
     handle: File,
     lock: File,
-    /// The directory and its ancestors, with their ids at the start.
-    route: Vec<(PathBuf, FileId)>,
     /// The text that this process has put into the lock file. `cp` overwrites files in place, which changes no inode but does
     /// change this text. There is none if the disk was too full for it.
     token: Option<String>,
@@ -139,21 +137,12 @@ impl Directory {
         let token = format!("{:016x}\n", rand::random::<u64>());
         let sync = |()| if durability == Durability::Synced { lock.sync_data() } else { Ok(()) };
         let written = lock.write_all_at(token.as_bytes(), 0).and_then(sync);
-
-        let with_id = |path: &Path| fs::metadata(path).ok().map(|found| (path.to_owned(), (found.dev(), found.ino())));
-        let route = path.ancestors().filter_map(with_id).collect();
-        Ok(Self { path, handle, lock, route, token: written.is_ok().then_some(token) })
+        Ok(Self { path, handle, lock, token: written.is_ok().then_some(token) })
     }
 
     /// Every change of the directory as a whole also changes the lock file's path.
     fn lock_change(&self) -> Finding {
-        match change_at(&self.path.join(LOCK), Some(file_id(&self.lock)?)) {
-            // A directory that root has put in place is closed to this user, but its own id shows that it is another one.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                self.route.iter().find_map(|(path, id)| change_at(path, Some(*id)).ok()?).map(Some).ok_or(error)
-            }
-            finding => finding,
-        }
+        change_at(&self.path.join(LOCK), Some(file_id(&self.lock)?))
     }
 
     fn changes(&self) -> [Finding; 3] {
@@ -177,6 +166,10 @@ fn change_at(path: &Path, id: Option<FileId>) -> Finding {
         Ok(_) => Ok(Some(format!("{} was replaced", path.display()))),
         Err(error) if is_missing(&error) || Errno::from_io_error(&error) == Some(Errno::LOOP) => {
             Ok(Some(format!("{} was removed or moved away", path.display())))
+        }
+        // What root has put in place is closed to this user. Whatever is there, the next start could not open it.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            Ok(Some(format!("{} was closed to this member's user", path.display())))
         }
         Err(error) => Err(error),
     }

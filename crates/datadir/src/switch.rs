@@ -120,13 +120,18 @@ fn remove_earlier_drills(parent: &Path, newest: &str) {
     }
 }
 
-/// Returns the data that the last switch has put aside, if there is any.
-pub fn kept(directories: &DataDirectories) -> Option<DataDirectories> {
-    let names =
-        fs::read_dir(&directories.data).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let name = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).max()?;
+/// Returns the data that the last switch has put aside, if there is any. Data that cannot be read is an error.
+pub fn kept(directories: &DataDirectories) -> anyhow::Result<Option<DataDirectories>> {
+    let entries =
+        fs::read_dir(&directories.data).with_context(|| format!("cannot list {}", directories.data.display()))?;
+    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let Some(name) = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).max() else { return Ok(None) };
+
     let wal = directories.wal.as_ref().map(|wal| wal.join(&name)).filter(|wal| wal.is_dir());
-    Some(DataDirectories { data: directories.data.join(name), wal }).filter(DataDirectories::has_store)
+    let kept = DataDirectories { data: directories.data.join(name), wal };
+    fs::metadata(&kept.data).with_context(|| format!("cannot open {}", kept.data.display()))?;
+    kept.ensure_readable()?;
+    Ok(Some(kept).filter(DataDirectories::has_store))
 }
 
 fn put_aside(directories: &DataDirectories, name: &str) -> io::Result<()> {
@@ -246,6 +251,9 @@ mod tests {
         std::os::unix::fs::symlink("store", &store).unwrap();
         assert!(apply_scheduled(&directories).is_err() && schedule(&directories, "2", Keep::Always).is_err());
         assert!(directories.wal_directory().join(SEGMENT).exists());
+
+        std::os::unix::fs::symlink("unmounted", root.join("before-recovery-0")).unwrap();
+        assert!(kept(&directories).is_err());
         fs::remove_dir_all(&root).unwrap();
     }
 
@@ -268,7 +276,7 @@ mod tests {
             steps[..steps_done].iter().for_each(|step| step());
             assert!(apply_scheduled(&directories).unwrap() && !apply_scheduled(&directories).unwrap());
 
-            let kept = kept(&directories).unwrap();
+            let kept = kept(&directories).unwrap().unwrap();
             assert_eq!(kept.data, data);
             assert_eq!([contents(&directories), contents(&kept)], [["new"; 2], ["old"; 2]]);
             fs::remove_dir_all(&root).unwrap();

@@ -327,7 +327,10 @@ fn data_summary(handle: &MemberHandle) -> DataSummary {
     let clone_note = has_clone(handle).then(|| {
         "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
     });
-    let notes: Vec<String> = [damage, superseded, clone_note].into_iter().flatten().collect();
+    let mut notes: Vec<String> = [damage, superseded, clone_note].into_iter().flatten().collect();
+    let is_doubtful = !notes.is_empty();
+    notes.extend(handle.is_displaced().then(|| format!("It cannot take part, because {}.", StepError::Displaced)));
+
     DataSummary {
         timeline: Some(reader.cluster().timeline()),
         revision: stats.revision,
@@ -338,7 +341,7 @@ fn data_summary(handle: &MemberHandle) -> DataSummary {
         unapplied: status.last_index.saturating_sub(stats.applied_index),
         cluster_id: handle.identity().cluster_id,
         uploaded_index: reader.backup().running().map_or(0, |(_, mark)| mark.index),
-        is_doubtful: !notes.is_empty(),
+        is_doubtful,
         notes,
         ..DataSummary::default()
     }

@@ -78,7 +78,7 @@ pub(super) fn inspect(
 
 /// Opens the data that the last recovery has put aside, if there is any.
 fn open_kept(config: &Config) -> Result<Option<Survivor>, StepError> {
-    let Some(kept) = switch::kept(&config.directories) else { return Ok(None) };
+    let Some(kept) = switch::kept(&config.directories).map_err(StepError::data_directory)? else { return Ok(None) };
 
     // The store alone may be much older than the log.
     if !kept.has_log() {

@@ -89,6 +89,15 @@ pub fn recovery<'a>(
         (None, _) if !flags.has_target => newest(&candidates),
         (_, Ok(backup)) => backup.ok_or(Refusal::NoBackup),
     }?;
+
+    // A cloned disk may give way to its own cluster's backup. Any other cluster, such as a copy that was kept for good, is real.
+    let is_other_cluster = |member: &&MemberReport| {
+        let is_other = member.data_summary().is_some_and(|own| own.cluster_id != chosen.data_summary.cluster_id);
+        flags.is_drill && chosen.is_backup() && is_other && !flags.fences(member.fence_id())
+    };
+    if let Some(real) = reports.iter().find(is_other_cluster) {
+        return Err(Refusal::DrillOnData { name: real.name().to_owned(), id: real.fence_id() });
+    }
     Plan::new(reports, flags, candidates, chosen)
 }
 
@@ -379,6 +388,19 @@ mod tests {
             Ok(Some(backup)),
         )?;
         Ok((plan.chosen.name().to_owned(), plan.kept_until_unix_s()))
+    }
+
+    #[test]
+    fn a_drill_of_the_backup_replaces_a_clone_but_no_other_cluster() {
+        let drill = |cluster_id, may_fence| {
+            let reports = [member("a", false, DataSummary { cluster_id, ..data_summary(7, 2, 9) })];
+            let data_summary = DataSummary { cluster_id: 1, ..data_summary(7, 2, 20) };
+            let backup = Candidate { member: &reports[0], source: Some(RecoverySource::default()), data_summary };
+            let flags = RecoveryFlags { is_drill: true, has_target: true, may_fence, ..RecoveryFlags::default() };
+            recovery(&reports, &flags, Ok(Some(backup))).map(drop)
+        };
+        assert_eq!([drill(1, Vec::new()), drill(2, vec![7])], [Ok(()), Ok(())]);
+        assert!(matches!(drill(2, Vec::new()), Err(Refusal::DrillOnData { id: 7, .. })));
     }
 
     #[test]
