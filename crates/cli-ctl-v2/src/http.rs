@@ -190,7 +190,9 @@ impl Client {
             let far_future = Instant::now() + Duration::from_secs(86_400 * 365);
             let until = [head, deadline].into_iter().flatten().min().unwrap_or(far_future);
             let is_sent = AtomicBool::new(false);
-            match timeout_at(until, self.send_following_redirects(endpoint, request, &is_sent)).await {
+            let outcome = timeout_at(until, self.send_following_redirects(endpoint, request, &is_sent)).await;
+            let is_unanswered = is_sent.load(Relaxed) && !matches!(outcome, Ok(Ok(_)));
+            match outcome {
                 Ok(Ok(response)) if response.status / 100 == 5 => {
                     let text = match response.status {
                         500 | 503 => format!("client: etcd member {endpoint} has no leader"),
@@ -210,15 +212,15 @@ impl Client {
                 Err(_) => {
                     let text = format!("client: endpoint {endpoint} exceeded header timeout");
                     failures.push(EndpointError { text, is_connection: false });
-
-                    // A member that hangs applies the write when it wakes up, after the repetition and after later writes.
-                    if request.method != "GET" && is_sent.load(Relaxed) && !request.is_one_shot {
-                        break;
-                    }
                 }
             }
             if let Some(failure) = failures.pop_if(|_| request.is_one_shot) {
                 return Err(ClientError::Refusal(failure.text));
+            }
+
+            // The member may have applied the write, or may apply it when it wakes up.
+            if is_unanswered && request.method != "GET" {
+                break;
             }
         }
         Err(ClientError::Cluster(failures))

@@ -84,16 +84,31 @@ func TestAReadLeavesTheFirstOfTwoEndpointsAfterAReset(t *testing.T) {
 	says(t, "ctl --endpoints="+resets+","+s.ClientURL+" get greeting", 0, "hello")
 }
 
-func TestAWriteOfV2IsNotSentAgainAfterATimeout(t *testing.T) {
-	var writes atomic.Int32
-	hang := func(_ http.ResponseWriter, request *http.Request) {
-		writes.Add(1)
-		_ = request.ParseForm()
-		<-request.Context().Done()
+func TestAnUnansweredWriteOfV2IsNotSentAgain(t *testing.T) {
+	for _, hangs := range []bool{true, false} {
+		var writes atomic.Int32
+		fail := func(_ http.ResponseWriter, request *http.Request) {
+			writes.Add(1)
+			_ = request.ParseForm()
+			if hangs {
+				<-request.Context().Done()
+			}
+			panic(http.ErrAbortHandler)
+		}
+		endpoints := cleartextServer(t, fail) + "," + cleartextServer(t, fail)
+		said, err := calledAs(t, "quorate", "ctl --v2 --no-sync --total-timeout=50s --endpoints="+endpoints+" set a b").CombinedOutput()
+		if err == nil || writes.Load() != 1 {
+			t.Errorf("%d writes, %v: %s", writes.Load(), err, said)
+		}
 	}
-	endpoints := cleartextServer(t, hang) + "," + cleartextServer(t, hang)
-	said, err := calledAs(t, "quorate", "ctl --v2 --no-sync --total-timeout=50s --endpoints="+endpoints+" set a b").CombinedOutput()
-	if err == nil || writes.Load() != 1 {
-		t.Errorf("%d writes, %v: %s", writes.Load(), err, said)
-	}
+}
+
+func TestAWriteLeavesAProxyThatReachesNoMember(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	cutOff := failsAfterProbe(t, func(writer http.ResponseWriter, _ *http.Request) {
+		writer.Header().Set("Content-Type", "application/grpc")
+		writer.Header().Set("Grpc-Status", "14")
+		writer.Header().Set("Grpc-Message", "no endpoint can be reached: connection refused")
+	})
+	says(t, "ctl --endpoints="+cutOff+","+s.ClientURL+" put greeting hello", 0, "OK")
 }

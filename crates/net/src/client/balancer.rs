@@ -30,6 +30,8 @@ const BACKOFF: Duration = Duration::from_secs(1);
 /// How often one call returns to an endpoint that has not processed it.
 const REPEATS_MAX: u32 = 3;
 const NO_ENDPOINT: &str = "there is no endpoint";
+/// The beginning of the error for a call that has had no effect at any endpoint.
+pub const NO_ENDPOINT_REACHED: &str = "no endpoint can be reached";
 
 /// How the connections to the servers are opened and kept.
 pub struct BalancerSettings {
@@ -171,7 +173,7 @@ impl Balancer {
         mut body: RequestBody,
         resend: Resend,
     ) -> Result<CallResponse, Status> {
-        let unavailable = |reason| Status::new(Code::Unavailable, format!("no endpoint can be reached: {reason}"));
+        let unavailable = |reason| Status::new(Code::Unavailable, format!("{NO_ENDPOINT_REACHED}: {reason}"));
         let mut channels = self.ordered_channels(matches!(method, Method::Watch | Method::Observe));
         if channels.len() > 1 && channels[0].connected().is_none() {
             connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
