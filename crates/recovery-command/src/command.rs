@@ -441,7 +441,8 @@ fn backup_source<'a>(options: &'a Options, reports: &'a [MemberReport]) -> Optio
         true => Some(configured_backup),
         false => Some(&member.reply()?.backup_url),
     };
-    let mut known = knowing.iter().filter_map(url_of);
+    // So is the source of a drill on a copy that was kept for good, which is then seen to be another cluster.
+    let mut known = knowing.iter().filter_map(url_of).chain(flags.is_drill.then_some(configured_backup));
     let destination = flags.from.as_ref().filter(is_url_or_path).or_else(|| known.find(|url| !url.is_empty()))?;
 
     let (revision, unix_s) = match to {

@@ -74,6 +74,17 @@ pub fn recovery<'a>(
     let is_named = |candidate: &Candidate<'_>| flags.from.as_deref() == Some(candidate.name());
     candidates.retain(|candidate| !flags.replaces_drill_of(candidate.member) || is_named(candidate));
     let has_survivor = !candidates.is_empty();
+
+    // A cloned disk belongs to the backup's cluster. Any other data, such as a copy that was kept for good, is a real cluster's.
+    if let Ok(Some(backup)) = &backup
+        && flags.is_drill
+        && !candidates.iter().any(is_named)
+        && let Some(real) = candidates.iter().find(|own| {
+            own.data_summary.cluster_id != backup.data_summary.cluster_id && !flags.fences(own.member.fence_id())
+        })
+    {
+        return Err(Refusal::DrillOnData { name: real.name().to_owned(), id: real.member.fence_id() });
+    }
     candidates.extend(backup.clone().ok().flatten());
 
     let chosen = match (flags.from.as_deref(), backup) {
@@ -89,15 +100,6 @@ pub fn recovery<'a>(
         (None, _) if !flags.has_target => newest(&candidates),
         (_, Ok(backup)) => backup.ok_or(Refusal::NoBackup),
     }?;
-
-    // A cloned disk may give way to its own cluster's backup. Any other cluster, such as a copy that was kept for good, is real.
-    let is_other_cluster = |member: &&MemberReport| {
-        let is_other = member.data_summary().is_some_and(|own| own.cluster_id != chosen.data_summary.cluster_id);
-        flags.is_drill && chosen.is_backup() && is_other && !flags.fences(member.fence_id())
-    };
-    if let Some(real) = reports.iter().find(is_other_cluster) {
-        return Err(Refusal::DrillOnData { name: real.name().to_owned(), id: real.fence_id() });
-    }
     Plan::new(reports, flags, candidates, chosen)
 }
 
@@ -396,7 +398,7 @@ mod tests {
             let reports = [member("a", false, DataSummary { cluster_id, ..data_summary(7, 2, 9) })];
             let data_summary = DataSummary { cluster_id: 1, ..data_summary(7, 2, 20) };
             let backup = Candidate { member: &reports[0], source: Some(RecoverySource::default()), data_summary };
-            let flags = RecoveryFlags { is_drill: true, has_target: true, may_fence, ..RecoveryFlags::default() };
+            let flags = RecoveryFlags { is_drill: true, may_fence, ..RecoveryFlags::default() };
             recovery(&reports, &flags, Ok(Some(backup))).map(drop)
         };
         assert_eq!([drill(1, Vec::new()), drill(2, vec![7])], [Ok(()), Ok(())]);
