@@ -67,7 +67,7 @@ pub(super) fn node(out: &mut Exposition, server: &ServerState) {
             "quorate_timeline_info",
             "The random ID of the cluster's timeline, which tells clusters with equal flags apart.",
         )
-        .show_each([(label("timeline", &format!("{timeline:016x}")), 1u64)]);
+        .show_each([(label("timeline", format!("{timeline:016x}")), 1u64)]);
     }
     let cluster_version = server.handle.reader().cluster().version();
     if !cluster_version.is_empty() {
