@@ -122,8 +122,10 @@ fn remove_earlier_drills(parent: &Path, newest: &str) {
 
 /// Returns the data that the last switch has put aside, if there is any. Data that cannot be read is an error.
 pub fn kept(directories: &DataDirectories) -> anyhow::Result<Option<DataDirectories>> {
-    let entries =
-        fs::read_dir(&directories.data).with_context(|| format!("cannot list {}", directories.data.display()))?;
+    let entries = match fs::read_dir(&directories.data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries.with_context(|| format!("cannot list {}", directories.data.display()))?,
+    };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let Some(name) = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).max() else { return Ok(None) };
 
