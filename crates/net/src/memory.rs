@@ -110,7 +110,7 @@ impl Usage {
 pub struct MemoryPool {
     budget: usize,
     taken: Usage,
-    /// The bytes of the requests that are [exempt from flow control](Opened::set_aside).
+    /// The bytes of the requests that are [exempt from flow control](ConnectionHandle::exempt_from_flow_control).
     exempt: AtomicUsize,
     /// No connection can be closed for more than this. It saves a scan of all connections for each refusal.
     heaviest_bytes: AtomicUsize,

@@ -29,7 +29,7 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    /// Counts a transfer as in flight until the result is dropped. It counts as failed unless [`Transfer::succeeded`] is
+    /// Counts a transfer as in flight until the result is dropped. It counts as failed unless `Transfer::succeeded` is
     /// called.
     pub fn begin(&self) -> Transfer<'_> {
         self.inflight.add(1);
