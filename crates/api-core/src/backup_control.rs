@@ -1,4 +1,4 @@
-//! What request handlers may ask of the continuous backup.
+//! The interface through which request handlers control the continuous backup.
 //!
 //! The server implements the trait, so that the APIs do not depend on the uploader and its object store clients.
 

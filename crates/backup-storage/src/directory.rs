@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// The directories that a backup has within that of a series.
 const KINDS: [&str; 3] = ["base", "log", "trial"];
 
-/// What a listing does about a series that this user may not read.
+/// Whether a listing fails at a series that this user cannot read, or skips it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forbidden {
     Fail,

@@ -35,7 +35,7 @@ pub(crate) fn refused(what: &str, error: &dyn Error) -> StorageError {
     StorageError::Refused(text(what, error))
 }
 
-/// Formats an error and its causes as one line. A storage may have put any bytes into them.
+/// Formats an error and its causes as one line. The object store may have put any bytes into them.
 fn text(what: &str, error: &dyn Error) -> String {
     let mut text = format!("{what}: {error}");
     for cause in std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string) {

@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::{BackupPreflight, BackupReport};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a connected member may take to report. A storage that refuses connections fails sooner.
+/// How long a connected member may take to report. An object store that refuses connections fails sooner.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which the reports are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -166,7 +166,7 @@ impl ChunkDecoder {
     }
 }
 
-/// Decompresses a body. One that already has the length `raw_bytes` is not compressed.
+/// Decompresses a body. A body that already has the length `raw_bytes` is not compressed.
 fn inflate(body: &[u8], raw_bytes: u64) -> Result<Bytes, ChunkError> {
     if body.len() as u64 == raw_bytes {
         return Ok(Bytes::copy_from_slice(body));

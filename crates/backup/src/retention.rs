@@ -105,7 +105,7 @@ impl PruneJob {
     }
 }
 
-/// Whether another series has ended. One that continues belongs to a cluster that was cloned or restored from while it ran.
+/// Whether another series has ended. A running series belongs to a cluster that was cloned or restored from while it ran.
 fn has_ended_before(stored: &StoredSeries, series: &BackupSeries, now_s: i64) -> bool {
     let is_silent = |covered_s| covered_s <= series.unix_s && now_s > series.unix_s + SILENCE_S_MAX;
     stored.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))

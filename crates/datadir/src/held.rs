@@ -167,7 +167,7 @@ fn change_at(path: &Path, id: Option<FileId>) -> Finding {
         Err(error) if is_missing(&error) || Errno::from_io_error(&error) == Some(Errno::LOOP) => {
             Ok(Some(format!("{} was removed or moved away", path.display())))
         }
-        // What root has put in place is closed to this user. Whatever is there, the next start could not open it.
+        // A directory that root has restored denies access to this user. The next start could not open that path either.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             Ok(Some(format!("{} was closed to this member's user", path.display())))
         }

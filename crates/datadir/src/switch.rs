@@ -107,7 +107,7 @@ pub fn apply_scheduled(directories: &DataDirectories) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Removes the kept data of all drills but the `newest`. What cannot be removed stays for the next drill to try again.
+/// Removes the kept data of all drills but the `newest`. If a removal fails, the next drill tries again.
 fn remove_earlier_drills(parent: &Path, newest: &str) {
     let is_earlier = |name: &str| {
         let stamp = name.strip_prefix(KEPT_BY_RECOVERY).and_then(|rest| rest.strip_suffix(OF_DRILL));

@@ -22,7 +22,7 @@ const WRITE_TEST_MS: u64 = 3_600_000;
 /// A manifest that is this many tokens behind the mark is not the one that the uploader writes.
 const TOKENS_BEHIND_MAX: u64 = 2;
 
-/// What a standby compares to tell whether the uploader advances.
+/// The values that a standby compares to tell whether the uploader advances.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Progress {
     uploader: u64,

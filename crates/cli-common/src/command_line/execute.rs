@@ -75,7 +75,7 @@ pub fn execute(root: &'static Command<Action>, program: &'static str, arguments:
     }
 }
 
-/// What is wrong with the words and flags of a command, in cobra's words.
+/// An error in the arguments or flags of a command, with cobra's message.
 fn check_arguments(values: &Values, required: &[&str], words: Option<usize>) -> Option<String> {
     if let Some(count) = words.filter(|count| *count != values.words.len()) {
         return Some(format!("accepts {count} arg(s), received {}", values.words.len()));

@@ -33,7 +33,7 @@ const MEMBER_CANNOT_WRITE: [&str; 5] = [
 ];
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
 
-/// What the client does before it retries.
+/// The step that the client takes before it retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryAction {
     /// The request was not carried out, and needs a new token.
