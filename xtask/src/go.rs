@@ -117,7 +117,7 @@ struct Peers {
     programs: &'static [(&'static str, &'static str)],
 }
 
-const PEERS: [Peers; 2] = [
+const PEERS: [Peers; 3] = [
     Peers {
         name: "etcd",
         module: "tests/go",
@@ -126,6 +126,16 @@ const PEERS: [Peers; 2] = [
             ("etcd-peer", "./peer/etcd"),
             ("etcdctl-peer", "./peer/etcdctl"),
             ("etcdutl-peer", "go.etcd.io/etcd/etcdutl/v3"),
+        ],
+    },
+    Peers {
+        name: "etcd-3.5",
+        module: "tests/go/peer/v35",
+        pins: &["go.mod", "go.sum"],
+        programs: &[
+            ("etcd-3.5", "go.etcd.io/etcd/server/v3"),
+            ("etcdctl-3.5", "go.etcd.io/etcd/etcdctl/v3"),
+            ("etcdutl-3.5", "go.etcd.io/etcd/etcdutl/v3"),
         ],
     },
     Peers {

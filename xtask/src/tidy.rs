@@ -41,6 +41,7 @@ const EDGES: [(&str, &[&str]); 36] = [
             "quorate-consensus",
             "quorate-etcd-files",
             "quorate-backup",
+            "quorate-recovery-rules",
         ],
     ),
     // A backup is the store and its log in pieces; where these lie is another crate's.

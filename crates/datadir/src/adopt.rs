@@ -1,69 +1,103 @@
 //! Turns the data directory of a stopped etcd into a member's directory where it lies, with the same ids.
 //!
-//! [`Adoption::import`] builds the new files in a work directory. Its last step replaces etcd's data file with our placeholder,
-//! in one rename. [`finish`] then moves etcd's files aside and ours in. Invariants, wherever the process is killed:
+//! An [`Adoption`] builds the new files in a work directory. One rename *closes* the directory, by replacing etcd's data file with our
+//! placeholder, and another one *commits* the new files. [`finish`] then moves etcd's files aside and ours in. Invariants, wherever
+//! the process is killed:
 //!
-//! - Before the rename, etcd's files are unchanged. etcd may run again, so the next start begins anew.
-//! - After the rename, etcd refuses the directory, and the next start goes on with [`finish`].
+//! - Before the closing, etcd's files are unchanged. etcd may run again, so the next start begins anew.
+//! - After the closing, etcd refuses the directory. The next start reads the same files, and knows the member's vote.
+//! - After the commit, the next start goes on with [`finish`].
 //! - No file of etcd is lost.
 
-use crate::disk::{Durability, create_directory_durably, free_bytes};
+mod checks;
+
+pub use checks::{check_unlocked, space_needed};
+
+use crate::build::build_empty;
+use crate::disk::{Durability, create_directory_durably};
 use crate::import::{EtcdFiles, Imported};
 use crate::initial_cluster::NewCluster;
-use crate::layout::{DataDirectories, KEPT_OF_ETCD, STORE, WAL_SEGMENT_BYTES, is_vacant};
+use crate::layout::{DataDirectories, KEPT_OF_ETCD, PLACEHOLDER_TEXT, STORE, is_vacant};
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
-use quorate_etcd_files::bbolt::Usage;
-use quorate_go_compat::{Timestamp, size_text};
-use quorate_proto::etcdserverpb::Member;
+use checks::{data_bytes, ensure_free_space, ensure_movable, lock_out};
+use prost::Message;
+use quorate_etcd_files::import::take_records;
+use quorate_etcd_files::members::{self, MemberTable};
+use quorate_go_compat::Timestamp;
+use quorate_proto::etcdserverpb::{AlarmType, Member};
+use quorate_proto::quoratepb::TakeoverCandidate;
+use quorate_recovery_rules::takeover::EtcdMember;
 use quorate_store::meta::timeline::TimelineStart;
-use rustix::fs::{FlockOperation, fcntl_lock};
-use rustix::io::Errno;
-use std::collections::BTreeSet;
-use std::fs::{self, File, TryLockError};
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// The work directory, in the data directory and in the log's.
 const WORK: &str = "etcd-import";
-/// The disk space that a new log and its spare segments take.
-const LOG_BYTES: u64 = 3 * WAL_SEGMENT_BYTES;
+/// The file in the work directory that holds the member's vote in a takeover.
+const VOTE: &str = "vote";
+/// The amount by which a takeover raises the term. An etcd 3.4 that is left alone raises its own about once a second, and some
+/// clients refuse a term below one that they have seen.
+const TERM_BUMP: u64 = 1_000_000;
 
 /// Returns whether a start on these directories begins or finishes an adoption.
 pub fn is_due(directories: &DataDirectories) -> bool {
-    !directories.has_store() && (directories.etcd_file().is_some() || is_committed(directories))
+    source_file(directories).is_some() || is_pending(directories)
 }
 
-fn is_committed(directories: &DataDirectories) -> bool {
-    directories.has_placeholder() && prepared(directories).has_store()
+/// Returns whether new files are committed, and not in place yet.
+fn is_pending(directories: &DataDirectories) -> bool {
+    !directories.has_store() && directories.has_placeholder() && committed(directories).has_store()
 }
 
-fn prepared(directories: &DataDirectories) -> DataDirectories {
+/// Returns etcd's data file, unless new files are committed. A closed directory has it in the work directory.
+fn source_file(directories: &DataDirectories) -> Option<PathBuf> {
+    let linked = || kept_in(&directories.data.join(WORK), directories).and_then(|kept| kept.etcd_file());
+    let file = if directories.has_placeholder() { linked() } else { directories.etcd_file() };
+    file.filter(|_| !directories.has_store() && !is_pending(directories))
+}
+
+fn committed(directories: &DataDirectories) -> DataDirectories {
     DataDirectories {
         data: directories.data.join(WORK).join("new"),
         wal: directories.wal.as_ref().map(|wal| wal.join(WORK)),
     }
 }
 
-/// A directory of etcd that no other process can use while this lives.
-pub struct Adoption<'a> {
-    directories: &'a DataDirectories,
-    file: PathBuf,
-    source: EtcdFiles,
-    _lock: File,
+/// The directories in which the new files are built.
+fn staged(directories: &DataDirectories) -> DataDirectories {
+    DataDirectories { data: directories.data.join(WORK).join("staged"), ..committed(directories) }
 }
 
-impl<'a> Adoption<'a> {
-    /// Locks and reads the directories, if they are etcd's. It calls `waiting` if another process holds them, and waits for its end.
-    pub fn begin(directories: &'a DataDirectories, waiting: impl FnOnce()) -> anyhow::Result<Option<Self>> {
-        let (name, mut waiting) = (directories.data.display(), Some(waiting));
-        while let Some(file) = directories.etcd_file().filter(|_| !directories.has_store()) {
-            if let Some(lock) = lock_out(&file, &directories.wal_directory())? {
-                let source = EtcdFiles::open(&file, &directories.wal_directory()).with_context(|| {
-                    format!("{name} is a data directory of etcd, and was left as it is. Is this its --wal-dir?")
-                })?;
-                return Ok(Some(Self { directories, file, source, _lock: lock }));
+/// A directory of etcd that no other process can use while this lives.
+pub struct Adoption {
+    directories: DataDirectories,
+    file: PathBuf,
+    /// The import uses these up.
+    source: Option<EtcdFiles>,
+    member: EtcdMember,
+    data_bytes: u64,
+    /// The time that goes into the name of the kept files.
+    began: Timestamp,
+    lock: File,
+}
+
+impl Adoption {
+    /// Locks, reads and checks the directories, if they are etcd's. It calls `waiting` if another process holds them, and waits for
+    /// its end.
+    pub fn begin(
+        directories: &DataDirectories,
+        now: Timestamp,
+        waiting: impl FnOnce(),
+    ) -> anyhow::Result<Option<Self>> {
+        let mut waiting = Some(waiting);
+        while let Some(file) = source_file(directories) {
+            // The process that held the lock may have closed or committed the directory.
+            let lock = lock_out(&file, &directories.wal_directory())?;
+            if let Some(lock) = lock.filter(|_| source_file(directories).as_ref() == Some(&file)) {
+                return Self::read(directories.clone(), file, now, lock).map(Some);
             }
             waiting.take().into_iter().for_each(|waiting| waiting());
             std::thread::sleep(RETRY_PAUSE);
@@ -71,134 +105,150 @@ impl<'a> Adoption<'a> {
         Ok(None)
     }
 
-    /// Refuses the directory of a cluster with other members, which would go on without this one.
-    pub fn ensure_alone(&self) -> anyhow::Result<()> {
-        let EtcdFiles { content, v2, tail, .. } = &self.source;
-        let (members, name) = (quorate_etcd_files::members::ids(content, v2, tail), self.directories.data.display());
-        ensure!(
-            members == BTreeSet::from([tail.member_id]),
-            "{name} is a data directory of etcd, and was left as it is: its cluster has other members, and members of etcd and of \
-             Quorate cannot form one cluster. Either remove the others with `etcdctl member remove` while etcd runs, and start again. \
-             Or stop etcd everywhere, run `quorate utl import {name} --data-dir NEW` on one machine (with --name, --initial-cluster \
-             and so on, as for a restore), and start with --data-dir NEW. Then add the other members with empty directories \
-             (docs/migration.md)"
-        );
+    fn read(directories: DataDirectories, file: PathBuf, began: Timestamp, lock: File) -> anyhow::Result<Self> {
+        let log = directories.wal_directory();
+        let source = EtcdFiles::open(&file, &directories.snapshots(), &log)
+            .with_context(|| format!("its files cannot be read. Is {} its --wal-dir?", log.display()))?;
+        let EtcdFiles { reader, content, v2, tail } = &source;
+        ensure!(tail.member_id != 0, "there is no log in {}: is this the --wal-dir that etcd ran with?", log.display());
+
+        let MemberTable { members, is_changing } = members::table(content, v2, tail);
+        let member = EtcdMember {
+            cluster_id: tail.cluster_id,
+            log: TakeoverCandidate { term: tail.end.0, index: tail.end.1, member_id: tail.member_id },
+            revision: take_records(reader, &mut |_| {}, |_, _, _| Ok(()))?.revision,
+            members,
+            is_changing_members: is_changing,
+            has_corrupt_alarm: content.checkpoint.alarms.iter().any(|raised| raised.alarm() == AlarmType::Corrupt),
+        };
+
+        let data_bytes = data_bytes(&source)?;
+        let adoption = Self { directories, file, source: Some(source), member, data_bytes, began, lock };
+        adoption.discard()?;
+        ensure_free_space(&adoption.directories, data_bytes)?;
+        ensure_movable(&adoption.directories)?;
+        Ok(adoption)
+    }
+
+    pub fn member(&self) -> &EtcdMember {
+        &self.member
+    }
+
+    /// Returns the vote that an earlier process has recorded.
+    pub fn earlier_vote(&self) -> anyhow::Result<Option<TakeoverCandidate>> {
+        let path = self.work().join(VOTE);
+        let vote = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => TakeoverCandidate::decode(&read.with_context(|| format!("open {}", path.display()))?[..]),
+        };
+        vote.ok().filter(|vote| vote.member_id != 0).map(Some).with_context(|| format!("{} is damaged", path.display()))
+    }
+
+    /// Builds the files of a cluster with these members from etcd's data.
+    pub fn import(&mut self, members: Vec<Member>, progress: &mut dyn FnMut(u64)) -> anyhow::Result<Imported> {
+        let source = self.source.take().expect("a process imports once");
+        let bump = if members.len() > 1 { TERM_BUMP } else { 0 };
+        let timeline_start =
+            TimelineStart { parent_term: source.tail.term.saturating_add(bump), ..TimelineStart::default() };
+
+        let import = || {
+            // The link comes first, so that a file system without links fails before the long work.
+            ensure_free_space(&self.directories, self.data_bytes)?;
+            self.link()?;
+            source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)
+        };
+        import().inspect_err(|_| drop(self.discard()))
+    }
+
+    /// Builds the files of a member that gets its data from the leader, in the place of an import.
+    pub fn prepare_empty(&mut self, members: Vec<Member>) -> anyhow::Result<()> {
+        self.discard()?;
+        ensure_free_space(&self.directories, self.data_bytes)?;
+        self.link()?;
+        build_empty(&staged(&self.directories), &self.cluster(members))
+    }
+
+    /// Records a vote, and closes the directory.
+    pub fn vote(&mut self, vote: TakeoverCandidate) -> anyhow::Result<()> {
+        if vote != self.member.log {
+            // The member will need the space for a snapshot instead.
+            self.discard()?;
+            ensure_free_space(&self.directories, self.data_bytes)?;
+        }
+
+        self.link()?;
+        self.replace(&self.work().join(VOTE), &vote.encode_to_vec())?;
+        self.close()
+    }
+
+    /// Closes the directory, and makes the files that were built last the member's. [`finish`] puts them in place.
+    pub fn commit(self) -> anyhow::Result<()> {
+        self.close()?;
+        let renamed = fs::rename(staged(&self.directories).data, committed(&self.directories).data);
+        renamed.and_then(|()| sync(&self.work())).with_context(|| format!("cannot write in {}", self.work().display()))
+    }
+
+    fn cluster(&self, members: Vec<Member>) -> NewCluster {
+        let (member_id, cluster_id) = (self.member.log.member_id, self.member.cluster_id);
+        NewCluster { members, member_id, cluster_id, promotes_learners: false }
+    }
+
+    fn work(&self) -> PathBuf {
+        self.directories.data.join(WORK)
+    }
+
+    /// Gives etcd's data file a second name in the work directory, under which it survives the closing.
+    fn link(&self) -> anyhow::Result<()> {
+        let kept = DataDirectories::new(self.work().join(format!("{KEPT_OF_ETCD}{}", self.began.for_file_name())));
+        if is_closed(&self.directories) || kept.etcd_file().is_some() {
+            return Ok(());
+        }
+
+        create_directory_durably(&kept.snapshots(), Durability::Synced)
+            .with_context(|| format!("cannot create {}", kept.snapshots().display()))?;
+        fs::hard_link(&self.file, kept.etcd_db_path())
+            .context("cannot make a hard link: use `quorate utl import` instead")?;
+        Ok(sync(&kept.snapshots())?)
+    }
+
+    fn close(&self) -> anyhow::Result<()> {
+        self.replace(&self.directories.etcd_db_path(), PLACEHOLDER_TEXT.as_bytes())
+    }
+
+    /// Replaces a file atomically and durably.
+    fn replace(&self, path: &Path, content: &[u8]) -> anyhow::Result<()> {
+        let temporary = self.work().join("temporary");
+        let steps = || {
+            let mut file = File::create(&temporary)?;
+            file.write_all(content).and_then(|()| file.sync_all())?;
+            fs::rename(&temporary, path)?;
+            sync(path.parent().expect("it lies in the data directory"))
+        };
+        steps().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Removes what was built. In a closed directory, the vote and the only name of etcd's data file stay.
+    fn discard(&self) -> anyhow::Result<()> {
+        // The placeholder may be unreadable, so the proof that a directory is open is that it has the locked file.
+        let is_open = is_found_at(&self.lock, &self.directories.etcd_db_path());
+        let DataDirectories { data, wal } = staged(&self.directories);
+        for directory in wal.into_iter().chain([if is_open { self.work() } else { data }]) {
+            unless_absent(fs::remove_dir_all(&directory))
+                .with_context(|| format!("cannot remove {}", directory.display()))?;
+        }
         Ok(())
     }
-
-    /// Builds the new files, and locks etcd out. `given` has the member's name, and the peer URLs for the case that etcd's data
-    /// file has none. `now` goes into the name of the kept files.
-    pub fn import(self, given: Member, now: Timestamp, progress: &mut dyn FnMut(u64)) -> anyhow::Result<Imported> {
-        let Self { directories, file, source, _lock } = self;
-        discard(directories)?;
-        ensure_free_space(directories, &source)?;
-        ensure_movable(directories)?;
-
-        let (member_id, cluster_id) = (source.tail.member_id, source.tail.cluster_id);
-        ensure!(
-            member_id != 0,
-            "there is no log in {}: is this the --wal-dir that etcd ran with?",
-            directories.wal_directory().display()
-        );
-        let known = source.content.checkpoint.members.iter().find(|member| member.id == member_id);
-        let peer_ur_ls = known.map_or(given.peer_ur_ls, |known| known.peer_ur_ls.clone());
-        let members = vec![Member { id: member_id, name: given.name, peer_ur_ls, ..Member::default() }];
-        let timeline_start = TimelineStart { parent_term: source.tail.term, ..TimelineStart::default() };
-
-        let kept =
-            DataDirectories::new(directories.data.join(WORK).join(format!("{KEPT_OF_ETCD}{}", now.for_file_name())));
-        let steps = || {
-            // The link comes first, so that a file system without links fails before the long work.
-            create_directory_durably(&kept.snapshots(), Durability::Synced)?;
-            fs::hard_link(&file, kept.etcd_db_path())
-                .context("cannot make a hard link: use `quorate utl import` instead")?;
-            sync(&kept.snapshots())?;
-            let cluster = NewCluster { members, member_id, cluster_id };
-            let imported = source.import(&prepared(directories), &cluster, timeline_start, progress)?;
-
-            let note = prepared(directories).etcd_db_path();
-            File::open(&note)?.sync_all()?;
-            fs::rename(note, &file)?;
-            anyhow::Ok(imported)
-        };
-        let imported = steps().inspect_err(|_| drop(discard(directories)))?;
-        sync(&directories.snapshots())?;
-        Ok(imported)
-    }
 }
 
-/// Takes the lock on etcd's data file, which keeps etcd from starting. Returns `None` if etcd or another adoption runs.
-fn lock_out(file: &Path, wal_directory: &Path) -> anyhow::Result<Option<File>> {
-    let lock = File::options().read(true).write(true).open(file).with_context(|| format!("open {}", file.display()))?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Ok(None),
-        Err(TryLockError::Error(error)) => {
-            return Err(error).with_context(|| format!("cannot lock {}", file.display()));
-        }
-    }
-
-    // etcd lets go of its data file while it defragments, and replaces the file. It never lets go of its log.
-    let is_held = |log: File| {
-        matches!(fcntl_lock(&log, FlockOperation::NonBlockingLockShared), Err(Errno::AGAIN | Errno::ACCESS))
-    };
-    let mut logs =
-        fs::read_dir(wal_directory).into_iter().flatten().flatten().filter_map(|entry| File::open(entry.path()).ok());
-    Ok((!logs.any(is_held) && is_found_at(&lock, file)).then_some(lock))
-}
-
-/// Refuses a log in a directory from which no file can be renamed into the work directory, since that would fail after the commit.
-fn ensure_movable(directories: &DataDirectories) -> anyhow::Result<()> {
-    // The kernel compares the mounts before it looks for the file.
-    let (log, absent) = (directories.wal_directory(), "etcd-import.absent");
-    let tried = fs::rename(log.join(absent), directories.data.join(absent));
-    ensure!(
-        directories.wal.is_some() || !tried.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices),
-        "its log is on another file system. Nothing was changed: add --wal-dir={}",
-        log.display()
-    );
-    Ok(())
-}
-
-/// Removes the work directories. Before the rename, they hold nothing but copies.
-fn discard(directories: &DataDirectories) -> anyhow::Result<()> {
-    for work in directories.wal.iter().chain([&directories.data]).map(|directory| directory.join(WORK)) {
-        unless_absent(fs::remove_dir_all(&work)).with_context(|| format!("cannot remove {}", work.display()))?;
-    }
-    Ok(())
-}
-
-/// Refuses a disk that cannot hold a second copy of the data.
-fn ensure_free_space(directories: &DataDirectories, source: &EtcdFiles) -> anyhow::Result<()> {
-    // After a compaction, most of the file may be free pages.
-    let mut usage = Usage::default();
-    for bucket in source.reader.buckets()? {
-        source.reader.measure(&bucket, &mut usage)?;
-    }
-    let logged: usize =
-        source.tail.entries.iter().filter_map(|entry| entry.batch.as_ref()).map(|batch| batch.len()).sum();
-    let store_bytes = usage.leaves.used_bytes + usage.inline.used_bytes + logged as u64;
-
-    let data_bytes = store_bytes + store_bytes / 10 + LOG_BYTES;
-    for (directory, needed) in
-        directories.wal.iter().map(|wal| (wal, LOG_BYTES)).chain([(&directories.data, data_bytes)])
-    {
-        let free = free_bytes(directory).unwrap_or(u64::MAX);
-        ensure!(
-            free >= needed,
-            "it needs {} of free space in {}, and there are {}. Nothing was changed: make room, or start etcd again",
-            size_text(needed),
-            directory.display(),
-            size_text(free)
-        );
-    }
-    Ok(())
+/// Returns whether etcd refuses the directory.
+pub fn is_closed(directories: &DataDirectories) -> bool {
+    directories.has_placeholder()
 }
 
 /// Puts an import in place, if one is committed. Returns whether it did. Only the process that has locked the member's directory
 /// may call this.
 pub fn finish(directories: &DataDirectories) -> anyhow::Result<bool> {
-    let (work, is_pending) = (directories.data.join(WORK), !directories.has_store() && is_committed(directories));
+    let (work, is_pending) = (directories.data.join(WORK), is_pending(directories));
     let steps = || -> io::Result<()> {
         if is_pending {
             put_aside(directories, &work)?;
@@ -207,8 +257,9 @@ pub fn finish(directories: &DataDirectories) -> anyhow::Result<bool> {
 
         // The work directory itself goes only if it holds no file of etcd.
         if directories.has_store() && work.exists() {
-            let DataDirectories { data, wal } = prepared(directories);
+            let DataDirectories { data, wal } = committed(directories);
             wal.iter().chain([&data]).try_for_each(|directory| unless_absent(fs::remove_dir_all(directory)))?;
+            unless_absent(fs::remove_file(work.join(VOTE)))?;
             if is_vacant(&work) {
                 fs::remove_dir(&work)?;
             }
@@ -243,8 +294,8 @@ fn put_aside(directories: &DataDirectories, work: &Path) -> io::Result<()> {
 
 /// The store comes last, since it makes the directory a member's.
 fn move_in(directories: &DataDirectories) -> io::Result<()> {
-    let prepared = prepared(directories);
-    move_files(&prepared.wal_directory(), &directories.wal_directory(), LOCK)?;
-    fs::rename(prepared.member().join(STORE), directories.member().join(STORE))?;
+    let committed = committed(directories);
+    move_files(&committed.wal_directory(), &directories.wal_directory(), LOCK)?;
+    fs::rename(committed.member().join(STORE), directories.member().join(STORE))?;
     sync(&directories.member())
 }

@@ -96,6 +96,16 @@ pub fn build<'a>(
     made
 }
 
+/// Builds the directory of a member that knows its cluster, and has neither data nor a Raft configuration. So it cannot campaign
+/// before the leader has sent it a snapshot.
+pub(crate) fn build_empty(directories: &DataDirectories, cluster: &NewCluster) -> anyhow::Result<()> {
+    let _claimed = Claimed::take(directories)?;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directories.member(), Durability::Synced));
+    let bootstrap = Bootstrap { members: cluster.members.clone(), conf_state: ConfState::default() };
+    Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, bootstrap)?.close()?;
+    open_log(directories, cluster).map(drop)
+}
+
 /// Directories that this process alone may fill, for as long as this lives.
 struct Claimed<'directories> {
     directories: &'directories DataDirectories,
@@ -186,7 +196,9 @@ fn make<'a>(
     let checkpoint = amend(disk, STORE, |checkpoint| {
         latest_revision = checkpoint.revision;
         Membership::new(cluster.members.iter().cloned()).save(checkpoint);
-        checkpoint.auto_promoted = ids(is_plain_learner);
+        if cluster.promotes_learners {
+            checkpoint.auto_promoted = ids(is_plain_learner);
+        }
         checkpoint.conf_state = Some(conf_state.clone());
         // The first leader says which version its cluster speaks.
         checkpoint.cluster_version = String::new();
@@ -269,16 +281,20 @@ fn is_denial<T>(reply: &Result<T, Error>) -> bool {
     matches!(reply, Err(Error::Auth(AuthError::PermissionDenied | AuthError::UserEmpty)))
 }
 
+fn open_log(directories: &DataDirectories, cluster: &NewCluster) -> anyhow::Result<Wal> {
+    let (root, directory) = directories.wal_parts();
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root, Durability::Synced));
+    let identity = Identity { cluster_id: cluster.cluster_id, member_id: cluster.member_id };
+    Ok(Wal::open(disk, &directory, wal_config(), identity)?.0)
+}
+
 fn begin_log(
     directories: &DataDirectories,
     cluster: &NewCluster,
     checkpoint: &Checkpoint,
     conf_state: ConfState,
 ) -> anyhow::Result<()> {
-    let (root, directory) = directories.wal_parts();
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root, Durability::Synced));
-    let identity = Identity { cluster_id: cluster.cluster_id, member_id: cluster.member_id };
-    let (mut wal, _) = Wal::open(disk, &directory, wal_config(), identity)?;
+    let mut wal = open_log(directories, cluster)?;
     let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
     assert!(
         checkpoint.timeline.is_some_and(|timeline| timeline.first_term >= term),

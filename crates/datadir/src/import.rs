@@ -103,7 +103,7 @@ pub fn import(
     ensure_stopped(&file)?;
     let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
     let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
-    EtcdFiles::open(&file, &wal_directory)?.import(directories, cluster, timeline_start, progress)
+    EtcdFiles::open(&file, &source.snapshots(), &wal_directory)?.import(directories, cluster, timeline_start, progress)
 }
 
 /// The files of a stopped etcd, checked and read except for the records.
@@ -115,14 +115,14 @@ pub(crate) struct EtcdFiles {
 }
 
 impl EtcdFiles {
-    /// Opens the data file, the snapshot of the v2 tree beside it, and the log.
-    pub(crate) fn open(file: &Path, wal_directory: &Path) -> anyhow::Result<Self> {
+    /// Opens the data file, the snapshot of the v2 tree, and the log.
+    pub(crate) fn open(file: &Path, snapshots: &Path, wal_directory: &Path) -> anyhow::Result<Self> {
         let reader = Reader::open(ReadingFile::open(file)?).with_context(|| file.display().to_string())?;
         reader.check().with_context(|| format!("{} is damaged", file.display()))?;
         let content = Content::read(&reader)?;
 
         let applied = content.checkpoint.applied_index;
-        let v2 = v2_snapshot(file.parent().expect("it lies in the directory of snapshots"), applied)?;
+        let v2 = v2_snapshot(snapshots, applied)?;
         let tail = read_tail(&wal_files(wal_directory)?, applied, v2.index)?;
         Ok(Self { reader, content, v2, tail })
     }

@@ -11,12 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The members of a new cluster, and the one whose directory is being built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCluster {
-    /// All members, sorted by id. Learners that are no replicas get a vote when they have caught up.
+    /// All members, sorted by id.
     pub members: Vec<Member>,
     /// Id of the member whose directory is being built. It must be among `members`.
     pub member_id: u64,
     /// Id of the new cluster.
     pub cluster_id: u64,
+    /// Whether the learners that are no replicas get a vote when they have caught up.
+    pub promotes_learners: bool,
 }
 
 /// Why the flags describe no cluster. The messages are etcdutl's.
@@ -130,7 +132,7 @@ impl NewCluster {
             .collect();
         members.sort_by_key(|member| member.id);
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
-        Ok(Self { members, member_id: own_id, cluster_id: cluster_id(&ids) })
+        Ok(Self { members, member_id: own_id, cluster_id: cluster_id(&ids), promotes_learners: true })
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
 pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
 
 /// The text of the file `member/snap/db`.
-const PLACEHOLDER_TEXT: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
+pub(crate) const PLACEHOLDER_TEXT: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
                                 and a copy of it is no backup: use `etcdctl snapshot save`.\n";
 
 /// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
@@ -196,7 +196,11 @@ impl DataDirectories {
 
     /// Whether a real etcd wrote here: its data file or its log is there.
     pub fn is_of_etcd(&self) -> bool {
-        self.etcd_file().is_some() || has_file(&self.wal_directory(), is_etcd_log)
+        self.etcd_file().is_some() || self.has_etcd_log()
+    }
+
+    pub(crate) fn has_etcd_log(&self) -> bool {
+        has_file(&self.wal_directory(), is_etcd_log)
     }
 
     /// The file that is there while a directory is being made.
@@ -243,7 +247,7 @@ impl DataDirectories {
                  command again"
             );
         }
-        if self.has_store() && self.etcd_file().is_some() && has_file(&self.wal_directory(), is_etcd_log) {
+        if self.has_store() && self.etcd_file().is_some() && self.has_etcd_log() {
             bail!(
                 "{name} has the data of both Quorate and etcd, and etcd's may be newer. To import that, move member/store away, and \
                  the files of the log whose names have one number. Otherwise move member/snap/db away"

@@ -10,6 +10,7 @@ pub mod export;
 pub mod hash;
 pub mod import;
 pub mod members;
+mod membership_change;
 mod messages;
 mod passwords;
 pub mod schema;

@@ -2,6 +2,8 @@
 //!
 //! etcd's public messages are in `quorate_proto`.
 
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
@@ -85,6 +87,8 @@ pub(crate) struct HardState {
 pub(crate) struct WalSnapshot {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
 }
 
 /// A change of members in an entry.
@@ -123,6 +127,8 @@ pub(crate) struct SnapshotMetadata {
     pub(crate) index: u64,
 }
 
+const V2_METHODS: [&[u8]; 5] = [b"PUT", b"POST", b"DELETE", b"SYNC", b"QGET"];
+
 /// A request of the v2 API in an entry. etcd always writes its required fields, so no other request can be mistaken for
 /// one.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -160,6 +166,30 @@ pub(crate) struct RequestHeader {
     pub(crate) username: String,
     #[prost(uint64, tag = "3")]
     pub(crate) auth_revision: u64,
+}
+
+/// The fields of etcd's request that need no replay: its id, a v2 request, reads, logins, and the attributes and versions that
+/// members publish.
+const FIELDS_WITHOUT_EFFECT: [u32; 13] = [1, 2, 3, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301, 1302, 9900];
+/// The fields of [`InternalRequest`].
+const REPLAYED_FIELDS: [u32; 20] =
+    [4, 5, 6, 7, 8, 9, 10, 11, 100, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204];
+
+/// Returns whether an entry's data is a request of a known kind. Decoding alone would skip an unknown kind without a sign.
+pub(crate) fn is_known_request(data: &[u8]) -> bool {
+    if V2Request::decode(data).is_ok_and(|request| V2_METHODS.contains(&&request.method[..])) {
+        return true;
+    }
+
+    let mut rest = data;
+    while !rest.is_empty() {
+        let Ok((field, wire_type)) = decode_key(&mut rest) else { return false };
+        let is_known = FIELDS_WITHOUT_EFFECT.contains(&field) || REPLAYED_FIELDS.contains(&field);
+        if !is_known || skip_field(wire_type, field, &mut rest, DecodeContext::default()).is_err() {
+            return false;
+        }
+    }
+    InternalRequest::decode(data).is_ok()
 }
 
 /// The request in an entry. Kinds that do not affect the imported data are left out.

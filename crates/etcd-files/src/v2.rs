@@ -18,7 +18,7 @@ use quorate_store::v2::Replay;
 /// (since 1970).
 pub fn tree(snapshot: Snapshot, steps: impl IntoIterator<Item = Step>, now_ns: i64) -> V2Record {
     let Snapshot { record, members, removed, .. } = snapshot;
-    let mut members = Members { present: members, removed };
+    let mut members = Members { present: members.into_keys().collect(), removed };
     let mut replay = Replay::begin(record);
     for step in steps {
         match step {

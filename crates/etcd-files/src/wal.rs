@@ -3,7 +3,8 @@
 //! The log consists of length-prefixed records with a running CRC-32C. Only bytes that a checksum covers are used. As
 //! in etcd, a sector of zeros distinguishes a torn last write from damage.
 
-use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot};
+use crate::membership_change::MembershipChange;
+use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot, is_known_request};
 use crate::passwords::hashed;
 use crate::v2::{Step, step_of};
 use bytes::Bytes;
@@ -76,6 +77,15 @@ pub enum WalError {
         /// Index of the log's last entry; 0 if it has none.
         last: u64,
     },
+    /// The member has accepted a snapshot from its leader, and has not put it in the place of its data file.
+    #[error("etcd was stopped while it installed the snapshot at entry {0}. Start etcd once more, so that it finishes")]
+    PendingSnapshot(u64),
+    /// An entry that the data file lacks has a request that no supported release writes.
+    #[error(
+        "entry {0} of the log has a request of an unknown kind. Start etcd once more, write a key, and stop etcd with SIGTERM, so \
+         that its data file holds the entry"
+    )]
+    UnknownRequest(u64),
 }
 
 /// A file of the log.
@@ -110,8 +120,10 @@ pub struct WalTail {
     pub commit: u64,
     /// The newest term.
     pub term: u64,
-    /// The changes of members among `entries`.
-    pub member_steps: Vec<Step>,
+    /// The term and the index of the last entry or snapshot.
+    pub end: (u64, u64),
+    /// The membership changes after the v2 snapshot or the data file, whichever is older.
+    pub(crate) membership_changes: Vec<MembershipChange>,
     /// The id of the member that wrote the log; 0: the log does not say.
     pub member_id: u64,
     /// The id of its cluster.
@@ -125,7 +137,8 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         start,
         applied,
         entries: Vec::new(),
-        last: 0,
+        last_entry: (0, 0),
+        snapshots: Vec::new(),
         state: HardState::default(),
         ids: WalMetadata::default(),
         crc: 0,
@@ -133,30 +146,46 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
     for (position, file) in files.iter().enumerate() {
         log.read_file(file, position + 1 == files.len())?;
     }
-    if log.last < applied {
-        return Err(WalError::Short { applied, last: log.last });
+
+    // etcd notes a snapshot before the hard state that accepts it, and ignores one without that state.
+    let accepted = log.snapshots.iter().filter(|(_, index)| *index <= log.state.commit.max(applied));
+    let end = accepted.copied().fold(log.last_entry, Ord::max);
+    if end.1 < applied {
+        return Err(WalError::Short { applied, last: end.1 });
+    }
+    if end != log.last_entry {
+        if end.1 > applied {
+            return Err(WalError::PendingSnapshot(end.1));
+        }
+        // The snapshot has replaced all entries.
+        log.entries.clear();
     }
     if let Some(first) = log.entries.first()
         && first.index > applied + 1
     {
         return Err(WalError::Gap { applied, first: first.index });
     }
-    let is_whole = log.entries.first().is_none_or(|first| first.index <= v2_applied + 1);
+
+    let is_whole = log.entries.first().map_or(end.1, |first| first.index - 1) <= v2_applied;
     let (mut entries, mut v2_steps, mut lease_remainders_s) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut member_steps = Vec::new();
-    for RetainedEntry { index, term, request, step } in log.entries {
+    let mut membership_changes = Vec::new();
+    for RetainedEntry { index, term, request, step, membership_change } in log.entries {
         if index > applied {
+            if !is_known_request(&request) {
+                return Err(WalError::UnknownRequest(index));
+            }
             entries.push(WalEntry { index, term, batch: batch_of(&request) });
             lease_remainders_s.extend(lease_remainders(&request));
-            member_steps.extend(step.iter().filter(|step| matches!(step, Step::Member(..))).cloned());
         }
         if index > v2_applied {
             v2_steps.extend(step);
         }
+        membership_changes.extend(membership_change.map(|change| *change));
     }
+
     let v2_steps = is_whole.then_some(v2_steps);
     let (HardState { commit, term, .. }, WalMetadata { member_id, cluster_id }) = (log.state, log.ids);
-    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit, term, member_steps, member_id, cluster_id })
+    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit, term, end, membership_changes, member_id, cluster_id })
 }
 
 /// Returns the lease ids and remaining TTLs from an entry with a lease checkpoint.
@@ -172,6 +201,7 @@ struct RetainedEntry {
     /// The encoded request, or empty if the data file already contains its effect.
     request: Bytes,
     step: Option<Step>,
+    membership_change: Option<Box<MembershipChange>>,
 }
 
 struct Log {
@@ -181,8 +211,10 @@ struct Log {
     applied: u64,
     /// The entries after `start`.
     entries: Vec<RetainedEntry>,
-    /// The index of the latest entry or snapshot.
-    last: u64,
+    /// The term and the index of the latest entry.
+    last_entry: (u64, u64),
+    /// The term and the index of each snapshot.
+    snapshots: Vec<(u64, u64)>,
     state: HardState,
     ids: WalMetadata,
     crc: u32,
@@ -256,7 +288,7 @@ impl Log {
             }
             KIND_SNAPSHOT => {
                 let snapshot = WalSnapshot::decode(data).map_err(|_| "a snapshot's place that cannot be read")?;
-                self.last = self.last.max(snapshot.index);
+                self.snapshots.push((snapshot.term, snapshot.index));
                 Ok(())
             }
             kind if KINDS.contains(&kind) => Ok(()),
@@ -265,7 +297,7 @@ impl Log {
     }
 
     fn take_entry(&mut self, entry: Entry) -> Result<(), &'static str> {
-        self.last = entry.index;
+        self.last_entry = (entry.term, entry.index);
         if entry.index <= self.start {
             self.entries.clear();
             return Ok(());
@@ -274,15 +306,19 @@ impl Log {
             if entry.index < first {
                 self.entries.clear();
             } else if entry.index > first + self.entries.len() as u64 {
-                return Err("an entry that leaves a gap behind the one before");
+                // A follower that has received a snapshot goes on behind it.
+                if !self.snapshots.iter().any(|(_, index)| *index == entry.index - 1) {
+                    return Err("an entry that leaves a gap behind the one before");
+                }
+                self.entries.clear();
             } else {
                 self.entries.truncate((entry.index - first) as usize);
             }
         }
-        let step = step_of(&entry);
+        let (step, membership_change) = (step_of(&entry), MembershipChange::of(&entry).map(Box::new));
         let is_request = entry.kind == ENTRY_NORMAL && entry.index > self.applied;
         let request = if is_request { entry.data } else { Bytes::new() };
-        self.entries.push(RetainedEntry { index: entry.index, term: entry.term, request, step });
+        self.entries.push(RetainedEntry { index: entry.index, term: entry.term, request, step, membership_change });
         Ok(())
     }
 }
@@ -463,6 +499,41 @@ mod tests {
         assert_eq!(entries, [(3, 1, true), (4, 2, false), (5, 2, true)]);
         assert_eq!((found.commit, found.term), (5, 2));
         assert!(tail(&sample(), 5).expect("valid").entries.is_empty());
+    }
+
+    #[test]
+    fn a_received_snapshot_replaces_the_entries_before_it() {
+        let mut log = Writing::default();
+        log.record(KIND_CRC, Vec::new());
+        (1..=12).for_each(|index| log.entry(index, 1, put("stale")));
+        log.state(1, 2);
+        log.record(KIND_SNAPSHOT, WalSnapshot { index: 10, term: 3 }.encode_to_vec());
+        assert_eq!(tail(&log.bytes, 2).expect("no hard state has accepted it").end, (1, 12));
+
+        log.state(3, 10);
+        assert!(matches!(tail(&log.bytes, 2), Err(WalError::PendingSnapshot(10))));
+        let installed = tail(&log.bytes, 10).expect("valid");
+        assert_eq!((installed.end, installed.entries.len()), ((3, 10), 0));
+
+        log.record(KIND_SNAPSHOT, WalSnapshot { index: 20, term: 3 }.encode_to_vec());
+        log.state(3, 20);
+        log.entry(21, 3, put("new"));
+        let found = read_tail(&[file("1.wal", &log.bytes)], 20, 0).expect("valid without a v2 snapshot");
+        assert_eq!((found.end, found.entries.len(), found.v2_steps), ((3, 21), 1, None));
+        assert!(matches!(tail(&log.bytes, 10), Err(WalError::Gap { applied: 10, first: 21 })));
+    }
+
+    #[test]
+    fn a_request_of_an_unknown_kind_is_not_skipped() {
+        let mut log = Writing::default();
+        log.record(KIND_CRC, Vec::new());
+        for (index, field) in [(1, 1012), (2, 77)] {
+            let mut data = Vec::new();
+            prost::encoding::bytes::encode(field, &Vec::new(), &mut data);
+            log.record(KIND_ENTRY, Entry { kind: ENTRY_NORMAL, term: 1, index, data: data.into() }.encode_to_vec());
+        }
+        assert!(matches!(tail(&log.bytes, 0), Err(WalError::UnknownRequest(2))));
+        assert!(tail(&log.bytes, 2).is_ok(), "the data file holds its effect");
     }
 
     #[test]

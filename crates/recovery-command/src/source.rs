@@ -269,7 +269,7 @@ fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewClus
         0 => config.cluster.initial_members().1,
         known => known,
     };
-    NewCluster { members, member_id, cluster_id }
+    NewCluster { members, member_id, cluster_id, promotes_learners: true }
 }
 
 /// Returns the learner that reserves a membership for an invited member, under a new id.

@@ -32,6 +32,7 @@
 //! |---|---|
 //! | May a member with data serve? | [`fencing`] |
 //! | May a member without data bootstrap a cluster? | [`bootstrap`], with [`backup_check`] |
+//! | When do the members of an etcd cluster take over, and with which log? | [`takeover`] |
 //! | Do the members' reports allow a recovery? | [`preconditions`] |
 //! | Does the old cluster answer through the backup destination? | [`liveness`] |
 //! | Which data does a recovery take, and which timelines does it replace? | [`plan`], with [`compare`] |
@@ -54,6 +55,7 @@ pub mod plan;
 pub mod preconditions;
 pub mod refusal;
 pub mod summary;
+pub mod takeover;
 pub mod votes;
 
 /// The sentence that follows every advice to run `quorate recover`, since a copy of a cluster gets the same advice.

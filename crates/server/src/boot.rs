@@ -124,11 +124,11 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         tracing::warn!("switched the data directory, as `quorate recover` ordered");
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
-    etcd_directory::import(&config)?;
+    let adopted = etcd_directory::adopt(&config, &runtime, &prepared.tls)?;
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
     let locks = lock_directories(&config)?;
     switch::discard(&config.directories)?;
-    etcd_directory::finish(&config.directories)?;
+    etcd_directory::finish(&config.directories, adopted)?;
     let held = hold_directories(&config, locks, &prepared.metrics)?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.recovery_handler.clone());

@@ -11,3 +11,5 @@ mod join;
 mod metrics_page;
 mod port;
 mod state;
+mod takeover;
+mod wait_log;

@@ -15,6 +15,7 @@ pub mod plant;
 mod quick;
 pub mod random;
 pub mod scenario;
+pub mod takeover;
 pub mod timelines;
 pub mod trace;
 pub mod workload;

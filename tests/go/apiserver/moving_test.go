@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -171,4 +172,25 @@ func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
 	if len(all.Items) < 53 {
 		t.Errorf("%d objects", len(all.Items))
 	}
+}
+
+// The three members behind a running API server change their program one at a time.
+func TestTheMembersBehindAnAPIServerChangeInPlace(t *testing.T) {
+	cluster := StartCluster(t, Programs(t).Peer, 3)
+	k := start(t, cluster.Members)
+	Eventually(t, startLimit, "the default namespace", func() error { return k.ask("GET", "/api/v1/namespaces/default", nil, nil) })
+	expect := k.watchAdditions(t, maps)
+
+	for _, s := range append(cluster.Followers(), cluster.Leader()) {
+		cluster.Change(s, syscall.SIGTERM, Programs(t).Server)
+		name := "after-" + s.Name
+		Eventually(t, startLimit, "a write through the API server", func() error {
+			// A write that has timed out may have been applied.
+			k.ask("POST", maps, configMap(name, 10), nil)
+			return k.ask("GET", maps+"/"+name, nil, nil)
+		})
+		expect(name)
+	}
+	cluster.AwaitReady()
+	cluster.Equal()
 }

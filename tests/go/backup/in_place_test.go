@@ -373,7 +373,7 @@ func addLearner(t *testing.T, s *Server) uint64 {
 	return added.Member.ID
 }
 
-func TestTheFolderOfALargerClusterIsRefused(t *testing.T) {
+func TestAMemberOfALargerClusterCanBeForcedToGoOnAlone(t *testing.T) {
 	t.Parallel()
 	etcd := Programs(t).Peer
 	for name, prepare := range map[string]func(t *testing.T) *Server{
@@ -384,13 +384,6 @@ func TestTheFolderOfALargerClusterIsRefused(t *testing.T) {
 			for _, member := range cluster.Members {
 				member.Kill()
 			}
-			return s
-		},
-		"a learner": func(t *testing.T) *Server {
-			s := etcdAlone(t, etcd)
-			put(t, s, "key", "value")
-			addLearner(t, s)
-			stop(s)
 			return s
 		},
 		"a voter in the log only": func(t *testing.T) *Server {
@@ -408,9 +401,15 @@ func TestTheFolderOfALargerClusterIsRefused(t *testing.T) {
 			t.Parallel()
 			s := prepare(t)
 			before := files(t, s.DataDir)
-			if serves(t, s, Programs(t).Server) || s.AwaitExit(ReadyLimit) != 1 || !strings.Contains(s.LogText(), "quorate utl import") {
-				t.Fatal("the member does not end with the steps that move the cluster")
-			}
+			s.Install(Programs(t).Server)
+			s.Start("", "new")
+			Eventually(t, ReadyLimit, "the wait or the refusal", func() error {
+				if log := s.LogText(); !strings.Contains(log, "change the next member") && !strings.Contains(log, "membership change") {
+					return Wanted("neither is logged")
+				}
+				return nil
+			})
+			s.Kill()
 			same(t, "the files", files(t, s.DataDir), before)
 
 			s.AddFlags("--force-new-cluster")

@@ -59,7 +59,7 @@ func mayChangeNames(thread int) bool {
 }
 
 // killAtStep starts Quorate on a member's folder, and stops it at each system call. It kills the process when the outline has changed
-// `step` times, or when the import is logged. It returns the number of changes.
+// `step` times, or when the kept files are logged. It returns the number of changes.
 func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	t.Helper()
 	log, err := os.Create(filepath.Join(folder(t), "log"))
@@ -112,7 +112,7 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 				last = now
 				steps++
 			}
-			killed = steps == step || bytes.Contains(said(), []byte(importedMessage))
+			killed = steps == step || bytes.Contains(said(), []byte("kept-in"))
 		}
 		if killed {
 			Must(t, command.Process.Kill())

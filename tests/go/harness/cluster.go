@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -69,6 +70,15 @@ func (c *Cluster) StartAll() {
 
 // Start starts one member again on its folder.
 func (c *Cluster) Start(s *Server) { s.Start(c.initial, "new") }
+
+// Change stops a member with a signal, if it runs, and starts another program with its command line.
+func (c *Cluster) Change(s *Server, signal os.Signal, binary string) {
+	s.Signal(signal)
+	s.AwaitExit(ReadyLimit)
+	s.CloseConn()
+	s.Install(binary)
+	c.Start(s)
+}
 
 // AwaitReady waits for every member.
 func (c *Cluster) AwaitReady() {

@@ -41,6 +41,12 @@ pub(super) const CHECK: Command<Action> =
             AUTO_DEFRAGMENT,
         ])
         .example("PROGRAM --endpoints=10.0.0.1:2379 check datascale --load=m --auto-compact"),
+        leaf("migration", "Check whether an etcd cluster can change to Quorate in place", &check::migration)
+            .long(
+                "Asks each member of a serving etcd cluster, and says what to do before the migration. It only reads.",
+            )
+            .example("PROGRAM --endpoints=10.0.0.1:2379 check migration")
+            .quorate_only(),
         leaf("perf [options]", "Check the performance of the etcd cluster", &check::perf)
             .flags(&[
                 Flag::new(

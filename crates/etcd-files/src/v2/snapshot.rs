@@ -3,6 +3,7 @@
 use crate::messages::{RaftSnapshot, SnapshotFile};
 use prost::Message;
 use quorate_go_compat::parse_time;
+use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{V2Event, V2Node, V2Record};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +27,8 @@ pub struct Snapshot {
     pub index: u64,
     /// Keys, users and roles; not the records of members.
     pub record: V2Record,
-    /// Ids of members.
-    pub(crate) members: BTreeSet<u64>,
+    /// The members by id, without their names and client URLs.
+    pub(crate) members: BTreeMap<u64, Member>,
     /// Ids of those that were removed.
     pub(crate) removed: BTreeSet<u64>,
 }
@@ -50,6 +51,15 @@ struct Node {
     value: String,
     /// Of a directory.
     children: Option<BTreeMap<String, Self>>,
+}
+
+/// The value of a member's record.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct RaftAttributes {
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    is_learner: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -141,13 +151,24 @@ impl Snapshot {
     }
 
     fn take_members(&mut self, cluster: &Node) {
-        let ids = |directory: &str| {
-            let directory = cluster.children.as_ref().and_then(|children| children.get(directory));
-            let names =
-                directory.and_then(|directory| directory.children.as_ref()).into_iter().flat_map(BTreeMap::keys);
-            names.filter_map(|name| u64::from_str_radix(name, 16).ok()).collect()
+        let by_id = |directory: &str| {
+            let records = cluster.child(directory).and_then(|directory| directory.children.as_ref());
+            records.into_iter().flatten().filter_map(|(name, node)| Some((u64::from_str_radix(name, 16).ok()?, node)))
         };
-        (self.members, self.removed) = (ids("members"), ids("removed_members"));
+        let member = |id: u64, node: &Node| {
+            let attributes = node.child("raftAttributes").and_then(|node| serde_json::from_str(&node.value).ok());
+            let RaftAttributes { peer_urls, is_learner } = attributes.unwrap_or_default();
+            Member { id, peer_ur_ls: peer_urls, is_learner, ..Member::default() }
+        };
+
+        self.members = by_id("members").map(|(id, node)| (id, member(id, node))).collect();
+        self.removed = by_id("removed_members").map(|(id, _)| id).collect();
+    }
+}
+
+impl Node {
+    fn child(&self, name: &str) -> Option<&Self> {
+        self.children.as_ref()?.get(name)
     }
 }
 

@@ -1,17 +1,14 @@
 //! Translates one entry of etcd's log into its effect on the v2 tree.
 
-use crate::messages::{ConfChange, Entry, V2Request};
+use crate::membership_change::MembershipChange;
+use crate::messages::{Entry, V2Request};
 use prost::Message;
 use quorate_proto::quoratepb::V2Change;
+use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::v2_change::Method;
-use serde::Deserialize;
 use std::collections::BTreeSet;
 
 const ENTRY_NORMAL: i32 = 0;
-const ENTRY_CONF_CHANGE: i32 = 1;
-/// Kinds of changes of members.
-const REMOVE_NODE: i32 = 1;
-const UPDATE_NODE: i32 = 2;
 
 /// The effect of one log entry on the tree.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,30 +34,19 @@ pub enum MemberChange {
     Update,
 }
 
-#[derive(Deserialize)]
-struct AddContext {
-    #[serde(rename = "isPromote", default)]
-    is_promote: bool,
-}
-
 /// The step of an entry, if it has one.
 pub(crate) fn step_of(entry: &Entry) -> Option<Step> {
-    match entry.kind {
-        ENTRY_CONF_CHANGE => {
-            let change = ConfChange::decode(&entry.data[..]).ok()?;
-            let is_promotion =
-                || serde_json::from_slice(&change.context).is_ok_and(|context: AddContext| context.is_promote);
-            let what = match change.kind {
-                REMOVE_NODE => MemberChange::Remove,
-                UPDATE_NODE => MemberChange::Update,
-                _ if is_promotion() => MemberChange::Update,
-                _ => MemberChange::Add,
-            };
-            Some(Step::Member(change.node_id, what))
-        }
-        ENTRY_NORMAL => change_of(V2Request::decode(&entry.data[..]).ok()?),
-        _ => None,
+    if entry.kind == ENTRY_NORMAL {
+        return change_of(V2Request::decode(&entry.data[..]).ok()?);
     }
+
+    let MembershipChange { action, member, .. } = MembershipChange::of(entry)?;
+    let what = match action {
+        Action::Add => MemberChange::Add,
+        Action::Remove => MemberChange::Remove,
+        Action::Update | Action::Promote => MemberChange::Update,
+    };
+    Some(Step::Member(member.id, what))
 }
 
 fn change_of(request: V2Request) -> Option<Step> {

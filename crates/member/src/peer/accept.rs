@@ -14,7 +14,7 @@ use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER,
     FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
     RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
-    TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
+    TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
@@ -22,13 +22,14 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming as Body;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use prost::Message;
 use quorate_consensus::wire;
 use quorate_go_compat::Timestamp;
 use quorate_net::client::connect::set_socket_options;
 use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
-use quorate_proto::quoratepb::peer_message;
+use quorate_proto::quoratepb::{TakeoverReport, TakeoverRunning, peer_message, takeover_report};
 use quorate_recovery_rules::fencing::{Certainty, report_to_peer};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::TimelineId;
@@ -49,7 +50,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The paths that reveal no stored data. Every other path, including any that is added later, is for members only.
-const PUBLIC_PATHS: [&str; 5] = ["/members", "/version", "/raft", "/raft/probing", "/downgrade/enabled"];
+const PUBLIC_PATHS: [&str; 6] = ["/members", "/version", "/raft", "/raft/probing", "/downgrade/enabled", TAKEOVER_PATH];
 
 /// Serves a peer listener. Runs until it is aborted.
 pub(super) async fn serve(listener: Listener, transport: Transport, services: Services) {
@@ -174,6 +175,7 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
         (&Method::POST, CONTROL_PATH) => upgrade(request, transport, origin, Purpose::Control),
         (&Method::POST, SNAPSHOT_PATH) => upgrade(request, transport, origin, Purpose::Snapshot),
         (&Method::POST, REVERSE_PATH) => upgrade(request, transport, origin, Purpose::Reverse),
+        (&Method::POST, TAKEOVER_PATH) => text(StatusCode::OK, takeover_report(transport).encode_to_vec()),
         // Tell an etcd member why its messages are refused.
         (&Method::POST, "/raft") => text(StatusCode::PRECONDITION_FAILED, "incompatible version\n"),
         (_, "/raft") => with_header(method_not_allowed(), ALLOW, "POST"),
@@ -186,6 +188,19 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
             text(StatusCode::OK, (!reader.cluster().downgrade_target().is_empty()).to_string())
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+    }
+}
+
+/// Describes this member to one that still has etcd's files.
+fn takeover_report(transport: &Transport) -> TakeoverReport {
+    let (config, cluster) = (transport.config(), transport.config().reader.cluster());
+    let running =
+        TakeoverRunning { first_revision: cluster.timeline().parted_revision, heard: transport.seen_members() };
+    TakeoverReport {
+        cluster_id: config.cluster_id,
+        member_id: config.member_id,
+        members: cluster.members(),
+        state: Some(takeover_report::State::Running(running)),
     }
 }
 

@@ -55,6 +55,8 @@ pub const REVERSE_PATH: &str = "/quorate/reverse";
 pub const JOIN_PATH: &str = "/quorate/join";
 /// Path of the questions and orders of `quorate recover`.
 pub const RECOVERY_PATH: &str = "/quorate/recovery";
+/// Path of the report that a member polls while it waits on the data directory of an etcd member.
+pub const TAKEOVER_PATH: &str = "/quorate/takeover";
 /// Header with the cluster id, in hex.
 const CLUSTER_HEADER: &str = "x-cluster-id";
 /// Header with the sender's member id, in hex.

@@ -35,6 +35,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
     Client,
+    /// The client port of a member that answers only health probes. It offers no HTTP/2, so gRPC clients turn to other members.
+    Probes,
     Peer,
     Metrics,
 }
@@ -43,7 +45,7 @@ impl ListenerKind {
     /// Returns the log message for a rejected connection. As in etcd, the client port and the metrics port share one.
     fn rejection(self) -> &'static str {
         match self {
-            Self::Client | Self::Metrics => "rejected connection on client endpoint",
+            Self::Client | Self::Probes | Self::Metrics => "rejected connection on client endpoint",
             Self::Peer => "rejected connection on peer endpoint",
         }
     }
@@ -52,14 +54,14 @@ impl ListenerKind {
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Client | Self::Metrics => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-            Self::Peer => vec![b"http/1.1".to_vec()],
+            Self::Probes | Self::Peer => vec![b"http/1.1".to_vec()],
         }
     }
 
     /// Returns whether a certificate must name the address from which it connects. In etcd, only the client port skips this
     /// check.
     fn checks_addresses(self) -> bool {
-        self != Self::Client
+        !matches!(self, Self::Client | Self::Probes)
     }
 }
 

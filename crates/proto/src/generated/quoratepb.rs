@@ -1518,6 +1518,63 @@ pub struct RunningCluster {
     #[prost(string, tag = "8")]
     pub refusal: ::prost::alloc::string::String,
 }
+/// A member's answer to one that waits on the data directory of an etcd member.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeoverReport {
+    #[prost(fixed64, tag = "1")]
+    pub cluster_id: u64,
+    /// The member that answers.
+    #[prost(fixed64, tag = "2")]
+    pub member_id: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<super::etcdserverpb::Member>,
+    /// Absent if the member takes no part in the takeover.
+    #[prost(oneof = "takeover_report::State", tags = "4, 5")]
+    pub state: ::core::option::Option<takeover_report::State>,
+}
+/// Nested message and enum types in `TakeoverReport`.
+pub mod takeover_report {
+    /// Absent if the member takes no part in the takeover.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum State {
+        #[prost(message, tag = "4")]
+        Waiting(super::TakeoverWaiting),
+        #[prost(message, tag = "5")]
+        Running(super::TakeoverRunning),
+    }
+}
+/// The last entry of an etcd member's log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverCandidate {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(fixed64, tag = "3")]
+    pub member_id: u64,
+}
+/// The state of a member that has only etcd's files.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverWaiting {
+    #[prost(message, optional, tag = "1")]
+    pub own: ::core::option::Option<TakeoverCandidate>,
+    /// The log that it would like the cluster to continue from. This binds it to nothing.
+    #[prost(message, optional, tag = "2")]
+    pub preference: ::core::option::Option<TakeoverCandidate>,
+    /// The log that it has durably voted for. With a vote, its directory is closed to etcd.
+    #[prost(message, optional, tag = "3")]
+    pub vote: ::core::option::Option<TakeoverCandidate>,
+}
+/// The state of a member that has a log of its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverRunning {
+    /// The revision with which its timeline began; 0 if it has not received its first snapshot.
+    #[prost(int64, tag = "1")]
+    pub first_revision: i64,
+    /// The members that have connected to its process.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub heard: ::prost::alloc::vec::Vec<u64>,
+}
 /// One message between two members.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerMessage {

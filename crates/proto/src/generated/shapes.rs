@@ -539,6 +539,18 @@ full_name: "quoratepb.JoinReply", holds: &[None, None, None, Some(&QUORATEPB_EMP
 /// `quoratepb.RunningCluster`.
 pub static QUORATEPB_RUNNINGCLUSTER: MessageShape = MessageShape {
 full_name: "quoratepb.RunningCluster", holds: &[None, None, None, Some(&ETCDSERVERPB_MEMBER)] };
+/// `quoratepb.TakeoverReport`.
+pub static QUORATEPB_TAKEOVERREPORT: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverReport", holds: &[None, None, None, Some(&ETCDSERVERPB_MEMBER), Some(&QUORATEPB_TAKEOVERWAITING), Some(&QUORATEPB_TAKEOVERRUNNING)] };
+/// `quoratepb.TakeoverCandidate`.
+pub static QUORATEPB_TAKEOVERCANDIDATE: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverCandidate", holds: &[] };
+/// `quoratepb.TakeoverWaiting`.
+pub static QUORATEPB_TAKEOVERWAITING: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverWaiting", holds: &[None, Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE)] };
+/// `quoratepb.TakeoverRunning`.
+pub static QUORATEPB_TAKEOVERRUNNING: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverRunning", holds: &[] };
 /// `quoratepb.PeerMessage`.
 pub static QUORATEPB_PEERMESSAGE: MessageShape = MessageShape {
 full_name: "quoratepb.PeerMessage", holds: &[None, Some(&QUORATEPB_RAFTMESSAGE), Some(&QUORATEPB_FORWARD), Some(&QUORATEPB_FORWARDREJECTED), Some(&QUORATEPB_PEERPROBE), Some(&QUORATEPB_FORWARDREFUSED), Some(&QUORATEPB_REPAIRREQUEST), Some(&QUORATEPB_RECORDSREQUEST), Some(&QUORATEPB_RECORDSREPLY), Some(&QUORATEPB_LOGDIFFERS), Some(&QUORATEPB_LEASEREQUESTS), Some(&QUORATEPB_LEASEREPLIES), Some(&QUORATEPB_LEASEUPDATE), Some(&QUORATEPB_LEASEUPDATEACK), Some(&QUORATEPB_DEADLINESREQUEST), Some(&QUORATEPB_DEADLINESREPLY), Some(&QUORATEPB_LINKTEST)] };

@@ -8,6 +8,7 @@ mod waiting;
 
 pub(crate) use admit::admission;
 
+use crate::wait_log::log_wait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -40,9 +41,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 /// The pause before the backup is listed again.
 const BACKUP_PAUSE: Duration = Duration::from_secs(5);
-/// The least and the most time between two lines about the wait.
-const LOG_PAUSE_MIN: Duration = Duration::from_secs(1);
-const LOG_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+const WAITING: &str = "this member has no data, and waits for a place in its cluster";
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
@@ -97,7 +97,7 @@ pub(crate) async fn bootstrap_or_join(
     let first_start = tokio::select! {
         first_start = poll_peers(&poll, &request, dialer) => first_start,
         never = lift_objection(&poll, &config.backup.to, cluster_id, token.hash()) => never,
-        never = log_wait(&poll) => never,
+        never = log_wait(WAITING, LISTEN_PERIOD, || poll.lock().reason()) => never,
     };
     server.stop().await;
     quorate_daemon::notify_status("");
@@ -204,19 +204,4 @@ pub(crate) async fn may_have_lost_its_data(config: &Config) -> bool {
         manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash && manifest.member_name == name
     };
     check_backup(&config.backup.to, Purpose::Inspect, is_own).await.is_err()
-}
-
-/// Logs what the member waits for: soon after it changes, and now and then.
-async fn log_wait(poll: &Mutex<BootstrapPoll>) -> FirstStart {
-    let (mut logged, mut logged_at) = (String::new(), Instant::now());
-    sleep(LISTEN_PERIOD).await;
-    loop {
-        sleep(LOG_PAUSE_MIN).await;
-        let reason = poll.lock().reason();
-        if reason != logged || logged_at.elapsed() >= LOG_PAUSE_MAX {
-            tracing::warn!(reason, "this member has no data, and waits for a place in its cluster");
-            quorate_daemon::notify_status(&reason);
-            (logged, logged_at) = (reason, Instant::now());
-        }
-    }
 }

@@ -7,6 +7,7 @@ use super::data::ensure_can_begin;
 use super::ports::Tls;
 use anyhow::{Context, bail, ensure};
 use quorate_api_core::auth::Authenticator;
+use quorate_datadir::adopt;
 use quorate_go_compat::since_1970_ns;
 use quorate_go_compat::urls::{Address, parse};
 use quorate_net::socket::{RemoteAddr, Socket};
@@ -21,6 +22,7 @@ use tokio::net::UnixStream;
 /// Reads the files that the configuration names, as a start does. Returns the warnings.
 pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     ensure_can_begin(&config)?;
+    adopt::check_unlocked(&config.directories).context("cannot take over etcd's data directory")?;
     ensure_own_addresses(&config)?;
     ensure_distinct_ports(&config)?;
     ensure_backup_scheme(&config.backup.to)?;

@@ -1,75 +1,68 @@
-//! Migrates a data directory of etcd at the start, and logs the result. [`quorate_datadir::adopt`] does the work.
+//! Migrates a data directory of etcd at the start, and logs the result. [`quorate_datadir::adopt`] changes the files, and
+//! [`crate::takeover`] agrees with the other members.
 
-use anyhow::Context;
+use super::ports::{Claims, Tls};
+use crate::takeover::{self, Role};
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
 use quorate_server_config::Config;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
+use tokio::runtime::Runtime;
 
-/// The pause between two lines about a long import.
-const REPORT_PAUSE: Duration = Duration::from_secs(10);
-
-/// Imports the data directory if it is etcd's. [`finish`] then puts the result in place.
-pub(super) fn import(config: &Config) -> anyhow::Result<()> {
+/// Makes the data directory this member's if it is etcd's, and returns the member's role in that. [`finish`] then puts the new
+/// files in place.
+pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Result<Option<Role>> {
     let directory = config.directories.data.display().to_string();
     let waiting =
         || tracing::warn!(path = directory, "etcd or another member uses this directory; waiting for its end");
-    let Some(adoption) = Adoption::begin(&config.directories, waiting)? else { return Ok(()) };
-    if !config.cluster.force_new_cluster {
-        adoption.ensure_alone()?;
-    }
+    let steps = || {
+        let Some(adoption) = Adoption::begin(&config.directories, Timestamp::of(SystemTime::now()), waiting)? else {
+            return Ok(None);
+        };
 
-    tracing::info!(path = directory, "importing the data directory of etcd");
-    quorate_daemon::notify_status("importing the data directory of etcd");
-    let mut reported = Instant::now();
-    let mut progress = |records: u64| {
-        if reported.elapsed() >= REPORT_PAUSE {
-            reported = Instant::now();
-            tracing::info!(records, "still importing the data directory of etcd");
+        let own = adoption.member();
+        let is_alone = matches!(&own.members[..], [only] if only.id == own.log.member_id);
+        if is_alone || config.cluster.force_new_cluster {
+            return import_alone(config, adoption).map(|()| Some(Role::Source));
         }
+        runtime
+            .block_on(async { takeover::run(adoption, Claims::during_takeover(config, tls)?, &tls.dialer).await })
+            .map(Some)
     };
 
-    let (name, peer_ur_ls) = (config.cluster.name.clone(), config.cluster.initial_advertise_peer_urls.clone());
-    let imported = adoption
-        .import(Member { name, peer_ur_ls, ..Member::default() }, Timestamp::of(SystemTime::now()), &mut progress)
-        .with_context(|| format!("cannot import etcd's data directory {directory}"))?;
-    quorate_daemon::notify_status("");
+    steps().map_err(|error| {
+        let state = if adopt::is_closed(&config.directories) { "is closed to etcd" } else { "was left as it is" };
+        error.context(format!("cannot take over etcd's data directory {directory}, which {state}"))
+    })
+}
 
-    tracing::info!(
-        revision = imported.built.checkpoint.revision,
-        records = imported.records,
-        "copied the data of etcd"
-    );
-    if imported.lacks_v2 {
-        tracing::warn!(
-            "the keys of the v2 API are left out, if there were any: etcd's snapshot of them is missing or corrupt"
-        );
-    }
-    if imported.denied > 0 {
-        tracing::warn!(
-            entries = imported.denied,
-            "entries of etcd's log are left out for lack of permissions. If an older etcd was killed, it may have acknowledged them"
-        );
-    }
-    Ok(())
+/// Imports the data into a cluster of this member alone.
+fn import_alone(config: &Config, mut adoption: Adoption) -> anyhow::Result<()> {
+    let id = adoption.member().log.member_id;
+    let known = adoption.member().members.iter().find(|member| member.id == id);
+    let peer_ur_ls = known.map_or(&config.cluster.initial_advertise_peer_urls, |known| &known.peer_ur_ls).clone();
+    let own = Member { id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+
+    takeover::import(&mut adoption, vec![own])?;
+    adoption.commit()
 }
 
 /// Finishes an import. Every start logs where etcd's files are and how to go back, until they are deleted.
-pub(super) fn finish(directories: &DataDirectories) -> anyhow::Result<()> {
-    let has_imported = adopt::finish(directories)?;
+pub(super) fn finish(directories: &DataDirectories, role: Option<Role>) -> anyhow::Result<()> {
+    let has_finished = adopt::finish(directories)?;
     let Some(kept) = adopt::kept(directories) else { return Ok(()) };
 
     let advice = format!(
-        "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop this member, and \
+        "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop all members, and \
          put the kept files back; their log is in {}. \"Return to etcd\" in docs/migration.md has the commands",
         kept.wal_directory().display()
     );
-    let message = if has_imported {
-        "imported the data directory of etcd"
-    } else {
-        "the files from before the import are still kept"
+    let message = match role {
+        _ if !has_finished => "the files from before the import are still kept",
+        Some(Role::Follower) => "set the files of etcd aside, and gets the data from the leader",
+        Some(Role::Source) | None => "imported the data directory of etcd",
     };
     tracing::warn!("kept-in" = kept.data.display().to_string(), advice, "{message}");
     Ok(())

@@ -5,6 +5,7 @@ use crate::auto;
 use crate::http::monitoring;
 use crate::port::accept_clients;
 use crate::state::ServerState;
+use crate::takeover;
 use anyhow::Context;
 use quorate_api_v3::promotion;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
@@ -25,6 +26,7 @@ use tokio::sync::{Semaphore, watch};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The TLS settings of the listeners, and of the connections to other members.
+#[derive(Clone)]
 pub(super) struct Tls {
     clients: Option<Arc<TlsAcceptor>>,
     metrics: Option<Arc<TlsAcceptor>>,
@@ -125,6 +127,16 @@ impl Claims {
             trust: tls.trust.clone(),
             recovery_handler,
         })
+    }
+
+    /// Opens the ports on which a member answers while it waits for the other members of its etcd cluster.
+    pub(super) fn during_takeover(config: &Config, tls: &Tls) -> anyhow::Result<takeover::Ports> {
+        let for_probes = |_| TlsAcceptor::new(ListenerKind::Probes, &config.clients.tls).map(Arc::new);
+        let acceptor = tls.clients.as_ref().or(tls.metrics.as_ref()).map(for_probes).transpose()?;
+        let tls = Tls { clients: acceptor.clone(), metrics: acceptor, ..tls.clone() };
+
+        let Listeners { clients, http, peers, metrics } = Self::each(config, &tls)?.listen()?;
+        Ok(takeover::Ports { peers, probes: [clients, http, metrics].into_iter().flatten().collect() })
     }
 
     pub(super) fn listen(self) -> anyhow::Result<Listeners> {

@@ -1,11 +1,12 @@
-//! `check`: tests whether a cluster can sustain a load, and how much memory its keys need.
+//! `check`: tests whether a cluster can sustain a load, how much memory its keys need, and whether it can migrate.
 //!
-//! A check deletes its keys when it ends, also if it is interrupted. `bench` measures custom workloads.
+//! A check that writes deletes its keys when it ends, also if it is interrupted. `bench` measures custom workloads.
 
 mod bar;
 mod datascale;
 mod load;
 mod memory;
+mod migration;
 mod perf;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 
 pub(crate) use datascale::datascale;
+pub(crate) use migration::migration;
 pub(crate) use perf::perf;
 
 use crate::client::Client;

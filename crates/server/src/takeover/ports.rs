@@ -1,0 +1,103 @@
+//! The ports of a member that waits for a takeover. It answers polls on the peer port, and health probes on all others.
+//!
+//! To clients, the member must look as if it were down, because some of them never leave a member that answers with errors. So it
+//! speaks no HTTP/2, and closes the connection of any other request.
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use prost::Message;
+use quorate_member::peer::TAKEOVER_PATH;
+use quorate_net::client_threads::ClientThreads;
+use quorate_net::listen::{Listener, accept_all};
+use quorate_net::query::parameters;
+use quorate_net::tls::Accepted;
+use quorate_recovery_rules::takeover::Takeover;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// The most connections to one port.
+const CONNECTIONS_MAX: usize = 256;
+/// The lifetime of a connection, which carries one request.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the status and the body for a request, or `None` to close its connection.
+type Answer = fn(&Takeover, &Request<Incoming>) -> Option<(StatusCode, Bytes)>;
+
+pub(crate) struct Ports {
+    pub(crate) peers: Vec<Listener>,
+    /// The client ports and the metrics ports.
+    pub(crate) probes: Vec<Listener>,
+}
+
+/// Serves the ports until it is stopped.
+pub(super) struct Server {
+    stop: watch::Sender<bool>,
+    listeners: JoinSet<()>,
+}
+
+impl Ports {
+    pub(super) fn serve(self, takeover: &Arc<Mutex<Takeover>>) -> Server {
+        let (stop, stopped) = watch::channel(false);
+        let serve = |listener, answer: Answer| serve(listener, answer, takeover.clone(), stopped.clone());
+
+        let peers = self.peers.into_iter().map(|listener| serve(listener, answer_peer));
+        let probes = self.probes.into_iter().map(|listener| serve(listener, answer_probe));
+        Server { stop, listeners: peers.chain(probes).collect() }
+    }
+}
+
+impl Server {
+    /// Returns when the ports are free for the member itself.
+    pub(super) async fn stop(mut self) {
+        self.stop.send_replace(true);
+        self.listeners.shutdown().await;
+    }
+}
+
+async fn serve(listener: Listener, answer: Answer, takeover: Arc<Mutex<Takeover>>, stopped: watch::Receiver<bool>) {
+    let serve = move |accepted: Accepted| {
+        let takeover = takeover.clone();
+        let service = service_fn(move |request| {
+            let respond = |(status, body)| Response::builder().status(status).body(Full::<Bytes>::new(body)).ok();
+            std::future::ready(answer(&takeover.lock(), &request).and_then(respond).ok_or("the member waits"))
+        });
+        async move {
+            // A broken connection is its client's own matter.
+            let serving =
+                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(accepted.stream), service);
+            let _ = timeout(CONNECTION_TIMEOUT, serving).await;
+        }
+    };
+    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::current_only(), stopped, serve)
+        .await;
+}
+
+/// The report is public, as `/members` is. A poll changes nothing, and a member believes only the answers at its peers' URLs.
+fn answer_peer(takeover: &Takeover, request: &Request<Incoming>) -> Option<(StatusCode, Bytes)> {
+    (request.uri().path() == TAKEOVER_PATH).then(|| (StatusCode::OK, takeover.report().encode_to_vec().into()))
+}
+
+/// Passes liveness probes, since a restart would not end the wait, and fails readiness probes.
+fn answer_probe(takeover: &Takeover, request: &Request<Incoming>) -> Option<(StatusCode, Bytes)> {
+    let is_serializable = parameters(request.uri().query().unwrap_or_default(), "serializable").next() == Some("true");
+    let (status, text) = match request.uri().path().split('/').nth(1)? {
+        "livez" => (StatusCode::OK, "ok\n".to_owned()),
+        "health" if is_serializable => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()),
+        "health" => {
+            (StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": takeover.reason()}).to_string())
+        }
+        "readyz" => (StatusCode::SERVICE_UNAVAILABLE, takeover.reason() + "\n"),
+        _ => return None,
+    };
+    Some((status, text.into()))
+}
