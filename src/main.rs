@@ -38,6 +38,10 @@ fn main() -> ExitCode {
         }
         "etcdctl" => quorate_cli_ctl::main(arguments, Called::AsEtcd),
         quorate_cli_common::guard::NAME => quorate_cli_common::guard::main(),
+        // etcdutl 3.5 has taken this command over from the v2 tool.
+        "etcdutl" if arguments.first().is_some_and(|command| command == "backup") => {
+            quorate_cli_ctl_v2::main(&arguments, Called::AsEtcd)
+        }
         "etcdutl" => quorate_cli_utl::main(arguments, Called::AsEtcd),
         _ => {
             let command = if arguments.is_empty() { String::new() } else { arguments.remove(0) };

@@ -14,8 +14,11 @@ use crate::rust_clients::kept_client_builds;
 use crate::test_bin::test_bin;
 
 /// One file of cases per client, each a process of its own: the clients' generated messages share their names.
-const PYTHON_SUITES: [&str; 9] =
-    ["etcd3", "etcd3gw", "aetcd", "python_etcd", "patroni", "postgres", "tooz", "deploy", "recipes"];
+const PYTHON_SUITES: [&str; 10] =
+    ["etcd3", "etcd3gw", "aetcd", "python_etcd", "patroni", OLDER_PATRONI, "postgres", "tooz", "deploy", "recipes"];
+
+/// The suite whose Patroni is installed apart, and found first.
+const OLDER_PATRONI: &str = "older_patroni";
 
 /// The oldest Python with what the tests use.
 const PYTHON_MINOR_MIN: u32 = 11;
@@ -52,17 +55,21 @@ fn python() -> Result<Vec<Suite>> {
     let minor = version.strip_prefix("3 ").and_then(|minor| minor.parse::<u32>().ok());
     ensure!(minor.is_some_and(|minor| minor >= PYTHON_MINOR_MIN), "python3 is {version:?}; {advice}");
     let interpreter = directory.join("bin/python");
-    prepared(&directory, &[sources.join("requirements.txt")], || {
+    let (pins, older) =
+        (["requirements.txt", "requirements-older.txt"].map(|name| sources.join(name)), directory.join("older"));
+    prepared(&directory, &pins, || {
         println!("fetching the Python clients");
         let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory).status();
         ensure!(made.is_ok_and(|status| status.success()), "python3 -m venv failed; {advice}");
         let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes", "-r"];
-        required(Command::new(&interpreter).args(install).arg(sources.join("requirements.txt")))
+        required(Command::new(&interpreter).args(install).arg(&pins[0]))?;
+        required(Command::new(&interpreter).args(install).arg(&pins[1]).args(["--no-deps", "--target"]).arg(&older))
     })?;
     let suite = |name: &&str| {
         let mut command = Command::new(&interpreter);
         command.args(["-m", "pytest", &format!("test_{name}.py")]).current_dir(&sources);
         with_servers(&mut command).env("PYTHONDONTWRITEBYTECODE", "1").envs(kept_client_builds());
+        command.envs((*name == OLDER_PATRONI).then_some(("PYTHONPATH", &older)));
         (format!("python {name}"), command)
     };
     Ok(PYTHON_SUITES.iter().map(suite).collect())

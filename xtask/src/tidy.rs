@@ -17,11 +17,12 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 36] = [
+const EDGES: [(&str, &[&str]); 37] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
     ("quorate-dns", &[]),
+    ("quorate-etcd-releases", &[]),
     ("quorate-profile", &[]),
     ("quorate-proto", &[]),
     // The traits lie below the store, so that the store's own tests can use the disk of `testing`.
@@ -150,6 +151,7 @@ const EDGES: [(&str, &[&str]); 36] = [
     (
         "quorate-server-config",
         &[
+            "quorate-etcd-releases",
             "quorate-go-compat",
             "quorate-net",
             "quorate-telemetry",
@@ -180,6 +182,7 @@ const EDGES: [(&str, &[&str]); 36] = [
     (
         "quorate-server",
         &[
+            "quorate-etcd-releases",
             "quorate-recovery-rules",
             "quorate-go-compat",
             "quorate-net",
@@ -205,6 +208,7 @@ const EDGES: [(&str, &[&str]); 36] = [
     (
         "quorate-cli-common",
         &[
+            "quorate-etcd-releases",
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
@@ -219,6 +223,8 @@ const EDGES: [(&str, &[&str]); 36] = [
     (
         "quorate-cli-ctl",
         &[
+            "quorate-etcd-releases",
+            "quorate-cli-utl",
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
@@ -240,6 +246,7 @@ const EDGES: [(&str, &[&str]); 36] = [
     (
         "quorate-cli-utl",
         &[
+            "quorate-etcd-releases",
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",

@@ -15,7 +15,9 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use quorate_store::auth::AuthAction;
+use quorate_telemetry::metrics::V2Method;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A v2 request that is not authorized yet. It holds a password, so it must never be printed.
 pub struct V2Request {
@@ -82,6 +84,13 @@ impl V2Request {
     /// Counts a request for v2 keys in the metrics, as a success or a failure.
     pub fn count_key_request(&self, status: StatusCode) {
         self.request.api.metrics.v2_requests[usize::from(!status.is_success())].increment();
+    }
+
+    /// Counts a request for v2 keys under etcd's names, unless it was not authorized.
+    pub fn count_method(&self, method: V2Method, status: StatusCode, took: Duration) {
+        if status != StatusCode::UNAUTHORIZED {
+            self.request.api.metrics.v2_methods.count(method, status.as_u16(), took);
+        }
     }
 
     /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If v2 auth is

@@ -20,7 +20,9 @@ use quorate_proto::quoratepb::{V2Change, v2_change};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
+use quorate_telemetry::metrics::V2Method;
 use std::num::NonZeroUsize;
+use std::time::Instant;
 
 const ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
@@ -59,13 +61,31 @@ pub(super) async fn handle(caller: &V2Request, head: &Parts, body: DrainingBody,
         return response;
     }
     let mut response = match read_request(caller, head, body, path).await {
-        Ok(parsed) => execute(caller, parsed, &path[PREFIX.len()..]).await,
+        Ok(parsed) => {
+            let counted = method_of(&parsed, &head.method).map(|method| (method, Instant::now()));
+            let response = execute(caller, parsed, &path[PREFIX.len()..]).await;
+            if let Some((method, began)) = counted {
+                caller.count_method(method, response.status(), began.elapsed());
+            }
+            response
+        }
         Err((code, text, cause)) => {
             error_response(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0)
         }
     };
     set_cluster_id(caller.request().api(), &mut response);
     response
+}
+
+fn method_of(parsed: &KeysRequest, method: &Method) -> Option<V2Method> {
+    Some(match (parsed, method) {
+        (KeysRequest::Watch(_), _) => return None,
+        (KeysRequest::Read { quorum: true, .. }, _) => V2Method::QuorumGet,
+        (KeysRequest::Read { .. }, _) => V2Method::Get,
+        (_, &Method::POST) => V2Method::Post,
+        (_, &Method::DELETE) => V2Method::Delete,
+        _ => V2Method::Put,
+    })
 }
 
 async fn execute(caller: &V2Request, parsed: KeysRequest, key: &[u8]) -> Response<ReplyBody> {

@@ -20,6 +20,7 @@ pub mod password;
 pub mod point;
 pub mod print;
 pub mod progress;
+pub mod release;
 pub mod restored;
 pub mod retention;
 pub mod watch_reply;

@@ -117,5 +117,5 @@ fn warn_of_unknown_variables(values: &Values) {
 
 /// The printer that the settings ask for.
 pub(crate) fn printer(settings: &Settings) -> Printer {
-    Printer { format: settings.format, hex: settings.hex, values_only: false }
+    Printer { format: settings.format, hex: settings.hex, values_only: false, release: settings.release }
 }

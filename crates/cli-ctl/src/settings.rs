@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_cli_common::discovery::{Discovery, drop_insecure};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
+use quorate_cli_common::release::{self, Release};
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
 use quorate_go_compat::{duration_text, parse_duration};
 use quorate_net::client::tls::{Tls, TlsFiles, Verification};
@@ -86,6 +87,8 @@ pub(crate) struct Settings {
     pub endpoints: Vec<String>,
     pub format: Format,
     pub(crate) hex: bool,
+    /// The release of etcdctl whose output is printed.
+    pub(crate) release: Release,
     pub(crate) dial_timeout: Duration,
     pub(crate) command_timeout: Duration,
     pub(crate) keepalive_time: Duration,
@@ -141,6 +144,7 @@ impl Settings {
             endpoints,
             format,
             hex: values.is_set("hex"),
+            release: release::selected(&values.program)?,
             dial_timeout: values.duration("dial-timeout"),
             command_timeout: values.duration("command-timeout"),
             keepalive_time: values.duration("keepalive-time"),

@@ -5,10 +5,16 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_datadir::check::{Report, check as check_directory};
 use quorate_datadir::layout::DataDirectories;
+use quorate_etcd_releases::retired;
 use quorate_go_compat::flags::Values;
 use serde_json::json;
 
 pub(super) fn check(values: &Values) -> Result<(), Failure> {
+    let absent = values.words.first().filter(|word| !path(word).exists());
+    if let Some(refusal) = absent.and_then(|word| retired::refusal(&format!("etcdutl check {word}"))) {
+        return Err(Failure::failed(refusal));
+    }
+
     let mut directory = directories(values, "default.etcd");
     match &values.words[..] {
         [] => {}

@@ -5,6 +5,7 @@ use super::output;
 use super::snapshot::open_sound;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
+use quorate_cli_common::release;
 use quorate_etcd_files::hash::hash_kv;
 use quorate_go_compat::flags::Values;
 
@@ -14,6 +15,6 @@ pub(super) fn hash(values: &Values) -> Result<(), Failure> {
     ensure_file(file)?;
     let reader = open_sound(file)?;
     let hash = hash_kv(&reader, values.int("rev")).map_err(|error| Failure::failed(error.to_string()))?;
-    print!("{}", output::hash(hash, form)?);
+    print!("{}", output::hash(hash, form, release::selected(&values.program)?)?);
     Ok(())
 }

@@ -37,7 +37,8 @@ fn detect_directory_kind(values: &Values) -> DirectoryKind {
     }
 }
 
-pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
+/// Defragments the directory that `--data-dir` names.
+pub fn defrag(values: &Values) -> Result<(), Failure> {
     let failed = |reason: &str| {
         Err(Failure::failed(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
     };

@@ -23,6 +23,10 @@ mod snapshot;
 mod tree;
 
 pub use entry::{backup_main, backup_manual_pages, has_command, main, manual_pages};
+// etcdctl 3.4 and 3.5 have these commands, too.
+pub use in_place::defrag as defragment_directory;
+pub use snapshot::{restore as restore_snapshot, status as snapshot_status};
+pub use tree::RESTORE_FLAGS;
 
 /// The command path under this program's own name.
 const OWN_PROGRAM: &str = "quorate utl";

@@ -5,6 +5,7 @@
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_cli_common::print::table::draw;
+use quorate_cli_common::release::Release;
 use quorate_etcd_files::hash::FileHash;
 use quorate_etcd_files::status::Status;
 use quorate_go_compat::size_text;
@@ -31,7 +32,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn render(fields: &[Field], form: Format) -> Result<String, Failure> {
+fn render(fields: &[Field], form: Format, release: Release) -> Result<String, Failure> {
     let texts = |text: fn(&Field) -> String| fields.iter().map(text).collect::<Vec<_>>();
     let cells = texts(|field| field.cell.clone());
     Ok(match form {
@@ -41,30 +42,33 @@ fn render(fields: &[Field], form: Format) -> Result<String, Failure> {
         Format::Protobuf => {
             return Err(Failure::new(quorate_cli_common::failure::FEATURE, "protobuf not supported as output format"));
         }
-        Format::Table => draw(&fields.iter().map(|field| field.heading).collect::<Vec<_>>(), &[cells]),
+        Format::Table => draw(&fields.iter().map(|field| field.heading).collect::<Vec<_>>(), &[cells], release),
     })
 }
 
 /// Formats the result of `snapshot status`.
-pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
+pub(super) fn status(status: &Status, form: Format, release: Release) -> Result<String, Failure> {
+    // Before 3.6, the count is that of all entries in the file, and there is no version.
+    let is_older = release < Release::V3_6;
+    let total_keys = if is_older { status.total_pairs } else { status.total_keys };
     let fields = [
         Field { cell: format!("{:x}", status.hash), ..field("HASH", "Hash", "hash", status.hash) },
         field("REVISION", "Revision", "revision", status.revision),
-        field("TOTAL KEYS", "Keys", "totalKey", status.total_keys),
+        field("TOTAL KEYS", "Keys", "totalKey", total_keys),
         Field { cell: size_text(status.total_bytes), ..field("TOTAL SIZE", "Size", "totalSize", status.total_bytes) },
         field("VERSION", "Version", "version", status.version.as_str()),
     ];
-    render(&fields, form)
+    render(&fields[..fields.len() - usize::from(is_older)], form, release)
 }
 
 /// Formats the result of `hashkv`.
-pub(super) fn hash(hash: FileHash, form: Format) -> Result<String, Failure> {
+pub(super) fn hash(hash: FileHash, form: Format, release: Release) -> Result<String, Failure> {
     let fields = [
         field("HASH", "Hash", "hash", hash.hash),
         field("HASH REVISION", "Hash revision", "hashRevision", hash.hash_revision),
         field("COMPACT REVISION", "Compact revision", "compactRevision", hash.compact_revision),
     ];
-    render(&fields, form)
+    render(&fields, form, release)
 }
 
 #[cfg(test)]
@@ -77,12 +81,16 @@ mod tests {
             hash: 3_117_792_129,
             revision: 7,
             total_keys: 1,
+            total_pairs: 9,
             total_bytes: 20_480,
             version: "3.7.0".to_owned(),
         };
         let check = |form: &str, expected: &str| {
             let form = Format::read(form).expect("known");
-            assert_eq!(status(&sample, form).as_deref().unwrap_or_else(|failure| &failure.message), expected);
+            assert_eq!(
+                status(&sample, form, Release::V3_7).as_deref().unwrap_or_else(|failure| &failure.message),
+                expected
+            );
         };
         check("simple", "b9d5bb81, 7, 1, 20 kB, 3.7.0\n");
         check(

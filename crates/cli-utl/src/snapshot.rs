@@ -1,12 +1,12 @@
 //! `snapshot status` and `snapshot restore`: describe a snapshot file, and create a data directory from it.
 
-use super::OWN_PROGRAM;
 use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
 use super::log;
 use super::output;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_cli_common::progress::Progress;
+use quorate_cli_common::release;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::reading_disk::ReadingFile;
 use quorate_datadir::restore::{HashCheck, restore as restore_file};
@@ -35,7 +35,8 @@ pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
     Ok(reader)
 }
 
-pub(super) fn status(values: &Values) -> Result<(), Failure> {
+/// Checks a snapshot file, and prints its figures.
+pub fn status(values: &Values) -> Result<(), Failure> {
     let [file] = &values.words[..] else {
         return Err(Failure::arguments("snapshot status requires exactly one argument"));
     };
@@ -46,11 +47,12 @@ pub(super) fn status(values: &Values) -> Result<(), Failure> {
     let status =
         status_of(&reader, &mut |count| progress.update(count)).map_err(|error| Failure::failed(error.to_string()))?;
     drop(progress);
-    print!("{}", output::status(&status, form)?);
+    print!("{}", output::status(&status, form, release::selected(&values.program)?)?);
     Ok(())
 }
 
-pub(super) fn restore(values: &Values) -> Result<(), Failure> {
+/// Creates a data directory from a snapshot file.
+pub fn restore(values: &Values) -> Result<(), Failure> {
     let [file] = &values.words[..] else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
@@ -71,8 +73,9 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         ("initial-memory-map-size", values.uint("initial-memory-map-size").into()),
     ];
     // As etcdutl, the command writes that tool's log. As `quorate utl`, it prints the result and the next step instead.
+    let is_called_as_etcd = values.program.starts_with("etcd");
     let info = |place: &str, text: &str, fields: &[(&str, Value)]| {
-        if values.program != OWN_PROGRAM {
+        if is_called_as_etcd {
             log::info(place, text, fields);
         }
     };
@@ -114,7 +117,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         );
     }
     info(RESTORED, "restored snapshot", &fields);
-    if values.program == OWN_PROGRAM {
+    if !is_called_as_etcd {
         println!("Restored {file} into {data}: revision {}", built.checkpoint.revision);
         println!("{}", next_step(values, &directories));
         eprintln!("{}", client_warning(revision_bump));

@@ -20,7 +20,8 @@ pub(super) const MARK_COMPACTED: Flag = Flag::new(
      disallowed otherwise)",
 );
 
-static RESTORE_FLAGS: [Flag; 10] = [
+/// The flags of `snapshot restore`.
+pub const RESTORE_FLAGS: &[Flag] = &[
     DATA_DIR,
     WAL_DIR,
     INITIAL_CLUSTER,
@@ -82,7 +83,7 @@ static SNAPSHOT: [Command<Action>; 2] = [
     .long("Creates a data directory from a snapshot file, as etcdutl does. `quorate recover --from=FILE` restores the same file,\n\
            and also protects the clients that kept running.")
     .with_recovery_guide()
-    .flags(&RESTORE_FLAGS),
+    .flags(RESTORE_FLAGS),
     Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status)).long(
         "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.\n\
          The items in the lists are hash, revision, total keys, total size.\n",

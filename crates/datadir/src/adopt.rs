@@ -78,6 +78,10 @@ pub struct Adoption {
     /// The import uses these up.
     source: Option<EtcdFiles>,
     member: EtcdMember,
+    /// The version that etcd's cluster has agreed on, or an empty text.
+    pub cluster_version: String,
+    /// Whether etcd has authentication enabled.
+    pub has_auth: bool,
     data_bytes: u64,
     /// The time that goes into the name of the kept files.
     began: Timestamp,
@@ -122,8 +126,21 @@ impl Adoption {
             has_corrupt_alarm: content.checkpoint.alarms.iter().any(|raised| raised.alarm() == AlarmType::Corrupt),
         };
 
+        let cluster_version = content.checkpoint.cluster_version.clone();
+        let has_auth = content.checkpoint.auth.as_ref().is_some_and(|auth| auth.enabled);
+
         let data_bytes = data_bytes(&source)?;
-        let adoption = Self { directories, file, source: Some(source), member, data_bytes, began, lock };
+        let adoption = Self {
+            directories,
+            file,
+            source: Some(source),
+            member,
+            cluster_version,
+            has_auth,
+            data_bytes,
+            began,
+            lock,
+        };
         adoption.discard()?;
         ensure_free_space(&adoption.directories, data_bytes)?;
         ensure_movable(&adoption.directories)?;

@@ -19,6 +19,8 @@ pub struct Status {
     pub revision: i64,
     /// Keys that exist.
     pub total_keys: usize,
+    /// The entries of all buckets.
+    pub total_pairs: usize,
     /// Length of the database, bytes.
     pub total_bytes: u64,
     /// The file's storage version, which is empty before etcd 3.6.
@@ -37,6 +39,7 @@ pub fn status(reader: &Reader, progress: &mut dyn FnMut(u64)) -> Result<Status, 
         let mut pairs = reader.pairs(&bucket)?;
         while let Some((key, value)) = pairs.next()? {
             status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, key), value);
+            status.total_pairs += 1;
             if is_meta && key == schema::STORAGE_VERSION.as_bytes() {
                 status.version = String::from_utf8_lossy(value).into_owned();
             }

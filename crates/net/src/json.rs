@@ -258,10 +258,30 @@ fn put_scalar(
 
 /// A status as JSON: `google.rpc.Status` without details.
 pub fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
+    status_text_with(status, escapes, &[])
+}
+
+/// The value of a further field of a status.
+#[derive(Clone, Copy, Debug)]
+pub enum Extra<'a> {
+    Number(u16),
+    Text(&'a str),
+}
+
+/// Works like [`status_text`], and adds fields at the end.
+pub fn status_text_with(status: &Status, escapes: Escapes, extras: &[(&str, Extra<'_>)]) -> Vec<u8> {
     let mut out = format!("{{\"code\":{}", status.code as u8).into_bytes();
     if !status.message.is_empty() {
         out.extend_from_slice(b",\"message\":");
         put_string(&mut out, status.message.as_bytes(), escapes);
+    }
+
+    for (name, value) in extras {
+        out.extend_from_slice(format!(",\"{name}\":").as_bytes());
+        match value {
+            Extra::Number(number) => out.extend_from_slice(number.to_string().as_bytes()),
+            Extra::Text(text) => put_string(&mut out, text.as_bytes(), escapes),
+        }
     }
     out.push(b'}');
     out

@@ -79,11 +79,14 @@ fn start_flags(
                  Use \"{called_as} {program} [command] --help\" for more information about a command.\n",
                 flags_help(&[], program)
             );
-            (
-                format!("{program} related command"),
-                usage,
-                Values::read(&[], arguments).err().unwrap_or(ParseError::Help),
-            )
+            let fault = match Values::read(&[], arguments).map(|values| values.words.into_iter().next()) {
+                Ok(Some(word)) => {
+                    ParseError::Message(format!("unknown command {word:?} for \"{called_as} {program}\""))
+                }
+                Ok(None) => ParseError::Help,
+                Err(fault) => fault,
+            };
+            (format!("{program} related command"), usage, fault)
         }
     };
     match &fault {

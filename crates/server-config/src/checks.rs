@@ -53,6 +53,10 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Compaction, metrics, log rotation and tracing.
     pub operations: OperationsSettings,
+    /// Whether the v2 API is on only because that is the default.
+    pub is_v2_implied: bool,
+    /// Whether the log is JSON only because that is the default.
+    pub is_log_format_implied: bool,
     /// The messages about these settings, which are logged once the log is open.
     pub notes: Vec<Note>,
 }
@@ -90,9 +94,6 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         true => flags.text("initial-cluster").to_owned(),
         false => member_text(&name, &initial_advertise_peer_urls),
     };
-    if flags.text("discovery-fallback") == "proxy" {
-        return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned());
-    }
     flags.check_positive_duration("compact-hash-check-time")?;
 
     let operations = operations::resolve(&flags, &mut notes)?;
@@ -104,7 +105,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     let directories = DataDirectories { data: data_dir, wal: flags.optional("wal-dir") };
     let initial_cluster = match parse_cluster(&initial_cluster_text) {
         // A member with data ignores this flag, so a stale value in a unit file or script must not stop it.
-        Err(reason) if directories.has_store() => {
+        Err(reason) if directories.has_store() || directories.is_of_etcd() => {
             notes.push(Note::warning("ignored: this member's data says who the members are", reason));
             BTreeMap::new()
         }
@@ -169,6 +170,8 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
         operations,
         log: LogSettings::resolve(&flags)?,
+        is_v2_implied: !flags.is_set("enable-v2"),
+        is_log_format_implied: !flags.is_set("log-format") && !flags.is_set("logger"),
         notes,
     })
 }

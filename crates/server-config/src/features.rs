@@ -53,19 +53,6 @@ pub(super) const FEATURE_GATES: [FeatureGate; 11] = [
     gate("TxnModeWriteWithSharedBuffer", Stage::Beta, true),
 ];
 
-/// Returns the gate that has replaced the flag `--experimental-NAME`.
-pub(super) fn gate_of_flag(name: &str) -> Option<&'static str> {
-    Some(match name {
-        "compact-hash-check-enabled" => "CompactHashCheck",
-        "enable-lease-checkpoint" => "LeaseCheckpoint",
-        "enable-lease-checkpoint-persist" => "LeaseCheckpointPersist",
-        "initial-corrupt-check" => "InitialCorruptCheck",
-        "stop-grpc-service-on-defrag" => "StopGRPCServiceOnDefrag",
-        "txn-mode-write-with-shared-buffer" => "TxnModeWriteWithSharedBuffer",
-        _ => return None,
-    })
-}
-
 /// The values of the feature gates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {

@@ -2,9 +2,10 @@
 //! not given.
 
 use super::flag_values::Note;
+use super::retired::{self, RetiredSetting};
 use super::table::{Flag, Kind, Section, find, find_setting};
 use super::value::check;
-use super::yaml::{self, FileError, Map, Node, Value};
+use super::yaml::{self, FileError, Node, Value};
 
 /// Keys of the maps within the map, and the flags that they stand for.
 const NESTED: &[(&str, &str)] = &[
@@ -82,21 +83,38 @@ struct Setting {
     line: usize,
 }
 
-/// Flags and their checked values, as texts of the command line.
-pub(crate) fn read(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<(&'static Flag, String)>, String> {
-    let found = read_settings(bytes, notes)
+/// Flags and their checked values, as texts of the command line. Settings of older releases go into `retired`.
+pub(crate) fn read(
+    bytes: &[u8],
+    retired: &mut Vec<RetiredSetting>,
+    notes: &mut Vec<Note>,
+) -> Result<Vec<(&'static Flag, String)>, String> {
+    let found = read_settings(bytes, retired, notes)
         .map_err(|FileError { line, reason }| format!("configuration file: line {line}: {reason}"))?;
     Ok(found.into_iter().map(|setting| (setting.flag, setting.text)).collect())
 }
 
-fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, FileError> {
+fn read_settings(
+    bytes: &[u8],
+    retired: &mut Vec<RetiredSetting>,
+    notes: &mut Vec<Note>,
+) -> Result<Vec<Setting>, FileError> {
     let document = yaml::read(bytes)?;
     notes.extend(document.repeats.into_iter().map(|repeat| repeated(repeat.key, repeat.earlier_line, repeat.line)));
 
     let mut found = Vec::new();
     match &document.root.value {
         Value::Null => {}
-        Value::Map(map) => read_map("", map, &mut found, notes)?,
+        Value::Map(map) => {
+            let mut current = Vec::new();
+            for (key, node) in map {
+                match retired_setting(key, node) {
+                    Some(setting) => retired.push(setting),
+                    None => current.push((key, node)),
+                }
+            }
+            read_map("", &current, &mut found, notes)?;
+        }
         _ => return Err(FileError::new(document.root.line, "expected keys and values")),
     }
 
@@ -104,6 +122,18 @@ fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, Fi
         check(flag, text).map_err(|reason| FileError::new(*line, format!("{key_path}: {reason}")))?;
     }
     Ok(found)
+}
+
+/// Returns the setting of a top-level key, if its name or its value is retired.
+fn retired_setting(key: &str, node: &Node) -> Option<RetiredSetting> {
+    let name = key.to_ascii_lowercase();
+    let flag = Flag { name: "", kind: retired::kind_of(&name)?, ..*find("name")? };
+    match text_of(&flag, &node.value) {
+        Ok(Some(text)) => RetiredSetting::of(&name, &text, key.to_owned()),
+        _ if find(&name).is_some() => None,
+        Ok(None) => Some(RetiredSetting::empty(key.to_owned())),
+        Err(_) => RetiredSetting::of(&name, node.text().unwrap_or_default(), key.to_owned()),
+    }
 }
 
 fn repeated(key: String, ignored_line: usize, line: usize) -> Note {
@@ -114,8 +144,13 @@ fn repeated(key: String, ignored_line: usize, line: usize) -> Note {
 }
 
 /// Reads the map at `path`, which is empty for the top level and otherwise ends with a dot.
-fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Note>) -> Result<(), FileError> {
-    for (key, node) in map {
+fn read_map(
+    path: &str,
+    map: &[(&String, &Node)],
+    found: &mut Vec<Setting>,
+    notes: &mut Vec<Note>,
+) -> Result<(), FileError> {
+    for &(key, node) in map {
         let key_path = format!("{path}{key}");
         let wrong = |reason: &str| FileError::new(node.line, format!("{key_path}: {reason}"));
         let section = format!("{}.", key_path.to_ascii_lowercase());
@@ -133,7 +168,7 @@ fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Not
         } else if NESTED.iter().any(|(name, _)| name.starts_with(&section)) {
             match &node.value {
                 Value::Null => {}
-                Value::Map(inner) => read_map(&section, inner, found, notes)?,
+                Value::Map(inner) => read_map(&section, &Vec::from_iter(inner), found, notes)?,
                 _ => return Err(wrong("expected keys and values")),
             }
         } else if node.is_garbled {
@@ -232,7 +267,7 @@ mod tests {
     use super::*;
 
     fn settings(text: &str, notes: &mut Vec<Note>) -> String {
-        let found = read(text.as_bytes(), notes).expect(text);
+        let found = read(text.as_bytes(), &mut Vec::new(), notes).expect(text);
         Vec::from_iter(found.iter().map(|(flag, text)| format!("{}={text}", flag.name))).join(" ")
     }
 
@@ -264,7 +299,7 @@ mod tests {
         for comment in ["// moved\n", "/* moved */\n", "/* moved */ "] {
             for setting in [r#""data-dir": "d""#, r#""data-dir":"d""#, "data-dir: d"] {
                 let text = format!("{{\"name\": \"a\",\n{comment}{setting}\n}}");
-                assert!(read(text.as_bytes(), &mut Vec::new()).is_err(), "{text}");
+                assert!(read(text.as_bytes(), &mut Vec::new(), &mut Vec::new()).is_err(), "{text}");
             }
         }
     }
@@ -299,7 +334,7 @@ mod tests {
             ("name: a\ndata-dir: !!binary YQ==", "line 2: the tag"),
             ("name: a\ndata-dir: !env DIR", "line 2: the tag"),
         ] {
-            let error = read(text.as_bytes(), &mut Vec::new()).map(drop).expect_err(text);
+            let error = read(text.as_bytes(), &mut Vec::new(), &mut Vec::new()).map(drop).expect_err(text);
             assert!(error.starts_with(&format!("configuration file: {expected}")), "{text}: {error}");
         }
     }

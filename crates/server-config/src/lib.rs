@@ -18,6 +18,7 @@ mod help;
 mod integrity;
 mod operations;
 mod parse;
+mod retired;
 mod sections;
 mod security;
 mod table;

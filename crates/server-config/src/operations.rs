@@ -63,10 +63,8 @@ struct RotationJson {
 }
 
 pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<OperationsSettings, String> {
-    match flags.text("logger") {
-        "zap" => {}
-        "capnslog" => return Err("--logger=capnslog is removed in v3.5".to_owned()),
-        other => return Err(format!("unknown logger option {other:?}")),
+    if flags.text("logger") != "zap" {
+        return Err(format!("unknown logger option {:?}", flags.text("logger")));
     }
     if !matches!(flags.text("log-format"), "" | "json" | "console") {
         return Err(format!("unknown log format: {}, supported values json, console", flags.text("log-format")));

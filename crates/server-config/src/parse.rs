@@ -1,9 +1,9 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
 use super::checks::{self, Config};
-use super::features;
 use super::file;
 use super::flag_values::{Note, Values};
+use super::retired::{self, RetiredSetting};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use super::value::{check, quoted};
 use quorate_go_compat::go_flags::{Reader, bool_value};
@@ -53,16 +53,13 @@ const IGNORED: [&str; 13] = [
     "vv",
 ];
 
-/// The prefix that flags had before they became stable.
-const EXPERIMENTAL: &str = "experimental-";
-
 /// Reads the arguments (without the program's name), then the environment or the configuration file.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Parsed, ConfigError> {
     match read_arguments(arguments)? {
         Arguments::Help => Ok(Parsed::Help),
         Arguments::Version => Ok(Parsed::Version),
-        Arguments::Values { values, config_file } => {
-            let config = configure(values, config_file, environment).map_err(ConfigError::Settings)?;
+        Arguments::Values { values, retired, config_file } => {
+            let config = configure(values, retired, config_file, environment).map_err(ConfigError::Settings)?;
             Ok(Parsed::Run(Box::new(config)))
         }
     }
@@ -78,45 +75,47 @@ pub fn environment() -> Vec<(String, String)> {
 /// Builds the configuration from the file if there is one, and otherwise from the flags and the environment.
 fn configure(
     mut values: Values,
+    mut retired: Vec<RetiredSetting>,
     config_file: Option<String>,
     environment: &[(String, String)],
 ) -> Result<Config, String> {
     let mut notes = Vec::new();
     match config_file.or_else(|| config_file_of(environment)) {
         Some(path) => {
-            if !values.is_empty() {
+            if !values.is_empty() || !retired.is_empty() {
                 let text = "the configuration file is all that counts: flags and environment variables are ignored";
                 notes.push(Note::warning(text, path.clone()));
             }
-            values = read_file(&path, &mut notes)?;
+            (values, retired) = read_file(&path, &mut notes)?;
         }
-        None => read_environment(environment, &mut values, &mut notes)?,
+        None => drop(retired.splice(..0, read_environment(environment, &mut values, &mut notes)?)),
     }
+    retired::apply(retired, &mut values, &mut notes)?;
     drop_without_effect(&mut values, &mut notes)?;
     offset_ports(&mut values)?;
     checks::resolve(&values, notes)
 }
 
-fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
+fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<(Values, Vec<RetiredSetting>), String> {
     let bytes = user_file::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
-    let mut values = Values::new();
-    for (flag, text) in file::read(&bytes, notes).map_err(|reason| format!("{path}: {reason}"))? {
+    let (mut values, mut retired) = (Values::new(), Vec::new());
+    for (flag, text) in file::read(&bytes, &mut retired, notes).map_err(|reason| format!("{path}: {reason}"))? {
         values.insert(flag.name, normalize(flag, text));
     }
     // Flags and variables that set `listen-client-urls` must also set `advertise-client-urls`, but a file need not.
     values.entry("advertise-client-urls").or_insert_with_key(|name| default_of(name).to_owned());
-    Ok(values)
+    Ok((values, retired))
 }
 
 enum Arguments {
     Help,
     Version,
-    Values { values: Values, config_file: Option<String> },
+    Values { values: Values, retired: Vec<RetiredSetting>, config_file: Option<String> },
 }
 
 fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
     let usage = |message| ConfigError::Usage { message, flag: None };
-    let mut values = Values::new();
+    let (mut values, mut retired) = (Values::new(), Vec::new());
     let mut config_file = None;
     let mut version = false;
     let mut reader = Reader::new(arguments);
@@ -133,19 +132,22 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
             }
             name if IGNORED.contains(&name) => {}
             name => {
-                // Manifests for etcd 3.4 to 3.6, such as kubeadm's, have names that 3.7 has dropped.
-                let name = name.strip_prefix(EXPERIMENTAL).filter(|name| find(name).is_some()).unwrap_or(name);
-                let gate = name.strip_prefix(EXPERIMENTAL).and_then(features::gate_of_flag);
-                let flag = find(if gate.is_some() { "feature-gates" } else { name })
-                    .ok_or_else(|| usage(written.unknown()))?;
-
-                let is_bool = flag.kind == Kind::Bool || gate.is_some();
+                let kind = find(name).map(|flag| flag.kind).or_else(|| retired::kind_of(name));
+                let is_bool = kind.ok_or_else(|| usage(written.unknown()))? == Kind::Bool;
                 let text = reader.value(written, is_bool).map_err(usage)?;
-                let text = &gate.map_or_else(|| text.to_owned(), |gate| format!("{gate}={text}"));
-                check(flag, text).map_err(|reason| ConfigError::Usage {
+                let invalid = |(flag, reason): (&'static Flag, String)| ConfigError::Usage {
                     message: written.refused(is_bool, text, &reason),
                     flag: Some(flag),
-                })?;
+                };
+
+                if let Some(setting) = RetiredSetting::of(name, text, format!("--{name}")) {
+                    setting.check().map_err(invalid)?;
+                    retired.push(setting);
+                    continue;
+                }
+                let flag = find(name).expect("a name without a current flag is retired with every value");
+                check(flag, text).map_err(|reason| invalid((flag, reason)))?;
+
                 // Each `--feature-gates` adds to those before it, as in etcd.
                 let text = match values.get(flag.name) {
                     Some(earlier) if flag.name == "feature-gates" => format!("{earlier},{text}"),
@@ -159,7 +161,7 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
     if let Some(extra) = reader.rest().first() {
         return Err(ConfigError::Settings(format!("{extra:?} is not a valid flag")));
     }
-    Ok(if version { Arguments::Version } else { Arguments::Values { values, config_file } })
+    Ok(if version { Arguments::Version } else { Arguments::Values { values, retired, config_file } })
 }
 
 fn variable_name(flag: &str) -> String {
@@ -174,13 +176,21 @@ fn config_file_of(environment: &[(String, String)]) -> Option<String> {
         .filter(|p| !p.is_empty())
 }
 
+/// Adds the variables to `values`, and returns the retired ones.
 fn read_environment(
     environment: &[(String, String)],
     values: &mut Values,
     notes: &mut Vec<Note>,
-) -> Result<(), String> {
+) -> Result<Vec<RetiredSetting>, String> {
+    let mut retired = Vec::new();
     let on_command_line: Vec<&'static str> = values.keys().copied().collect();
     for (variable, text) in environment.iter().filter(|(name, _)| name.starts_with("ETCD_")) {
+        let name = variable["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
+        if let Some(setting) = RetiredSetting::of(&name, text, variable.clone()) {
+            retired.extend((!text.is_empty()).then_some(setting));
+            continue;
+        }
+
         let Some(flag) = FLAGS.iter().find(|flag| variable_name(flag.name) == *variable) else {
             if variable != "ETCD_CONFIG_FILE" {
                 notes.push(Note::warning("unrecognized environment variable", variable.clone()));
@@ -201,7 +211,7 @@ fn read_environment(
         notes.push(Note::information("recognized and used environment variable", variable.clone()));
         values.insert(flag.name, normalize(flag, text.clone()));
     }
-    Ok(())
+    Ok(retired)
 }
 
 /// Applies `--port-offset`, which changes the default ports and name for a further member on the same machine.

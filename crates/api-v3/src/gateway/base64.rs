@@ -1,4 +1,4 @@
-//! Bytes in JSON: base64 of either alphabet, padded or not, with line ends anywhere, as Go's `protojson` takes it.
+//! Bytes in JSON: base64 of either alphabet, padded or not, with line ends anywhere.
 
 use ::base64::Engine;
 use ::base64::alphabet::{Alphabet, STANDARD, URL_SAFE};
@@ -17,18 +17,19 @@ const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpo
 
 /// Appends what `text` stands for. `None`: it is no base64; `out` may have grown.
 pub(super) fn decode(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    // Line ends count here, as they do in Go.
+    // MIME encoders wrap their lines, and etcd 3.4 and 3.5 accept that at any length.
+    if memchr2(b'\r', b'\n', text).is_some() {
+        let digits: Vec<u8> = text.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+        return decode(&digits, out);
+    }
+
     let engine = match (memchr2(b'-', b'_', text).is_some(), text.len().is_multiple_of(4)) {
         (false, true) => &STANDARD_PADDED,
         (false, false) => &STANDARD_BARE,
         (true, true) => &URL_PADDED,
         (true, false) => &URL_BARE,
     };
-    if memchr2(b'\r', b'\n', text).is_none() {
-        return engine.decode_vec(text, out).ok();
-    }
-    let digits: Vec<u8> = text.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-    engine.decode_vec(digits, out).ok()
+    engine.decode_vec(text, out).ok()
 }
 
 #[cfg(test)]
@@ -54,6 +55,8 @@ mod tests {
             ("+/+/", b"\xfb\xff\xbf"),
             ("_w", b"\xff"),
             ("Zh==", b"f"),
+            ("Zg==\n", b"f"),
+            ("Zm9v\r\nYg==\r\n\n", b"foob"),
             ("Zm\r9\nv\n\n", b"foo"),
         ] {
             assert_eq!(decoded(text).as_deref(), Some(bytes), "{text:?}");

@@ -1,7 +1,10 @@
 //! Converts JSON into an encoded protobuf message, as Go's `protojson` does with unknown fields discarded.
 //!
-//! [`super::scan`] has checked the syntax, so the remaining errors are wrong types, duplicates and invalid Unicode. The
-//! decoder makes one pass with an explicit stack, so deep input cannot overflow the thread's stack.
+//! [`super::scan`] has checked the syntax, so the remaining errors are wrong types, conflicting alternatives and invalid
+//! Unicode. The decoder has an explicit stack, so deep input cannot overflow the thread's stack.
+//!
+//! It also takes what only etcd 3.4 and 3.5 took: bytes as an array of numbers, a field that is given twice, and a comparison with
+//! several targets. A pass finds the fields that others override, and in that rare case a second pass leaves them out.
 
 use super::{base64, integer};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -14,6 +17,24 @@ const WIRE_BYTES: u32 = 2;
 
 /// Converts a JSON value into an encoded message. The error is the text that Go would return.
 pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result<Vec<u8>, String> {
+    let mut overridden = Vec::new();
+    let encoded = decode_without(json, message, &[], &mut overridden)?;
+    if overridden.is_empty() {
+        return Ok(encoded);
+    }
+
+    drop(encoded);
+    overridden.sort_unstable();
+    decode_without(json, message, &overridden, &mut Vec::new())
+}
+
+/// Makes one pass. `skipped` and `overridden` have the offsets of fields' names.
+fn decode_without(
+    json: &[u8],
+    message: &'static MessageDescriptor,
+    skipped: &[usize],
+    overridden: &mut Vec<usize>,
+) -> Result<Vec<u8>, String> {
     let mut reader = Reader { text: json, at: 0 };
     let mut writer = Writer::default();
     reader.take(Kind::ObjectOpen)?;
@@ -30,57 +51,124 @@ pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result
         }
         let token = reader.token()?;
         if token.kind == Kind::ObjectClose {
+            overridden.extend(level.unused_targets());
             levels.pop();
             writer.close();
             continue;
         }
         let name = token.text.as_deref().expect("an object that was let through holds names");
-        let Some(position) =
-            level.message.fields.iter().position(|field| field.json_name == name || field.name == name)
-        else {
+        let field = level.message.fields.iter().find(|field| field.json_name == name || field.name == name);
+        let Some(field) = field.filter(|_| skipped.binary_search(&token.start).is_err()) else {
             reader.skip_value()?;
             continue;
         };
-        let field = &level.message.fields[position];
-        if level.seen & 1 << position != 0 {
-            return Err(reader.error(token.start, &format!("duplicate field {}", reader.raw(&token))));
+
+        let is_null = reader.peek() == Some(b'n');
+        let given = Given { field, start: token.start, has_json_name: name == field.json_name, is_null };
+        if let Some(oneof) = level.conflict(&given) {
+            let text = format!("error parsing {}, oneof {oneof} is already set", reader.raw(&token));
+            return Err(reader.error(token.start, &text));
         }
-        level.seen |= 1 << position;
-        if reader.peek() == Some(b'n') {
+        overridden.extend(level.add(given));
+
+        if is_null {
             reader.token()?;
-            continue;
-        }
-        if field.repeated {
+        } else if field.repeated {
             reader.take(Kind::ArrayOpen)?;
             level.list = Some(field);
-            continue;
-        }
-        if let Some(oneof) = field.oneof {
-            if level.oneofs.contains(&oneof) {
-                let text = format!("error parsing {}, oneof {oneof} is already set", reader.raw(&token));
-                return Err(reader.error(token.start, &text));
+        } else {
+            if field.name == "target" {
+                level.target = enum_value(&reader.clone().token()?, &reader, field).unwrap_or(0);
             }
-            level.oneofs.push(oneof);
+            levels.extend(begin_value(&mut reader, &mut writer, field)?);
         }
-        levels.extend(begin_value(&mut reader, &mut writer, field)?);
     }
     Ok(writer.finish())
+}
+
+/// The alternatives of a comparison. Their field numbers follow the order of `Compare.target`, from [`FIRST_TARGET_FIELD`] on.
+const TARGETS: &str = "etcdserverpb.Compare.target_union";
+const FIRST_TARGET_FIELD: i64 = 4;
+
+/// A field that occurred in an object.
+struct Given {
+    field: &'static FieldDescriptor,
+    /// The offset of its name.
+    start: usize,
+    has_json_name: bool,
+    is_null: bool,
 }
 
 /// A message that is being read.
 struct Level {
     message: &'static MessageDescriptor,
-    /// One bit for each field that occurred.
-    seen: u64,
-    oneofs: Vec<&'static str>,
+    /// The occurrence that counts, for each field that occurred.
+    given: Vec<Given>,
+    /// The value of `Compare.target`.
+    target: i32,
     /// The repeated field whose items come.
     list: Option<&'static FieldDescriptor>,
 }
 
 impl Level {
     fn new(message: &'static MessageDescriptor) -> Self {
-        assert!(message.fields.len() <= 64, "one bit for each field");
-        Self { message, seen: 0, oneofs: Vec::new(), list: None }
+        Self { message, given: Vec::new(), target: 0, list: None }
+    }
+
+    /// Returns the oneof in which another alternative is set. Nothing says which of the two was meant, except in a comparison.
+    fn conflict(&self, new: &Given) -> Option<&'static str> {
+        let oneof = new.field.oneof.filter(|oneof| *oneof != TARGETS && !new.is_null)?;
+        self.alternatives(oneof).any(|other| other.field.number != new.field.number).then_some(oneof)
+    }
+
+    fn alternatives(&self, oneof: &'static str) -> impl Iterator<Item = &Given> {
+        self.given.iter().filter(move |given| given.field.oneof == Some(oneof) && !given.is_null)
+    }
+
+    /// Notes a field. If it has occurred before, this returns the occurrence that does not count: the one in snake case, or else the
+    /// earlier one.
+    fn add(&mut self, new: Given) -> Option<usize> {
+        let Some(earlier) = self.given.iter_mut().find(|earlier| earlier.field.number == new.field.number) else {
+            self.given.push(new);
+            return None;
+        };
+        Some(if earlier.has_json_name && !new.has_json_name {
+            new.start
+        } else {
+            std::mem::replace(earlier, new).start
+        })
+    }
+
+    /// Returns the targets of a comparison that has several, except for the one that it names.
+    fn unused_targets(&self) -> impl Iterator<Item = usize> {
+        let has_several = self.alternatives(TARGETS).nth(1).is_some();
+        let is_unused =
+            move |given: &&Given| i64::from(given.field.number) != FIRST_TARGET_FIELD + i64::from(self.target);
+        self.alternatives(TARGETS).filter(move |_| has_several).filter(is_unused).map(|given| given.start)
+    }
+}
+
+/// Returns the number that a token gives an enum field, or `None` if it gives none.
+fn enum_value(token: &Token<'_>, reader: &Reader<'_>, field: &FieldDescriptor) -> Option<i32> {
+    let FieldKind::Enum(names) = field.kind else { return None };
+    match token.kind {
+        Kind::String => {
+            names.values.iter().find(|(_, name)| Some(*name) == token.text.as_deref()).map(|(value, _)| *value)
+        }
+        Kind::Number => i32::try_from(integer::of_literal(reader.raw(token))?).ok(),
+        _ => None,
+    }
+}
+
+/// Reads the rest of an array of numbers from 0 to 255.
+fn read_byte_array(reader: &mut Reader<'_>, bytes: &mut Vec<u8>) -> Option<()> {
+    loop {
+        let token = reader.token().ok()?;
+        match token.kind {
+            Kind::ArrayClose => return Some(()),
+            Kind::Number => bytes.push(reader.raw(&token).parse().ok()?),
+            _ => return None,
+        }
     }
 }
 
@@ -120,19 +208,10 @@ fn put_scalar(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescrip
         FieldKind::Int64 => ("int64", whole.and_then(|n| i64::try_from(n).ok()).map(|n| number(n as u64))),
         FieldKind::Uint32 => ("uint32", whole.and_then(|n| u32::try_from(n).ok()).map(|n| number(n.into()))),
         FieldKind::Uint64 => ("uint64", whole.and_then(|n| u64::try_from(n).ok()).map(number)),
-        FieldKind::Enum(names) => {
-            let done = match (token.kind, &token.text) {
-                (Kind::String, Some(text)) => {
-                    // An unknown name is discarded like an unknown field.
-                    if let Some((value, _)) = names.values.iter().find(|(_, name)| name == text) {
-                        number(*value as i64 as u64);
-                    }
-                    Some(())
-                }
-                (Kind::Number, _) => whole.and_then(|n| i32::try_from(n).ok()).map(|n| number(n as i64 as u64)),
-                _ => None,
-            };
-            ("enum", done)
+        FieldKind::Enum(_) => {
+            let done = enum_value(&token, reader, field).map(|value| number(i64::from(value) as u64));
+            // An unknown name is discarded like an unknown field.
+            ("enum", done.or((token.kind == Kind::String).then_some(())))
         }
         FieldKind::String => {
             let text = token.text.as_deref().filter(|_| token.kind == Kind::String);
@@ -140,8 +219,11 @@ fn put_scalar(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescrip
         }
         FieldKind::Bytes => {
             let mut bytes = Vec::new();
-            let text = token.text.as_deref().filter(|_| token.kind == Kind::String);
-            let done = text.and_then(|text| base64::decode(text.as_bytes(), &mut bytes));
+            let done = match (token.kind, &token.text) {
+                (Kind::String, Some(text)) => base64::decode(text.as_bytes(), &mut bytes),
+                (Kind::ArrayOpen, _) => read_byte_array(reader, &mut bytes),
+                _ => None,
+            };
             ("bytes", done.map(|()| writer.put_bytes(field.number, &bytes, keep_empty)))
         }
         FieldKind::Message(_) => unreachable!("opened by its caller"),
@@ -173,6 +255,7 @@ struct Token<'a> {
     text: Option<Cow<'a, str>>,
 }
 
+#[derive(Clone)]
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,

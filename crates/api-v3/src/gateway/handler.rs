@@ -16,7 +16,7 @@ use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::json::{Malformed, Printer, print, status_text};
+use quorate_net::json::{Extra, Malformed, Printer, print, status_text_with};
 use quorate_net::reply::{self, JSON};
 use quorate_net::routes;
 use quorate_net::scheduler::{self, LARGE_BYTES};
@@ -178,7 +178,9 @@ fn ok_response<T>(body: T) -> Response<T> {
 
 /// Returns the response for a call that failed before any part of its reply was sent.
 fn error_response(status: &Status) -> Response<ReplyBody> {
-    let mut response = reply::json(http_status(status.code), status_text(status, Escapes::Required));
+    // Clients of etcd 3.4 and 3.5, such as Patroni before 4.0.8, read the message from `error`.
+    let text = status_text_with(status, Escapes::Required, &[("error", Extra::Text(&status.message))]);
+    let mut response = reply::json(http_status(status.code), text);
     if status.code == Code::Unauthenticated
         && let Ok(text) = HeaderValue::from_str(&status.message)
     {
@@ -193,8 +195,16 @@ fn stream_error_response(status: &Status) -> Response<ReplyBody> {
 }
 
 fn error_line(status: &Status) -> Vec<u8> {
+    // These are the fields of etcd 3.4 and 3.5. Without `grpc_code`, an older Patroni takes a lost quorum for a lost lock.
+    let http = http_status(status.code);
+    let older = [
+        ("grpc_code", Extra::Number(status.code as u16)),
+        ("http_code", Extra::Number(http.as_u16())),
+        ("http_status", Extra::Text(http.canonical_reason().unwrap_or_default())),
+    ];
+
     let mut line = b"{\"error\":".to_vec();
-    line.extend_from_slice(&status_text(status, Escapes::Html));
+    line.extend_from_slice(&status_text_with(status, Escapes::Html, &older));
     line.extend_from_slice(b"}\n");
     line
 }
@@ -346,7 +356,8 @@ mod tests {
             lines,
             [
                 &b"{\"result\":{\"ID\":\"5\"}}\n"[..],
-                b"{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\"}}\n"
+                b"{\"error\":{\"code\":14,\"message\":\"etcdserver: no leader\",\"grpc_code\":14,\"http_code\":503,\
+                  \"http_status\":\"Service Unavailable\"}}\n"
             ]
         );
     }

@@ -6,6 +6,7 @@
 use super::recovery_guide::{self, GUIDE};
 use super::tree::Command;
 use super::usage;
+use quorate_etcd_releases::retired;
 use quorate_go_compat::flags::{Flag, Kind, ParseError, Values};
 use quorate_go_compat::word;
 use quorate_go_compat::{backquote, quote};
@@ -15,7 +16,7 @@ use strsim::levenshtein;
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
 /// Commands that people look for in the wrong tool.
-const ELSEWHERE: [((&str, &str), &str); 9] = [
+const ELSEWHERE: [((&str, &str), &str); 8] = [
     (("backup", "export"), "quorate backup export"),
     (("backup", "list"), "quorate backup list"),
     (("backup", "prune"), "quorate backup prune"),
@@ -23,7 +24,6 @@ const ELSEWHERE: [((&str, &str), &str); 9] = [
     (("backup", "start"), "quorate ctl backup start"),
     (("backup", "status"), "quorate ctl backup status"),
     (("backup", "stop"), "quorate ctl backup stop"),
-    (("snapshot", "status"), "quorate utl snapshot status"),
     (("snapshot", "save"), "quorate ctl snapshot save"),
 ];
 
@@ -68,9 +68,11 @@ pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: 
     };
     values.inherited = inherited(&path).collect();
     program.clone_into(&mut values.program);
-    match &command.action {
-        Some(action) => Selection::Run(action, values),
-        None => Selection::Help(usage::help(&path, program)),
+    match (&command.action, values.words.first()) {
+        (Some(action), _) => Selection::Run(action, values),
+        // An empty word, or one after `--`, is not looked up as a command.
+        (None, Some(word)) => Selection::Refuse(unknown_command(&path, program, word)),
+        (None, None) => Selection::Help(usage::help(&path, program)),
     }
 }
 
@@ -135,21 +137,21 @@ pub(super) fn find<Action>(
                 arguments.remove(position);
                 path.push(child);
             }
-            // Below its root, etcd's tool answers with the help and success, which hides the mistake from a script.
-            None if path.len() == 1 && !root.children.is_empty()
-                || command.action.is_none() && program != root.name() =>
-            {
-                let called = usage::words(&path, program);
-                let suggestions = suggestions(command, program == root.name(), word);
-                let unknown = quote(&word::bytes(word));
-                return Err(Refusal {
-                    message: format!("unknown command {unknown} for \"{called}\"{suggestions}"),
-                    advice: format!("Run '{called} --help' for usage."),
-                });
-            }
+            None if command.action.is_none() => return Err(unknown_command(&path, program, word)),
             None => return Ok((path, arguments)),
         }
     }
+}
+
+/// Refuses a word that names no subcommand. Below its root, etcd's tool prints the help and succeeds, which hides the mistake from
+/// a script.
+fn unknown_command<Action>(path: &[&'static Command<Action>], program: &str, word: &str) -> Refusal {
+    let (root, parent) = (path[0], path[path.len() - 1]);
+    let (called, unknown) = (usage::words(path, program), quote(&word::bytes(word)));
+    let message = retired::refusal(&format!("{} {word}", usage::words(path, root.name()))).unwrap_or_else(|| {
+        format!("unknown command {unknown} for \"{called}\"{}", suggestions(parent, program == root.name(), word))
+    });
+    Refusal { message, advice: format!("Run '{called} --help' for usage.") }
 }
 
 /// The index of the first word that is neither a flag nor a flag's value. A flag that is not known at this level is
@@ -242,7 +244,6 @@ mod tests {
         check("--hex lease --endpoints e grant 5", "run lease grant 5");
         check("get -- --rev", "run get --rev");
         check("lease", "help");
-        check("lease bogus", "help");
         check("-h get", "help");
     }
 
@@ -259,6 +260,12 @@ mod tests {
         check("bogus", &format!("Error: unknown command \"bogus\" for \"etcdctl\"\n{hint}"));
         let alarm = "\n\nDid you mean this?\n\talarm\n\tauth\n";
         check("--nosuchflag get a", &format!("Error: unknown command \"a\" for \"etcdctl\"{alarm}\n{hint}"));
+        for line in ["lease bogus", "lease -- bogus"] {
+            check(
+                line,
+                "Error: unknown command \"bogus\" for \"etcdctl lease\"\nRun 'etcdctl lease --help' for usage.",
+            );
+        }
         let get = "\n\nDid you mean this?\n\tget\n";
         check("gett", &format!("Error: unknown command \"gett\" for \"etcdctl\"{get}\n{hint}"));
     }

@@ -7,11 +7,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::Printable;
+use crate::release::Release;
 use quorate_go_compat::{duration_text, lease_text, quote};
 
 /// Renders a reply; None where etcdctl has no such form of it.
-pub(super) fn render(reply: Printable<'_>, hex: bool) -> Option<String> {
-    let mut lines = Lines { text: String::new(), hex };
+pub(super) fn render(reply: Printable<'_>, hex: bool, release: Release) -> Option<String> {
+    let mut lines = Lines { text: String::new(), hex: hex && release >= Release::V3_6, release };
     match reply {
         Printable::Get(reply) => lines.range(reply),
         Printable::Put(reply) => lines.put(reply),
@@ -61,7 +62,7 @@ pub(super) fn render(reply: Printable<'_>, hex: bool) -> Option<String> {
                 lines.header(&reply.header);
                 lines.line("Endpoint", quote(endpoint.as_bytes()));
                 lines.line("Hash", reply.hash);
-                lines.line("HashRevision", reply.hash_revision);
+                lines.newer_line("HashRevision", reply.hash_revision);
                 lines.empty();
             }
         }
@@ -80,11 +81,19 @@ pub(super) fn render(reply: Printable<'_>, hex: bool) -> Option<String> {
 struct Lines {
     text: String,
     hex: bool,
+    release: Release,
 }
 
 impl Lines {
     fn line(&mut self, name: &str, value: impl std::fmt::Display) {
         self.text.push_str(&format!("\"{name}\" : {value}\n"));
+    }
+
+    /// A line that etcdctl 3.6 has added.
+    fn newer_line(&mut self, name: &str, value: impl std::fmt::Display) {
+        if self.release >= Release::V3_6 {
+            self.line(name, value);
+        }
     }
 
     fn empty(&mut self) {
@@ -103,7 +112,7 @@ impl Lines {
         let header = header.unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        if header.revision > 0 {
+        if header.revision > 0 || self.release < Release::V3_6 {
             self.line("Revision", header.revision);
         }
         self.line("RaftTerm", header.raft_term);
@@ -175,19 +184,22 @@ impl Lines {
     fn status(&mut self, endpoint: &str, reply: &pb::StatusResponse) {
         self.header(&reply.header);
         self.line("Version", quote(reply.version.as_bytes()));
-        self.line("StorageVersion", quote(reply.storage_version.as_bytes()));
+        self.newer_line("StorageVersion", quote(reply.storage_version.as_bytes()));
         self.line("DBSize", reply.db_size);
-        self.line("DBSizeInUse", reply.db_size_in_use);
-        self.line("DBSizeQuota", reply.db_size_quota);
+        self.newer_line("DBSizeInUse", reply.db_size_in_use);
+        self.newer_line("DBSizeQuota", reply.db_size_quota);
         self.line("Leader", reply.leader);
         self.line("IsLearner", reply.is_learner);
         self.line("RaftIndex", reply.raft_index);
+        if self.release == Release::V3_4 {
+            self.line("RaftTerm", reply.raft_term);
+        }
         self.line("RaftAppliedIndex", reply.raft_applied_index);
         self.line("Errors", format_args!("[{}]", reply.errors.join(" ")));
         self.line("Endpoint", quote(endpoint.as_bytes()));
         let downgrade = reply.downgrade_info.clone().unwrap_or_default();
-        self.line("DowngradeTargetVersion", quote(downgrade.target_version.as_bytes()));
-        self.line("DowngradeEnabled", downgrade.enabled);
+        self.newer_line("DowngradeTargetVersion", quote(downgrade.target_version.as_bytes()));
+        self.newer_line("DowngradeEnabled", downgrade.enabled);
         self.empty();
     }
 

@@ -12,12 +12,18 @@ use quorate_proto::etcdserverpb as pb;
 use std::fmt::Display;
 
 use super::{EndpointHealth, Printable, message};
+use crate::release::Release;
 
 /// Renders a reply, with its line feed. `hex` counts for members and their IDs only, as in etcdctl.
-pub(super) fn render(reply: Printable<'_>, hex: bool) -> String {
+pub(super) fn render(reply: Printable<'_>, hex: bool, release: Release) -> String {
     let is_of_members =
         matches!(reply, Printable::MemberAdd { .. } | Printable::MemberChanged(..) | Printable::MemberList(_));
-    let numbers = if hex && is_of_members { Numbers::HexIds } else { Numbers::Bare };
+    let has_hex_ids = match release {
+        Release::V3_4 => false,
+        Release::V3_5 => matches!(reply, Printable::MemberList(_)),
+        Release::V3_6 | Release::V3_7 => is_of_members,
+    };
+    let numbers = if hex && has_hex_ids { Numbers::HexIds } else { Numbers::Bare };
     let printed = || message(reply).map(|(kind, bytes)| tool_text(kind, &bytes, numbers)).unwrap_or_default();
     let line = match reply {
         Printable::Txn(reply) => txn(reply),
@@ -45,6 +51,10 @@ pub(super) fn render(reply: Printable<'_>, hex: bool) -> String {
         Printable::EndpointHealth(endpoints) => list_or_null(endpoints.iter().map(health)),
         Printable::EndpointStatus(endpoints) => by_endpoint("Status", endpoints),
         Printable::EndpointHashKv(endpoints) => by_endpoint("HashKV", endpoints),
+        // etcdctl 3.5 misspells this name. Quotes in the values are escaped, so only the name matches.
+        Printable::MemberList(_) if hex && release == Release::V3_5 => {
+            printed().replace("\"clientURLs\":", "\"clientURLS\":")
+        }
         _ => printed(),
     };
     line + "\n"

@@ -19,6 +19,7 @@ use super::watch_reply::WatchReply;
 
 use super::failure::{self, Failure};
 use crate::output;
+use crate::release::Release;
 
 /// The value of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +113,8 @@ pub struct Printer {
     pub hex: bool,
     /// In the simple form, values without their keys.
     pub values_only: bool,
+    /// The release of etcdctl whose output is printed.
+    pub release: Release,
 }
 
 impl Printer {
@@ -134,10 +137,11 @@ impl Printer {
     /// The reply has no such form.
     pub fn render(&self, reply: Printable<'_>) -> Result<Vec<u8>, Failure> {
         let rendered = match self.format {
-            Format::Simple => Some(simple::render(reply, self.hex, self.values_only)),
-            Format::Json => Some(json::render(reply, self.hex).into_bytes()),
-            Format::Fields => fields::render(reply, self.hex).map(String::into_bytes),
-            Format::Table => table::cells(reply).map(|(heading, rows)| table::draw(&heading, &rows).into_bytes()),
+            Format::Simple => Some(simple::render(reply, self)),
+            Format::Json => Some(json::render(reply, self.hex, self.release).into_bytes()),
+            Format::Fields => fields::render(reply, self.hex, self.release).map(String::into_bytes),
+            Format::Table => table::cells(reply, self.release)
+                .map(|(heading, rows)| table::draw(&heading, &rows, self.release).into_bytes()),
             Format::Protobuf => message(reply).map(|(_, bytes)| bytes),
         };
         rendered.ok_or_else(|| {

@@ -7,13 +7,15 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::kv::range::prefix_end;
 
-use super::{EndpointHealth, Printable, table};
+use super::{EndpointHealth, Printable, Printer, table};
+use crate::release::Release;
 use quorate_go_compat::word;
 use quorate_go_compat::{duration_text, lease_text};
 
 /// Renders a reply.
-pub(super) fn render(reply: Printable<'_>, hex: bool, values_only: bool) -> Vec<u8> {
-    let mut output = Output { bytes: Vec::new(), hex };
+pub(super) fn render(reply: Printable<'_>, printer: &Printer) -> Vec<u8> {
+    let Printer { hex, values_only, release, .. } = *printer;
+    let mut output = Output { bytes: Vec::new(), hex, release };
     match reply {
         Printable::Get(reply) if values_only => reply.kvs.iter().for_each(|kv| output.bytes_line(&kv.value)),
         Printable::Get(reply) => reply.kvs.iter().for_each(|kv| output.key_value(kv)),
@@ -41,7 +43,7 @@ pub(super) fn render(reply: Printable<'_>, hex: bool, values_only: bool) -> Vec<
         Printable::Done(_, text) | Printable::WithText(.., text) => output.line(text),
         Printable::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
         Printable::MemberList(_) | Printable::EndpointStatus(_) | Printable::EndpointHashKv(_) => {
-            let (_, rows) = table::cells(reply).unwrap_or_default();
+            let (_, rows) = table::cells(reply, release).unwrap_or_default();
             rows.iter().for_each(|row| output.line(&row.join(", ")));
         }
         Printable::EndpointHealth(endpoints) => endpoints.iter().for_each(|each| output.line(&health(each))),
@@ -71,6 +73,7 @@ pub(super) fn health(health: &EndpointHealth) -> String {
 struct Output {
     bytes: Vec<u8>,
     hex: bool,
+    release: Release,
 }
 
 impl Output {
@@ -150,7 +153,7 @@ impl Output {
     /// Prints the added member, and the environment variables with which it must be started.
     fn member_add(&mut self, name: &str, reply: &pb::MemberAddResponse) {
         let added = reply.member.clone().unwrap_or_default();
-        let role = if added.is_learner { "added as learner" } else { "added" };
+        let role = if added.is_learner && self.release >= Release::V3_6 { "added as learner" } else { "added" };
         let cluster = reply.header.unwrap_or_default().cluster_id;
         self.line(&format!("Member {:16x} {role} to cluster {cluster:16x}", added.id));
         let urls_of = |member: &pb::Member| -> Vec<String> {

@@ -5,6 +5,7 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::{EndpointHealth, Printable};
+use crate::release::Release;
 use quorate_go_compat::{duration_text, size_text};
 
 /// A column: its title, and how its cell is made of an item.
@@ -54,42 +55,56 @@ const HASH: &[Column<(String, pb::HashKvResponse)>] = &[
     ("HASH REVISION", |(_, reply)| reply.hash_revision.to_string()),
 ];
 
+/// The columns that etcdctl 3.6 has added.
+const ADDED_IN_3_6: [&str; 7] = [
+    "STORAGE VERSION",
+    "IN USE",
+    "PERCENTAGE NOT IN USE",
+    "QUOTA",
+    "DOWNGRADE TARGET VERSION",
+    "DOWNGRADE ENABLED",
+    "HASH REVISION",
+];
+
 fn size(bytes: i64) -> String {
     size_text(u64::try_from(bytes).unwrap_or(0))
 }
 
 /// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by
 /// commas.
-pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
-    fn fill<Item>(columns: &[Column<Item>], items: &[Item]) -> (Vec<&'static str>, Vec<Vec<String>>) {
-        let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
-        (columns.iter().map(|(title, _)| *title).collect(), items.iter().map(row).collect())
+pub(super) fn cells(reply: Printable<'_>, release: Release) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
+    fn fill<Item>(columns: &[Column<Item>], items: &[Item], release: Release) -> (Vec<&'static str>, Vec<Vec<String>>) {
+        let columns = || columns.iter().filter(|(title, _)| release >= Release::V3_6 || !ADDED_IN_3_6.contains(title));
+        let row = |item| columns().map(|(_, cell)| cell(item)).collect();
+        (columns().map(|(title, _)| *title).collect(), items.iter().map(row).collect())
     }
     match reply {
-        Printable::MemberList(reply) => Some(fill(MEMBER, &reply.members)),
-        Printable::EndpointHealth(endpoints) => Some(fill(HEALTH, endpoints)),
-        Printable::EndpointStatus(endpoints) => Some(fill(STATUS, endpoints)),
-        Printable::EndpointHashKv(endpoints) => Some(fill(HASH, endpoints)),
+        Printable::MemberList(reply) => Some(fill(MEMBER, &reply.members, release)),
+        Printable::EndpointHealth(endpoints) => Some(fill(HEALTH, endpoints, release)),
+        Printable::EndpointStatus(endpoints) => Some(fill(STATUS, endpoints, release)),
+        Printable::EndpointHashKv(endpoints) => Some(fill(HASH, endpoints, release)),
         _ => None,
     }
 }
 
 /// Draws a table with right-aligned cells.
-pub fn draw(heading: &[&str], rows: &[Vec<String>]) -> String {
+pub fn draw(heading: &[&str], rows: &[Vec<String>], release: Release) -> String {
+    let border = |piece: &'static str, plain: &'static str| if release >= Release::V3_7 { piece } else { plain };
     let width = |text: &str| text.trim_end().chars().count();
     let widths: Vec<usize> = heading
         .iter()
         .enumerate()
         .map(|(column, title)| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0).max(width(title)))
         .collect();
-    let rule = |left: &str, middle: &str, right: &str| {
-        let bars: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-        format!("{left}{}{right}\n", bars.join(middle))
+    let rule = |left, middle, right| {
+        let bars: Vec<String> = widths.iter().map(|width| border("─", "-").repeat(width + 2)).collect();
+        format!("{}{}{}\n", border(left, "+"), bars.join(border(middle, "+")), border(right, "+"))
     };
-    let line = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));
+    let bar = border("│", "|");
+    let line = |cells: Vec<String>| format!("{bar} {} {bar}\n", cells.join(&format!(" {bar} ")));
     let titles = heading.iter().zip(&widths).map(|(title, width)| format!("{title:^width$}")).collect();
     let mut table = rule("┌", "┬", "┐") + &line(titles);
-    if !rows.is_empty() {
+    if !rows.is_empty() || release < Release::V3_7 {
         table.push_str(&rule("├", "┼", "┤"));
     }
     for row in rows {

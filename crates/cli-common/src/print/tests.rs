@@ -14,7 +14,8 @@ const LIST_HEADER: &str =
     r#""cluster_id":238453183653593855,"member_id":14578408409545168728,"revision":4,"raft_term":2"#;
 
 fn render(format: Format, hex: bool, reply: Printable<'_>) -> String {
-    let bytes = Printer { format, hex, values_only: false }.render(reply).expect("a form that exists");
+    let bytes =
+        Printer { format, hex, values_only: false, release: Release::V3_7 }.render(reply).expect("a form that exists");
     String::from_utf8(bytes).expect("utf-8")
 }
 
@@ -44,7 +45,7 @@ fn a_range_in_every_form() {
          2\n\"Key\" : \"foo\"\n\"CreateRevision\" : 2\n\"ModRevision\" : 4\n\"Version\" : 3\n\"Value\" : \
          \"bar3\"\n\"Lease\" : 0\n\"More\" : false\n\"Count\" : 1\n",
     );
-    let printer = Printer { format: Format::Protobuf, hex: false, values_only: false };
+    let printer = Printer { format: Format::Protobuf, hex: false, values_only: false, release: Release::V3_7 };
     assert_eq!(printer.render(Printable::Get(&reply)), Ok(reply.encode_to_vec()));
     let table = Printer { format: Format::Table, ..printer }.render(Printable::Get(&reply));
     assert_eq!(table, Err(Failure::new(4, "table not supported as output format")));
@@ -121,7 +122,7 @@ fn leases() {
     check(Format::Simple, Printable::LeaseGrant(&granted), "lease 5758a1fdfb441e14 granted with TTL(100s)\n");
     let expected = format!("{{{LIST_HEADER},\"ID\":6293958591464611348,\"TTL\":100,\"Error\":\"\"}}\n");
     check(Format::Json, Printable::LeaseGrant(&granted), &expected);
-    let protobuf = Printer { format: Format::Protobuf, hex: false, values_only: false };
+    let protobuf = Printer { format: Format::Protobuf, hex: false, values_only: false, release: Release::V3_7 };
     assert_eq!(protobuf.render(Printable::LeaseGrant(&granted)), Ok(HEADER.encode_to_vec()));
 
     let keys = vec!["la".into(), "lb".into()];
@@ -201,7 +202,7 @@ fn a_new_member_comes_with_what_it_must_be_started_with() {
          ETCD_INITIAL_CLUSTER=\"n3=http://localhost:20021,m0=http://localhost:20001\"\n\
          ETCD_INITIAL_ADVERTISE_PEER_URLS=\"http://localhost:20021\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
     );
-    let fields = Printer { format: Format::Fields, hex: false, values_only: false };
+    let fields = Printer { format: Format::Fields, hex: false, values_only: false, release: Release::V3_7 };
     assert!(fields.render(Printable::MemberAdd { name: "n3", reply: &reply }).is_err());
 }
 
@@ -314,7 +315,8 @@ fn json_strings_are_safe_in_html() {
 
 #[test]
 fn forms_that_some_replies_do_not_have() {
-    let render = |format, reply| Printer { format, hex: false, values_only: false }.render(reply);
+    let render =
+        |format, reply| Printer { format, hex: false, values_only: false, release: Release::V3_7 }.render(reply);
     let users = pb::AuthUserListResponse::default();
     let refused = Err(Failure::new(4, "fields not supported as output format"));
     assert_eq!(render(Format::Fields, Printable::UserList(&users)), refused);

@@ -20,6 +20,7 @@ use crate::settings::Settings;
 use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::print::{EndpointHealth, Format, Printable, write_out};
+use quorate_cli_common::release::Release;
 use quorate_go_compat::duration_text;
 
 /// The shortest pause between two rounds of `health --watch`.
@@ -102,8 +103,8 @@ pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
         for health in &healths {
             let line = printer.render(Printable::EndpointHealth(std::slice::from_ref(health)))?;
             match health.error {
-                None => write_out(&line)?,
-                Some(_) => eprint!("{}", String::from_utf8_lossy(&line)),
+                None if settings.release > Release::V3_4 => write_out(&line)?,
+                _ => eprint!("{}", String::from_utf8_lossy(&line)),
             }
         }
     } else {
@@ -307,6 +308,10 @@ pub(crate) async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
 
 /// `defrag`
 pub(crate) async fn defragment(mut invocation: Invocation) -> Result<(), Failure> {
+    if !invocation.values.text("data-dir").is_empty() {
+        return quorate_cli_utl::defragment_directory(&invocation.values);
+    }
+
     let settings = settings(&mut invocation)?;
     let mut failed = false;
     for endpoint in endpoints(&invocation, &settings).await? {
@@ -315,8 +320,8 @@ pub(crate) async fn defragment(mut invocation: Invocation) -> Result<(), Failure
         let took = duration_text(started.elapsed());
         match result {
             Ok(_) => {
-                let line = format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n");
-                write_out(line.as_bytes())?;
+                let time = if settings.release >= Release::V3_6 { format!(". took {took}") } else { String::new() };
+                write_out(format!("Finished defragmenting etcd member[{endpoint}]{time}\n").as_bytes())?;
             }
             Err(failure) => {
                 let reason = failure.message;

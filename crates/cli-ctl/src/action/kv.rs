@@ -19,6 +19,7 @@ use quorate_backup::target::Target;
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::point::Point;
 use quorate_cli_common::print::{Format, Printable, Printer};
+use quorate_cli_common::release::{self, Release};
 use quorate_cli_common::restored::Restored;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
@@ -271,6 +272,7 @@ pub(crate) async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
 pub(crate) fn delay_range_delete(values: &Values) {
     if let [key, range_end] = values.words.as_slice()
         && !values.is_set("range")
+        && release::selected(&values.program).is_ok_and(|release| release >= Release::V3_6)
     {
         let (key, range_end) = (quote(&word::bytes(key)), quote(&word::bytes(range_end)));
         let seconds = RANGE_DELETE_DELAY.as_secs();

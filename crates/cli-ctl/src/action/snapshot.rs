@@ -16,6 +16,7 @@ use crate::invocation::QUORATE_PROGRAM;
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::progress::Progress;
+use quorate_cli_common::release::{self, Release};
 use quorate_datadir::lock::is_found_at;
 use quorate_go_compat::word;
 use quorate_go_compat::{io_text, size_text};
@@ -90,7 +91,9 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
              still works, save it from another member."
         );
     }
-    if version.is_empty() { Ok(()) } else { write_out(format!("Server version {version}\n").as_bytes()) }
+    // Scripts need the mark of a stale snapshot with any release's output.
+    let is_shown = release::selected(invocation.program)? >= Release::V3_6 || version.ends_with(MAY_BE_STALE);
+    if version.is_empty() || !is_shown { Ok(()) } else { write_out(format!("Server version {version}\n").as_bytes()) }
 }
 
 /// Opens, locks and truncates a file. Without the lock, two saves to one name would corrupt each other.
@@ -131,6 +134,16 @@ impl ReceiveError {
             Self::Truncated { bytes } => format!("sha256 checksum not found [bytes: {bytes}]"),
         }
     }
+}
+
+/// `snapshot status`, as in etcdctl 3.4 and 3.5.
+pub(crate) async fn status(invocation: Invocation) -> Result<(), Failure> {
+    quorate_cli_utl::snapshot_status(&invocation.values)
+}
+
+/// `snapshot restore`, as in etcdctl 3.4 and 3.5.
+pub(crate) async fn restore(invocation: Invocation) -> Result<(), Failure> {
+    quorate_cli_utl::restore_snapshot(&invocation.values)
 }
 
 /// Writes the stream into the file; returns the storage version that it begins with.

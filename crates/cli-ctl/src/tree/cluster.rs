@@ -70,7 +70,11 @@ const CLUSTER_FLAG: Flag = Flag::new("cluster", Kind::Bool, "use all endpoints f
 pub(super) const DEFRAG: Command<Action> =
     leaf("defrag", "Defragments the storage of the etcd members with given endpoints", &endpoint::defragment)
         .group(CLUSTER)
-        .flags(&[CLUSTER_FLAG])
+        .flags(&[
+            CLUSTER_FLAG,
+            Flag::new("data-dir", Kind::Text, "defragment the data directory of a stopped member instead")
+                .with_hint(Hint::File),
+        ])
         .example("PROGRAM defrag --cluster");
 
 pub(super) const DOWNGRADE: Command<Action> =
@@ -141,12 +145,37 @@ pub(super) const SNAPSHOT: Command<Action> = Command {
     ..Command::parent(
         "snapshot",
         "Manages etcd node snapshots",
-        &[Command {
-            usage_examples: SNAPSHOT_EXAMPLES,
-            words: Hint::File,
-            ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
+        &[
+            Command {
+                words: Hint::File,
+                ..leaf(
+                    "restore <filename> [options]",
+                    "Creates a data directory from a snapshot file",
+                    &snapshot::restore,
+                )
+                .flags(quorate_cli_utl::RESTORE_FLAGS)
+                .example("PROGRAM snapshot restore backup.db --data-dir=/var/lib/quorate")
                 .with_recovery_guide()
-        }],
+                .quorate_only()
+            },
+            Command {
+                usage_examples: SNAPSHOT_EXAMPLES,
+                words: Hint::File,
+                ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
+                    .with_recovery_guide()
+            },
+            Command {
+                words: Hint::File,
+                ..leaf(
+                    "status <filename>",
+                    "Checks a snapshot file, and prints its hash, revision and size",
+                    &snapshot::status,
+                )
+                .example("PROGRAM snapshot status backup.db -w table")
+                .quorate_only()
+                .newer()
+            },
+        ],
     )
 };
 

@@ -107,7 +107,6 @@ fn errors_have_etcds_texts() {
             "error parsing CompactionRetention: time: missing unit in duration \"-5\"",
         ),
         (&["--auto-compaction-retention=-5m"], "--auto-compaction-retention must not be negative (set to -5m)"),
-        (&["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
         (&["--logger=x"], "unknown logger option \"x\""),
         (&["--log-format=xml"], "unknown log format: xml, supported values json, console"),
         (&["--log-outputs=default,stdout"], "multi logoutput for \"default\" is not supported yet"),

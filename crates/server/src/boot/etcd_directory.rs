@@ -5,6 +5,8 @@ use super::ports::{Claims, Tls};
 use crate::takeover::{self, Role};
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
+use quorate_etcd_releases::Release;
+use quorate_etcd_releases::differences::{self, Condition, Difference};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
 use quorate_server_config::Config;
@@ -22,6 +24,8 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
             return Ok(None);
         };
 
+        log_differences(config, &adoption);
+
         let own = adoption.member();
         let is_alone = matches!(&own.members[..], [only] if only.id == own.log.member_id);
         if is_alone || config.cluster.force_new_cluster {
@@ -36,6 +40,20 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
         let state = if adopt::is_closed(&config.directories) { "is closed to etcd" } else { "was left as it is" };
         error.context(format!("cannot take over etcd's data directory {directory}, which {state}"))
     })
+}
+
+/// Warns of what will differ from the release that wrote the directory, with this configuration.
+fn log_differences(config: &Config, adoption: &Adoption) {
+    let Some(release) = Release::parse(&adoption.cluster_version) else { return };
+    let holds = |condition| match condition {
+        Condition::Always => true,
+        Condition::Authentication => adoption.has_auth,
+        Condition::V2OffByDefault => config.is_v2_implied,
+        Condition::DefaultLog => config.is_log_format_implied,
+    };
+    for Difference { change, remedy, .. } in differences::since(release, holds) {
+        tracing::warn!(change, advice = remedy, "Quorate differs from etcd {release}");
+    }
 }
 
 /// Imports the data into a cluster of this member alone.

@@ -18,9 +18,10 @@ use http_body::Body;
 use quorate_api_core::activity::Client;
 use quorate_api_core::{ClientProtocol, Origin};
 use quorate_api_v3::gateway::{self, socket};
+use quorate_etcd_releases::retired;
 use quorate_net::connection::{ConnectionInfo, DrainingBody};
 use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
-use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
+use quorate_net::reply::{JSON, content, json, method_not_allowed, not_found, refusal, version_text};
 use quorate_net::routes::{self, normalize_path};
 use quorate_net::scheduler;
 use quorate_proto::quoratepb::Counts;
@@ -154,7 +155,9 @@ async fn page(
         }
         None => debug::respond(server, path).or_else(|| dashboard::respond(server, method, headers, path)),
     };
-    found.unwrap_or_else(not_found)
+    let retired =
+        || Some(json(StatusCode::NOT_FOUND, serde_json::json!({"message": retired::refusal(path)?}).to_string()));
+    found.or_else(retired).unwrap_or_else(not_found)
 }
 
 /// Serves the metrics and health checks, which `--listen-metrics-urls` also serves. Returns `None` for other paths.

@@ -4,7 +4,7 @@ use crate::state::ServerState;
 use quorate_api_v3::maintenance::shown_size;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::reader::StoreReader;
+use quorate_store::reader::{StoreReader, StoreStats};
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use ring::digest::{SHA256, digest};
 
@@ -115,6 +115,17 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     .show(u64::from(reader.pruned_revision() < reader.compact_revision()));
     out.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted.")
         .show(stats.versions_compacted);
+    retired_names(out, &stats);
+}
+
+/// Adds the names under which etcd 3.4 has the store's figures. Alerts that use a missing name never fire.
+fn retired_names(out: &mut Exposition, stats: &StoreStats) {
+    const HELP: &str = "The same as the metric without `debugging` in its name.";
+    out.gauge("etcd_debugging_mvcc_db_total_size_in_bytes", HELP).show(shown_size(stats.disk_bytes));
+    out.counter("etcd_debugging_mvcc_put_total", HELP).show(stats.puts);
+    out.counter("etcd_debugging_mvcc_delete_total", HELP).show(stats.deletes);
+    out.counter("etcd_debugging_mvcc_txn_total", HELP).show(stats.txns);
+    out.counter("etcd_debugging_mvcc_range_total", HELP).show(stats.ranges);
 }
 
 /// The digest as a caller without a user may see it. Two plain digests in a row give away the checksum of the value in between.

@@ -34,6 +34,10 @@ impl World {
             return;
         }
 
+        if !self.voters_of(index).contains(&index) {
+            self.machines[index].program = Program::Etcd { is_leader: false };
+            return;
+        }
         if has_faults && self.random.permille(300) {
             self.propose(index);
         }

@@ -13,11 +13,13 @@ mod histogram;
 pub mod history;
 mod peers;
 mod promotions;
+mod v2;
 
 pub use appends::{Appends, Rate, SelfStats};
 pub use counts::{Counts, DiskTimes, RepairCounters, ScrubCounters, SpanCounters};
 pub use histogram::Histogram;
 pub use peers::{PeerCounters, RoundTrips, Transfers};
+pub use v2::{V2Method, V2Requests};
 
 use cluster_versions::ClusterVersions;
 use exposition::Exposition;
@@ -187,6 +189,8 @@ pub struct Metrics {
     pub apply_times: Vec<ApplyTimes>,
     /// The numbers of successful and of failed v2 key requests.
     pub v2_requests: [Counter; 2],
+    /// The authorized ones among them, by method.
+    pub v2_methods: V2Requests,
     /// The time of range requests until the response or its first chunk.
     pub range_times: ApplyTimes,
     /// Transactions that could write nothing, seconds until their answer.
@@ -261,6 +265,7 @@ impl Metrics {
             backend_commit_seconds: seconds(),
             apply_times: (0..OperationCounts::KINDS).map(apply_times).collect(),
             v2_requests: Default::default(),
+            v2_methods: V2Requests::default(),
             range_times: apply_times(0),
             reading_txn_times: ApplyTimes { succeeded_seconds: seconds(), failed_seconds: seconds() },
             scrub: ScrubCounters::default(),
@@ -275,13 +280,14 @@ impl Metrics {
         }
     }
 
-    /// Writes the metrics that have no labels into the page.
+    /// Writes the metrics that need nothing but their counters into the page.
     pub fn show(&self, out: &mut Exposition) {
         self.counts.show(out);
         self.scrub.show(out);
         self.repair.show(out);
         self.spans.show(out);
         self.wal_times.show(out);
+        self.v2_methods.show(out);
     }
 
     pub fn method(&self, method: Method) -> &MethodCounters {

@@ -107,6 +107,26 @@ fn messages_nest_and_alternatives_are_present_though_empty() {
 }
 
 #[test]
+fn the_forms_of_older_releases_are_taken() {
+    let range =
+        |range_end: &'static str| RangeRequest { key: "a".into(), range_end: range_end.into(), ..Default::default() };
+    check(r#"{"key":[97],"range_end":[]}"#, RANGE, range(""));
+    check(r#"{"key":"eg==","key":"YQ==","limit":5,"limit":null}"#, RANGE, range(""));
+    check(r#"{"key":"YQ==","range_end":"Yg==","rangeEnd":"eg=="}"#, RANGE, range("z"));
+    check(r#"{"key":"YQ==","rangeEnd":"eg==","range_end":"Yg=="}"#, RANGE, range("z"));
+
+    let txn = &descriptor::ETCDSERVERPB_TXNREQUEST;
+    let compare = |target, target_union| TxnRequest {
+        compare: vec![Compare { target, target_union, ..Default::default() }],
+        ..Default::default()
+    };
+    check(r#"{"compare":[{"version":1}],"compare":[{"version":2}]}"#, txn, compare(0, Some(TargetUnion::Version(2))));
+    check(r#"{"compare":[{"version":1,"create_revision":0}]}"#, txn, compare(0, Some(TargetUnion::Version(1))));
+    let all = r#"{"compare":[{"version":0,"mod_revision":7,"value":"","lease":0,"target":"MOD"}]}"#;
+    check(all, txn, compare(2, Some(TargetUnion::ModRevision(7))));
+}
+
+#[test]
 fn lengths_of_long_inner_messages_are_put_in_right() {
     for bytes in [100, 127, 128, 16_383, 16_384, 70_000] {
         let text = "A".repeat(bytes / 3 * 4);
@@ -151,8 +171,7 @@ fn what_is_wrong_is_told_in_protojsons_words() {
         (r#"{"limit":true}"#, "proto: (line 1:10): invalid value for int64 field limit: true"),
         (r#"{"serializable":"yes"}"#, "proto: (line 1:17): invalid value for bool field serializable: \"yes\""),
         (r#"{"sort_order":2147483648}"#, "proto: (line 1:15): invalid value for enum field sortOrder: 2147483648"),
-        (r#"{"key":"YQ","key":null}"#, "proto: (line 1:13): duplicate field \"key\""),
-        (r#"{"range_end":"YQ","rangeEnd":"YQ"}"#, "proto: (line 1:19): duplicate field \"rangeEnd\""),
+        (r#"{"key":[256]}"#, "proto: (line 1:8): invalid value for bytes field key: ["),
         (r#"{"key":"\ud800"}"#, "proto: unexpected EOF"),
         (r#"{"key":"\ud800abcdef"}"#, "proto: syntax error (line 1:8): invalid escape code \"abcdef\" in string"),
         (r#"{"\ud800\u0041xxx":1}"#, "proto: syntax error (line 1:2): invalid escape code \"\\\\u0041\" in string"),
@@ -163,8 +182,8 @@ fn what_is_wrong_is_told_in_protojsons_words() {
         (r#"{"compare":{}}"#, "proto: syntax error (line 1:12): unexpected token {"),
         (r#"{"compare":[null]}"#, "proto: syntax error (line 1:13): unexpected token null"),
         (
-            r#"{"compare":[{"version":1,"value":"YQ"}]}"#,
-            "proto: (line 1:26): error parsing \"value\", oneof etcdserverpb.Compare.target_union is already set",
+            r#"{"success":[{"request_put":{},"request_range":{}}]}"#,
+            "proto: (line 1:31): error parsing \"request_range\", oneof etcdserverpb.RequestOp.request is already set",
         ),
     ] {
         assert_eq!(run(json, &descriptor::ETCDSERVERPB_TXNREQUEST), Err(reason.to_owned()), "{json}");

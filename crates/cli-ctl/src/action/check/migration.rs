@@ -5,20 +5,19 @@ use std::sync::Arc;
 use futures::future::join_all;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
+use quorate_etcd_releases::Release;
+use quorate_etcd_releases::differences::{self, Condition};
+use quorate_etcd_releases::retired::{self, Fate};
 use quorate_go_compat::size_text;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::StatusQuery;
-use quorate_store::meta::downgrade::MinorVersion;
 
 use crate::action::alarm;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use crate::settings::Settings;
 
-/// The releases whose data directories are tested.
-const RELEASES: std::ops::RangeInclusive<MinorVersion> =
-    MinorVersion { major: 3, minor: 4 }..=MinorVersion { major: 3, minor: 8 };
 /// A member that is more entries behind than this does not keep up.
 const LAG_MAX: u64 = 5_000;
 
@@ -34,6 +33,11 @@ struct Answer {
     /// `None` if the revision was compacted meanwhile.
     hash: Option<pb::HashKvResponse>,
     is_quorate: bool,
+    /// The names and values of the flags on its command line, if it shows them.
+    flags: Vec<(String, String)>,
+    serves_v2: bool,
+    /// Whether a client needs a user. It counts as true if the member does not say.
+    may_need_login: bool,
 }
 
 /// `check migration`
@@ -47,7 +51,7 @@ pub(crate) async fn migration(mut invocation: Invocation) -> Result<(), Failure>
     let survey = async |member: pb::Member| Surveyed { answer: ask(&settings, &member, revision).await, member };
     let surveyed = join_all(members.into_iter().map(survey)).await;
     let members: String = surveyed.iter().map(describe).collect();
-    write_out(members.as_bytes())?;
+    write_out((members + &differences(&surveyed)).as_bytes())?;
 
     let problems = problems(&surveyed, &listed.alarms);
     if !problems.is_empty() {
@@ -81,7 +85,29 @@ async fn ask(settings: &Arc<Settings>, member: &pb::Member, revision: i64) -> Re
     // A linearizable read waits until the member has the revision. A refusal of it does no harm.
     let _ = client.call_with_timeout(pb::RangeRequest { key: "health".into(), ..Default::default() }).await;
     let hash = client.call_without_deadline(pb::HashKvRequest { revision }).await.ok();
-    Ok(Answer { status, hash, is_quorate })
+
+    let page = async |path| client.page(client.endpoint(), path, client.command_deadline()).await;
+    let flags = page("/debug/vars").await.map(|page| flags_in(&page)).unwrap_or_default();
+    let serves_v2 = page("/v2/machines").await.is_some();
+
+    // etcd 3.4 has no status of authentication, but cannot enable it without a user.
+    let may_need_login = match client.call_with_timeout(pb::AuthStatusRequest {}).await {
+        Ok(status) => status.enabled,
+        Err(_) => !client.call_with_timeout(pb::AuthUserListRequest {}).await.is_ok_and(|list| list.users.is_empty()),
+    };
+    Ok(Answer { status, hash, is_quorate, flags, serves_v2, may_need_login })
+}
+
+/// Returns the flags in etcd's page of variables. A flag without `=` gets the next word as its value.
+fn flags_in(page: &str) -> Vec<(String, String)> {
+    let page: serde_json::Value = serde_json::from_str(page).unwrap_or_default();
+    let words: Vec<&str> = page["cmdline"].as_array().into_iter().flatten().filter_map(|word| word.as_str()).collect();
+    let flag = |(index, word): (usize, &&str)| {
+        let flag = word.strip_prefix('-')?.trim_start_matches('-');
+        let (name, value) = flag.split_once('=').unwrap_or((flag, words.get(index + 1).unwrap_or(&"")));
+        Some((name.to_owned(), value.to_owned()))
+    };
+    words.iter().enumerate().filter_map(flag).collect()
 }
 
 fn name(member: &pb::Member) -> String {
@@ -108,6 +134,27 @@ fn describe(surveyed: &Surveyed) -> String {
     format!("{}: {role}, {state}\n", name(&surveyed.member))
 }
 
+/// Lists what will differ from the oldest release among the members, with their configuration.
+fn differences(surveyed: &[Surveyed]) -> String {
+    let answers = || surveyed.iter().filter_map(|each| each.answer.as_ref().ok());
+    let release = answers().filter_map(|answer| Release::parse(&answer.status.version)).min().unwrap_or_default();
+    let holds = |condition| {
+        answers().any(|answer| {
+            let has = |name: &str| answer.flags.iter().any(|(flag, _)| flag == name);
+            match condition {
+                Condition::Always => true,
+                Condition::Authentication => answer.may_need_login,
+                Condition::V2OffByDefault => !answer.serves_v2 && !has("enable-v2"),
+                Condition::DefaultLog => !has("logger"),
+            }
+        })
+    };
+
+    let list: String =
+        differences::since(release, holds).map(|row| format!("- {} {}\n", row.change, row.remedy)).collect();
+    if list.is_empty() { list } else { format!("\nQuorate differs from etcd {release}:\n{list}") }
+}
+
 /// Returns what would make the migration fail or stop the cluster, each with its remedy.
 fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
     let answers = || surveyed.iter().filter_map(|each| Some((name(&each.member), each.answer.as_ref().ok()?)));
@@ -121,8 +168,13 @@ fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
         .collect();
 
     let commit = answers().map(|(_, answer)| answer.status.raft_index).max().unwrap_or(0);
-    for (name, Answer { status, .. }) in answers() {
-        if !MinorVersion::parse(&status.version).is_some_and(|version| RELEASES.contains(&version)) {
+    for (name, Answer { status, flags, .. }) in answers() {
+        for (flag, value) in flags {
+            if let Some(Fate::Refused(remedy)) = retired::setting(flag, value) {
+                problems.push(format!("Change --{flag} of {name}, which Quorate refuses: {remedy}."));
+            }
+        }
+        if Release::parse(&status.version).is_none() {
             problems
                 .push(format!("Give {name} a release from etcd 3.4 to 3.8. Other data directories are not tested."));
         }
@@ -180,7 +232,7 @@ mod tests {
         let status = pb::StatusResponse { version: "3.5.9".to_owned(), leader: 1, ..Default::default() };
         let surveyed = |id| Surveyed {
             member: pb::Member { id, name: format!("m{id}"), ..Default::default() },
-            answer: Ok(Answer { status: status.clone(), hash: Some(Default::default()), is_quorate: false }),
+            answer: Ok(Answer { status: status.clone(), hash: Some(Default::default()), ..Default::default() }),
         };
         (1..=3).map(surveyed).collect()
     }
@@ -200,6 +252,10 @@ mod tests {
             assert!(!found.is_empty() && found.iter().all(|problem| problem.starts_with(remedy)), "{found:?}");
         };
         check(|answer| answer.status.version = "3.3.27".to_owned(), "Give m2 a release");
+        check(
+            |answer| answer.flags = flags_in(r#"{"cmdline":["etcd","--experimental-enable-v2v3","/v2"]}"#),
+            "Change --exp",
+        );
         check(|answer| answer.status.leader = 0, "Connect m2");
         check(|answer| answer.status.raft_index = 2 * LAG_MAX, "Wait until");
         check(|answer| answer.hash.as_mut().unwrap().hash = 5, "Replace the member whose data differs");
