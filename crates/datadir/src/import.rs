@@ -143,8 +143,8 @@ impl EtcdFiles {
         let v2 = tail
             .v2_steps
             .map(|steps| quorate_etcd_files::v2::tree(v2, steps, quorate_go_compat::since_1970_ns(SystemTime::now())));
-        // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
-        let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
+        // Releases from 3.6 on have no v2 API, and 3.8 writes no `.snap` files.
+        let lacks_v2 = v2.is_none() && content.is_before_3_6();
 
         let (mut records, denied) = (0, std::cell::Cell::default());
         let replayed = tail.entries.len() as u64;

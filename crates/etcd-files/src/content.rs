@@ -53,6 +53,14 @@ pub struct Content {
     pub storage_version: String,
 }
 
+impl Content {
+    /// Returns whether etcd 3.5 or older has last run on the file. Those keep the storage version of a snapshot that they restore.
+    pub fn is_before_3_6(&self) -> bool {
+        self.storage_version.is_empty()
+            || ["3.4.", "3.5."].iter().any(|old| self.checkpoint.cluster_version.starts_with(old))
+    }
+}
+
 /// The pairs of a small bucket.
 pub(crate) type SmallBucket = BTreeMap<Vec<u8>, Vec<u8>>;
 

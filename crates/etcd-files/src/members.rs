@@ -23,8 +23,8 @@ pub fn table(content: &Content, snapshot: &Snapshot, tail: &WalTail) -> MemberTa
     let file = &content.checkpoint;
     let stored: BTreeMap<u64, Member> = file.members.iter().map(|member| (member.id, member.clone())).collect();
 
-    // Releases without a storage version go by the v2 tree. After a restore, their data file may list the old members.
-    let (mut members, mut removed, start) = if content.storage_version.is_empty() && tail.v2_steps.is_some() {
+    // Releases before 3.6 go by the v2 tree. After a restore, their data file may list the old members.
+    let (mut members, mut removed, start) = if content.is_before_3_6() && tail.v2_steps.is_some() {
         (snapshot.members.clone(), snapshot.removed.clone(), snapshot.index)
     } else {
         (stored.clone(), file.removed_members.iter().copied().collect(), file.applied_index)

@@ -399,8 +399,11 @@ fn batch_of(request: &Bytes) -> Option<Bytes> {
         .or(request.auth_role_grant_permission.map(Operation::AuthRoleGrantPermission))
         .or(request.auth_role_revoke_permission.map(Operation::AuthRoleRevokePermission))?;
     let header = header.filter(|header| header.auth_revision != 0);
-    let caller =
-        header.map(|header| Caller { user: header.username, auth_revision: header.auth_revision, cluster: false });
+    let caller = match operation {
+        // Older releases grant a lease to anybody, and a put may depend on it. One that etcd has refused merely expires.
+        Operation::LeaseGrant(_) => Some(Caller { cluster: true, ..Caller::default() }),
+        _ => header.map(|header| Caller { user: header.username, auth_revision: header.auth_revision, cluster: false }),
+    };
     // The store reports the outcome only of a command with an id. etcd 3.4 does not note that it has applied AuthEnable,
     // so that entry may come a second time, and its refusal means nothing.
     let id = u64::from(!matches!(operation, Operation::AuthEnable(_)));

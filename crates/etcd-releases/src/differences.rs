@@ -22,6 +22,8 @@ pub enum Condition {
     Authentication,
     /// etcd has the v2 API off, and no setting says so.
     V2OffByDefault,
+    /// The v2 API is served, and authentication is enabled for v3.
+    V2WithAuthentication,
     /// No setting chooses the format of the log.
     DefaultLog,
 }
@@ -37,7 +39,10 @@ pub static DIFFERENCES: &[Difference] = &[
         "Set `QUORATE_ETCD_VERSION` to your release in scripts."),
     difference(V3_5, Condition::V2OffByDefault,
         "The v2 API is on by default, so clients can store and read v2 keys. With v3 authentication, only root can.",
-        "Set `--enable-v2=false`, which etcd 3.4 and 3.5 accept too."),
+        "Unless a variable or the file does so, set `--enable-v2=false`, which etcd accepts too."),
+    difference(V3_5, Condition::V2WithAuthentication,
+        "If authentication is enabled only for v3, the v2 API refuses everybody but root.",
+        "Enable v2 authentication, too. Its role `guest` keeps the keys open."),
     difference(V3_5, Condition::Always,
         "`endpoint status`, `endpoint hashkv` and `snapshot status` have more columns, and `del KEY END` waits 2 s.",
         "Set `QUORATE_ETCD_VERSION` to your release in scripts."),
@@ -45,13 +50,14 @@ pub static DIFFERENCES: &[Difference] = &[
         "The JSON gateway ignores an unknown enum name instead of refusing it, and answers GET with 501 instead of 405.",
         "Check the spelling of names such as `DESCEND` in new code."),
     difference(V3_5, Condition::Authentication,
-        "Status, member list and alarms need a login, and compaction needs the role `root`, as in the last releases of 3.5.",
-        "Give monitoring a user, and the user that compacts that role."),
+        "As in the last releases of 3.5, status, member list, alarms and all lease calls need a login. Compaction and `alarm disarm` \
+         need the role `root`. A lease needs permission for all its keys, and `prev_kv` needs read permission.",
+        "Give monitoring and lease holders a user, and maintenance jobs that role."),
     difference(V3_4, Condition::DefaultLog,
-        "The log is JSON instead of text.",
-        "Set `--log-format=console`, and check your log filters."),
+        "The log is JSON, unless you choose text.",
+        "`--logger=capnslog` does so, also in etcd 3.4. Check your log filters."),
     difference(V3_4, Condition::Always,
-        "A failed precondition is HTTP 400 instead of 412, and `/health` has the field `reason`.",
+        "A failed precondition is HTTP 400 instead of 412, `/health` has the field `reason`, and the JSON gateway is also on with `--config-file`.",
         "Check scripts that compare the status or the whole body."),
 ];
 

@@ -72,6 +72,7 @@ pub static RETIRED: &[Retired] = {
         row(Setting, &["proxy", "proxy-dial-timeout", "proxy-failure-wait", "proxy-read-timeout", "proxy-refresh-interval",
             "proxy-write-timeout"], &[], V3_5, Harmless(NO_PROXY)),
         row(Setting, &["discovery-fallback"], &["proxy"], V3_5, Harmless("a member that finds its cluster full exits instead of becoming a proxy")),
+        row(Setting, &["auto-compaction-mode"], &[""], V3_5, Harmless("it means `periodic`, the default")),
         row(Setting, &["v2-deprecation"], &["not-yet"], V3_5, Harmless("v2 keys are always kept")),
         row(Setting, &["experimental-enable-v2v3"], &[""], V3_5, Harmless("it is the default")),
         row(Setting, &["experimental-enable-v2v3"], &[], V3_5, Refused(

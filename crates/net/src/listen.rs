@@ -9,6 +9,7 @@ use anyhow::Context;
 use quorate_go_compat::urls::Address;
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
+use std::borrow::Borrow;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -235,7 +236,7 @@ fn is_address_in_use(error: &io::Error) -> bool {
 /// Accepts connections until the server stops, and serves each in its own task on one of `threads`. Each connection
 /// holds a permit of `connection_limit`.
 pub async fn accept_all<F>(
-    listener: Listener,
+    listener: impl Borrow<Listener>,
     connection_limit: Arc<Semaphore>,
     threads: &ClientThreads,
     mut stopped: watch::Receiver<bool>,
@@ -243,7 +244,7 @@ pub async fn accept_all<F>(
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
-    let Listener { address, socket, security } = listener;
+    let Listener { address, socket, security } = listener.borrow();
     loop {
         // Handshakes have their own limit. A TLS connection takes its permit after the handshake, so that a slow handshake
         // does not use up the connection limit.

@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn a_retired_setting_has_its_effect_in_each_form() {
         for config in in_each_form("experimental-warning-apply-duration", "7s", "7000000000") {
-            assert_eq!(config.unwrap().limits.slow_apply, Duration::from_secs(7));
+            assert_eq!(config.unwrap().operations.warning_apply_duration, Duration::from_secs(7));
         }
         for config in in_each_form("experimental-initial-corrupt-check", "true", "yes") {
             assert!(config.unwrap().operations.features.is_enabled("InitialCorruptCheck"));

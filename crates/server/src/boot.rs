@@ -247,7 +247,7 @@ impl Server {
         });
 
         let (ready, readiness) = watch::channel(false);
-        let mut clients = listeners.serve(&config, &member, &server, recovery_handler, &readiness, &stopped);
+        let mut clients = listeners.serve((&config, &tls), &member, &server, recovery_handler, &readiness, &stopped)?;
         if let Some(dns) = dns {
             dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }

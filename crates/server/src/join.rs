@@ -4,13 +4,17 @@
 //! the data later. A member that passes has the id that the cluster gave it, and knows all other members.
 
 use anyhow::{anyhow, bail, ensure};
+use futures::future::join_all;
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
-    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, VERSION_HEADER,
+    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, TAKEOVER_PATH, VERSION_HEADER,
+    post,
 };
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::TakeoverReport;
+use quorate_proto::quoratepb::takeover_report::State;
 use quorate_recovery_rules::bootstrap::InitialData;
 use quorate_server_config::ClusterSettings;
 use quorate_store::meta::downgrade::MinorVersion;
@@ -93,8 +97,11 @@ pub(crate) async fn check_new(
     own_id: u64,
     own_cluster_id: u64,
 ) -> anyhow::Result<Option<InitialData>> {
-    let Some(cluster) = query_members(&remote_urls(config), dialer, CHECK_TIMEOUT, false).await else {
-        return Ok(Some(InitialData::Empty));
+    let urls = remote_urls(config);
+    let (cluster, takeover) =
+        tokio::join!(query_members(&urls, dialer, CHECK_TIMEOUT, false), ensure_no_takeover(config, &urls, dialer));
+    let Some(cluster) = cluster else {
+        return takeover.map(|()| Some(InitialData::Empty));
     };
 
     let is_own = cluster.id == own_cluster_id;
@@ -136,6 +143,24 @@ pub(crate) async fn check_new(
 
     ensure_never_started(&cluster, own_id)?;
     Ok(Some(if cluster.has_initial_data { InitialData::FromSnapshot } else { InitialData::Empty }))
+}
+
+/// Refuses a bootstrap while another member waits with the data of an etcd cluster that lists this one. The empty members would
+/// serve under that cluster's id.
+async fn ensure_no_takeover(config: &ClusterSettings, urls: &[String], dialer: &TlsDialer) -> anyhow::Result<()> {
+    let poll =
+        |url| post::<TakeoverReport>(std::slice::from_ref(url), TAKEOVER_PATH, Vec::new(), dialer, CHECK_TIMEOUT);
+    let is_own = |member: &Member| member.peer_ur_ls.iter().any(|url| config.initial_advertise_peer_urls.contains(url));
+    for (url, report) in urls.iter().zip(join_all(urls.iter().map(poll)).await) {
+        let Ok(report) = report else { continue };
+        ensure!(
+            matches!(report.state, Some(State::Running(_))) || !report.members.iter().any(is_own),
+            "this member has already been bootstrapped: the member at {url} has the data of its etcd cluster, but its own data \
+             directory is empty. Check --data-dir and its mount. If the data is lost, let the other members take over, and \
+             then replace this one (`quorate ctl member replace`)"
+        );
+    }
+    Ok(())
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so

@@ -207,6 +207,46 @@ func TestAMemberThatHasRunDoesNotJoinAgainEmpty(t *testing.T) {
 	refuses(t, c, s, Programs(t).Server, "already been bootstrapped")
 }
 
+func TestEmptyMembersDoNotBootstrapBesideOneThatWaits(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Peer, 3)
+	put(t, c.Members[0], "key", "value")
+	waits(t, c, c.Members[0])
+
+	stop(c.Members[1])
+	stop(c.Members[2])
+	Must(t, os.RemoveAll(c.Members[1].DataDir))
+	refuses(t, c, c.Members[1], Programs(t).Server, "has the data of its etcd cluster")
+
+	change(t, c, c.Members[2])
+	c.Members[2].AwaitReady()
+	put(t, c.Members[2], "key", "later")
+}
+
+// A snapshot may take longer than a liveness probe allows. Here it never comes, because the cluster has no quorum.
+func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Peer, 5)
+	put(t, c.Members[0], "key", "value")
+	late := c.Members[3]
+	stop(late)
+	stop(c.Members[4])
+	change(t, c, c.Members[:3]...)
+	c.Members[0].AwaitReady()
+	stop(c.Members[1])
+	stop(c.Members[2])
+
+	change(t, c, late)
+	if !late.Logs("now serving peer/client/metrics") {
+		t.Fatal("the member does not follow")
+	}
+	if live, ready := ask(t, late, "GET", "/livez"), ask(t, late, "GET", "/readyz"); live != "200 ok\n" || !strings.HasPrefix(ready, "503") {
+		t.Errorf("/livez gives %q, and /readyz %q", live, ready)
+	}
+	c.Start(c.Members[1])
+	late.AwaitReady()
+}
+
 // An operator returns two members to etcd, and forgets the third.
 func TestWritesAfterAReturnToEtcdAreNotLostToAForgottenMember(t *testing.T) {
 	t.Parallel()
@@ -359,7 +399,7 @@ func TestCheckMigration(t *testing.T) {
 		Must(t, os.Symlink(Programs(t).Control, link))
 		words := []string{"ctl", "--endpoints", leader.ClientURL, "check", "migration"}
 
-		if said := succeed(t, "", link, words...); !strings.Contains(said, ", then "+leader.Name+". Writes pause") {
+		if said := succeed(t, "", link, words...); !strings.Contains(said, " and "+leader.Name+", and start Quorate") {
 			t.Errorf("a healthy cluster: %s", said)
 		}
 		follower.Kill()

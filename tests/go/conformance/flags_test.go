@@ -53,7 +53,6 @@ const commandLines = `
 --tls-min-version=TLS1.3 --tls-max-version=TLS1.2
 --tls-min-version=TLS1.3 --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
 --feature-gates=LeaseCheckpointPersist=true
---discovery-fallback=proxy
 --logger=x
 --log-format=x
 --log-outputs=default,stderr

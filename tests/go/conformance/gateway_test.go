@@ -468,7 +468,7 @@ func TestGatewayBodyTooLarge(t *testing.T) {
 			t.Fatal(size, err)
 		}
 		expected := fmt.Sprintf(`{"code":8,"message":"grpc: received message larger than max (%d vs. 2097152)"}`, len(body))
-		if size > 10 && (reply.StatusCode != http.StatusTooManyRequests || string(text) != expected) || size == 10 && reply.StatusCode != http.StatusOK {
+		if size > 10 && (reply.StatusCode != http.StatusTooManyRequests || compact(string(text)) != expected) || size == 10 && reply.StatusCode != http.StatusOK {
 			t.Errorf("%d: %d %s", size, reply.StatusCode, text)
 		}
 	}

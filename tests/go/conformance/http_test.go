@@ -48,9 +48,16 @@ func ask(t *testing.T, s *Side, method, path, body string, header ...string) (in
 	return reply.StatusCode, reply.Header, string(text)
 }
 
+// The fields that only etcd 3.4 and 3.5 add to an error. The suite etcdctl compares them with those releases.
+var olderErrorFields = regexp.MustCompile(`("message":"(?:[^"\\]|\\.)*"),(?:"error":"(?:[^"\\]|\\.)*"|"grpc_code":\d+,"http_code":\d+,"http_status":"[^"]*")\}`)
+
+// The metrics that only those releases have.
+var olderMetrics = regexp.MustCompile(`^etcd_(http_|debugging_mvcc_(db_total_size_in_bytes|(put|delete|txn|range)_total))`)
+
 // compact takes the blanks out of JSON: Go's protobuf library puts one behind a comma or not, by chance of the build, and
 // one of two kinds of blanks into its errors. Behind a colon there is never one, and clients that search the text rely on it.
 func compact(text string) string {
+	text = olderErrorFields.ReplaceAllString(text, "$1}")
 	text = strings.ReplaceAll(text, "proto:\u00a0", "proto: ")
 	// At a deadline, etcd's gateway tells now and then how its own connection saw it.
 	text = strings.ReplaceAll(text, "stream terminated by RST_STREAM with error code: CANCEL", "context deadline exceeded")
@@ -210,7 +217,7 @@ func TestMetrics(t *testing.T) {
 			_, _, text := ask(t, s, "GET", "/metrics", "")
 			var types []string
 			for scanner := bufio.NewScanner(strings.NewReader(text)); scanner.Scan(); {
-				if line, found := strings.CutPrefix(scanner.Text(), "# TYPE "); found && !foreign.MatchString(line) && strings.HasPrefix(line, "etcd_") {
+				if line, found := strings.CutPrefix(scanner.Text(), "# TYPE "); found && !foreign.MatchString(line) && !olderMetrics.MatchString(line) && strings.HasPrefix(line, "etcd_") {
 					types = append(types, line)
 				}
 			}

@@ -52,7 +52,7 @@ func TestMetricsSeries(t *testing.T) {
 			page(t, s, "GET", path, "")
 		}
 		for _, name := range series(t, s) {
-			if !ownSeries.MatchString(name) {
+			if !ownSeries.MatchString(name) && !olderMetrics.MatchString(name) {
 				s.Note(name, "present")
 			}
 		}
@@ -157,16 +157,16 @@ func TestWrongFlags(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	for _, flags := range [][]string{
-		{"--nosuchflag"}, {"extra"}, {"--snapshot-count=abc"}, {"--snapshot-count"}, {"--v2-deprecation=not-yet"},
+		{"--nosuchflag"}, {"extra"}, {"--snapshot-count=abc"}, {"--snapshot-count"},
 		{"--listen-client-urls=foo"}, {"--initial-cluster-state=old"}, {"--warning-apply-duration=5"}, {"--enable-pprof=maybe"},
 		{"--max-concurrent-streams=x"}, {"--feature-gates=Nonsense=true"}, {"--feature-gates=CompactHashCheck"},
 		{"--feature-gates=CompactHashCheck=maybe"}, {"--feature-gates=LeaseCheckpointPersist=true"},
-		{"--auto-compaction-mode=never"}, {"--auto-compaction-mode="}, {"--logger=x"}, {"--logger=capnslog"}, {"--log-format=xml"},
+		{"--auto-compaction-mode=never"}, {"--logger=x"}, {"--log-format=xml"},
 		{"--log-outputs=default,stdout"}, {"--enable-log-rotation"}, {"--enable-log-rotation", "--log-outputs=a,b"},
 		{"--heartbeat-interval=0"}, {"--election-timeout=50001"}, {"--listen-metrics-urls=http://example.com:1"},
 		{"--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"},
 		{"--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"},
-		{"--compact-hash-check-time=0"}, {"--compact-hash-check-time=-90s"}, {"--discovery-fallback=proxy"},
+		{"--compact-hash-check-time=0"}, {"--compact-hash-check-time=-90s"},
 		{"--listen-client-http-urls=http://example.com:1"}, {"--listen-client-http-urls=https://localhost:1"},
 		{"--listen-client-http-urls=http://localhost:2379"}, {"--listen-client-http-urls=unixs://a.sock"},
 		{"--listen-client-urls=unix://a", "--advertise-client-urls=unix://a", "--listen-client-http-urls=unix://a"},

@@ -53,7 +53,7 @@ func TestHelpLeadsToOneWayOfRecovery(t *testing.T) {
 	}
 	for line, code := range map[string]int{
 		"restore": 2, "restore --help": 2, "snapshot restore x": 2, "ctl restore": 1, "ctl recover": 1, "utl restore": 1,
-		"ctl snapshot restore x": 1, "ctl backup restore x": 1,
+		"ctl backup restore x": 1,
 	} {
 		says(t, line, code, ways...)
 	}

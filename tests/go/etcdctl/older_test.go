@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -106,10 +107,47 @@ func TestTheBackupScriptsOfOlderReleases(t *testing.T) {
 		if got := must(release.control, "--endpoints", back.ClientURL, "get", "--prefix", ""); got != "a\nin etcd\nb\nin Quorate\n" {
 			t.Errorf("etcd has %q", got)
 		}
+
+		// The data file still lists the members of the snapshot, which a second migration must not wait for.
+		ClusterOf(t, back).Change(back, syscall.SIGTERM, ours.Server)
+		back.AwaitReady()
 	})
 }
 
 // The member changes in place, with every default of the old release spelled out.
+// The data file has neither write yet, so both come from the log, and newer releases would have refused the first.
+func TestALeaseThatEtcd34GrantedWithoutALoginKeepsItsKey(t *testing.T) {
+	t.Parallel()
+	s, control := Single(t, Releases(t)[0], "--backend-batch-interval=1h", "--bcrypt-cost=4"), Programs(t).Control
+	must := func(words ...string) string {
+		text, code := printedAs("", t.TempDir(), control, append([]string{"--endpoints", s.ClientURL}, words...)...)
+		if code != 0 {
+			t.Fatalf("%v exits with %d", words, code)
+		}
+		return text
+	}
+	must("user", "add", "root:p")
+	must("auth", "enable")
+	must("--user=root:p", "put", "key", "acknowledged", "--lease", strings.Fields(must("lease", "grant", "900"))[1])
+
+	ClusterOf(t, s).Change(s, syscall.SIGKILL, Programs(t).Server)
+	s.AwaitReady()
+	if got := must("--user=root:p", "get", "key"); got != "key\nacknowledged\n" {
+		t.Errorf("Quorate has %q", got)
+	}
+}
+
+func TestTheDirectoryOfAV2ProxyMakesNoMember(t *testing.T) {
+	t.Parallel()
+	s := NewServer(t, Programs(t).Server, "m0")
+	Must(t, os.MkdirAll(filepath.Join(s.DataDir, "proxy"), 0o700))
+	Must(t, os.WriteFile(filepath.Join(s.DataDir, "proxy", "cluster"), []byte(`{"PeerURLs":["http://127.0.0.1:1"]}`), 0o600))
+	s.Start("", "new")
+	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "etcd gateway start") {
+		t.Error("the start is not refused with its remedy")
+	}
+}
+
 func TestTheServerOfOlderReleases(t *testing.T) {
 	onOlderReleases(t, func(t *testing.T, release olderRelease) {
 		s := NewServer(t, release.server, "m0", "--proxy=off", "--discovery-fallback=proxy", "--proxy-read-timeout=0", "--enable-v2=true")

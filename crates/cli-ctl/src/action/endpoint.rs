@@ -186,7 +186,7 @@ fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
     (member.client_ur_ls.is_empty() && !member.is_learner).then(|| EndpointHealth {
         endpoint: member.peer_ur_ls.join(","),
         took: Duration::ZERO,
-        error: Some("this voter was added, and has never started".to_owned()),
+        error: Some("this voter has never started, or still runs etcd".to_owned()),
     })
 }
 

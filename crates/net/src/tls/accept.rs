@@ -3,7 +3,7 @@
 use super::certificate::CertificateNames;
 use super::chain::Presenter;
 use super::credential::{Credential, are_related};
-use super::failure::{FailureLog, Rejected};
+use super::failure::{FailureLog, NO_COMMON_PROTOCOL, Rejected};
 use super::files::{self, CertificateAuthorities, TlsError};
 use super::handshakes::{HandshakeCancelled, Handshakes};
 use super::reload::Reloading;
@@ -98,6 +98,7 @@ pub struct TlsAcceptor {
     has_allowed_names: bool,
     checks_addresses: bool,
     handshakes: Handshakes,
+    kind: ListenerKind,
     failures: FailureLog,
     renewal: Option<Renewal>,
 }
@@ -159,6 +160,7 @@ impl TlsAcceptor {
             has_allowed_names: !settings.allowed_common_names.is_empty() || !settings.allowed_hostnames.is_empty(),
             checks_addresses: endpoint.checks_addresses() && !settings.skip_client_san_verification,
             handshakes: Handshakes::of_process(),
+            kind: endpoint,
             failures: FailureLog::new(endpoint.rejection()),
             renewal: settings.generated.clone().map(Renewal::new),
         })
@@ -212,7 +214,10 @@ impl TlsAcceptor {
             Err(HandshakeCancelled::TimedOut) => rejection("i/o timeout"),
             Err(HandshakeCancelled::Evicted) => rejection("too many handshakes began after this one"),
         };
-        self.failures.write(remote, &rejected);
+        // A port for probes turns gRPC clients away on purpose.
+        if !(self.kind == ListenerKind::Probes && rejected.reason == NO_COMMON_PROTOCOL) {
+            self.failures.write(remote, &rejected);
+        }
         None
     }
 

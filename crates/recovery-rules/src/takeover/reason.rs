@@ -7,6 +7,8 @@ use quorate_proto::quoratepb::takeover_report::State;
 const UNCHANGED: &str = "etcd's files are unchanged, so etcd can run here again";
 const CLOSED: &str =
     "This directory is closed to etcd. To go back instead, follow \"Return to etcd\" in docs/migration.md";
+const NO_SOURCE: &str = "a member runs without data, and none with the data answers. If it has set etcd's files aside, start the \
+     member that has imported them. If it was started on an empty directory, stop it";
 
 impl Takeover {
     /// The reason for this member's wait, for the log and `/readyz`.
@@ -24,7 +26,7 @@ impl Takeover {
 
     fn goal(&self) -> String {
         if self.running().next().is_some() {
-            return "the takeover is decided, but no member with its data answers: start the member that has imported it".to_owned();
+            return NO_SOURCE.to_owned();
         }
         if let Some(bound) = self.bound_to() {
             let name = self.peers.iter().find(|peer| peer.member.id == bound.member_id).map(label);
@@ -54,7 +56,7 @@ impl Takeover {
             Some(Ok(report)) => match &report.state {
                 Some(State::Waiting(state)) if state.vote.is_some() => "it has voted".to_owned(),
                 Some(State::Waiting(_)) => "it waits, too".to_owned(),
-                Some(State::Running(_)) => "it waits for a snapshot".to_owned(),
+                Some(State::Running(_)) => "it runs without data".to_owned(),
                 None => "it refuses its directory".to_owned(),
             },
         };

@@ -86,6 +86,12 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
 
     directories.ensure_usable()?;
     let is_new = !directories.has_log() && !directories.has_store();
+    ensure!(
+        !is_new || !directories.data.join("proxy/cluster").exists(),
+        "{} belongs to etcd's v2 proxy, and this process would become a member. Use `etcd gateway start --endpoints=...` \
+         instead (docs/proxies.md)",
+        directories.data.display()
+    );
     if is_new && config.cluster.is_replica {
         return config.cluster.verify_replica().map_err(Error::msg);
     }

@@ -1,6 +1,6 @@
 //! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
 
-use super::ready::Served;
+use super::ready::{Served, is_published};
 use crate::auto;
 use crate::http::monitoring;
 use crate::port::accept_clients;
@@ -8,6 +8,7 @@ use crate::state::ServerState;
 use crate::takeover;
 use anyhow::Context;
 use quorate_api_v3::promotion;
+use quorate_datadir::adopt;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::{Token, Trust};
@@ -65,6 +66,12 @@ impl Tls {
             tracing::warn!("{warning}");
         }
         Ok(Self { clients, metrics, peers, dialer, trust })
+    }
+
+    /// Returns the acceptor of a client port that answers only health probes, if any such port has TLS.
+    fn for_probes(&self, config: &Config) -> anyhow::Result<Option<Arc<TlsAcceptor>>> {
+        let create = |_| TlsAcceptor::new(ListenerKind::Probes, &config.clients.tls).map(Arc::new);
+        Ok(self.clients.as_ref().or(self.metrics.as_ref()).map(create).transpose()?)
     }
 
     /// Returns the acceptors whose certificates the metrics describe, each with its label.
@@ -131,8 +138,7 @@ impl Claims {
 
     /// Opens the ports on which a member answers while it waits for the other members of its etcd cluster.
     pub(super) fn during_takeover(config: &Config, tls: &Tls) -> anyhow::Result<takeover::Ports> {
-        let for_probes = |_| TlsAcceptor::new(ListenerKind::Probes, &config.clients.tls).map(Arc::new);
-        let acceptor = tls.clients.as_ref().or(tls.metrics.as_ref()).map(for_probes).transpose()?;
+        let acceptor = tls.for_probes(config)?;
         let tls = Tls { clients: acceptor.clone(), metrics: acceptor, ..tls.clone() };
 
         let Listeners { clients, http, peers, metrics } = Self::each(config, &tls)?.listen()?;
@@ -183,13 +189,13 @@ impl Listeners {
     /// Serves peers and metrics at once, and clients as soon as `readiness` is true.
     pub(super) fn serve(
         self,
-        config: &Config,
+        (config, tls): (&Config, &Tls),
         member: &RunningMember,
         server: &Arc<ServerState>,
         recovery_handler: Arc<RecoveryHandler>,
         readiness: &watch::Receiver<bool>,
         stopped: &watch::Receiver<bool>,
-    ) -> Clients {
+    ) -> anyhow::Result<Clients> {
         let services = peer::Services {
             promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
             admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
@@ -217,20 +223,30 @@ impl Listeners {
         let of_grpc = self.clients.into_iter().map(|listener| (listener, split));
         let of_http = self.http.into_iter().map(|listener| (listener, Traffic::Http));
 
+        let reader = member.handle().reader();
+        let is_taking_over = adopt::kept(&config.directories).is_some()
+            && reader.cluster().members().len() > 1
+            && !is_published(reader, member.handle().identity().member_id);
+        let for_probes = is_taking_over.then(|| tls.for_probes(config)).transpose()?;
+
         let mut served = Vec::new();
-        for (listener, traffic) in of_grpc.chain(of_http) {
+        for (mut listener, traffic) in of_grpc.chain(of_http) {
             served.push(Served::new(&listener, traffic));
-            let accepting = accept_clients(listener, traffic, server.clone(), permits.clone(), stopped.clone());
-            let mut readiness = readiness.clone();
+            let (server, permits, stopped) = (server.clone(), permits.clone(), stopped.clone());
+            let (mut readiness, for_probes) = (readiness.clone(), for_probes.clone());
             tokio::spawn(async move {
-                if readiness.wait_for(|is_ready| *is_ready).await.is_ok() {
-                    accepting.await;
+                let mut ready = async || readiness.wait_for(|is_ready| *is_ready).await.is_ok();
+                if let Some(acceptor) = for_probes {
+                    takeover::answer_probes_until(&mut listener, acceptor, ready()).await;
+                }
+                if ready().await {
+                    accept_clients(listener, traffic, server, permits, stopped).await;
                 }
             });
         }
 
         tracing::info!("now serving peer/client/metrics");
-        Clients { permits, connections_max, served }
+        Ok(Clients { permits, connections_max, served })
     }
 }
 

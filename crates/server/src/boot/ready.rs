@@ -50,7 +50,7 @@ impl Served {
 
 /// Whether the cluster has this member's name and addresses. Clients wait until then: a member list without addresses would
 /// leave them without endpoints, and their requests would fail because there is no leader yet.
-fn is_published(reader: &StoreReader, member_id: u64) -> bool {
+pub(super) fn is_published(reader: &StoreReader, member_id: u64) -> bool {
     reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_ur_ls.is_empty())
 }
 

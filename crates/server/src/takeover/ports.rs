@@ -16,22 +16,27 @@ use quorate_member::peer::TAKEOVER_PATH;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::listen::{Listener, accept_all};
 use quorate_net::query::parameters;
-use quorate_net::tls::Accepted;
+use quorate_net::tls::{Accepted, Security, TlsAcceptor};
 use quorate_recovery_rules::takeover::Takeover;
 use serde_json::json;
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The most connections to one port.
 const CONNECTIONS_MAX: usize = 256;
 /// The lifetime of a connection, which carries one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the status and the body for a request, or `None` to close its connection.
-type Answer = fn(&Takeover, &Request<Incoming>) -> Option<(StatusCode, Bytes)>;
+/// Until then, clients wait in the backlog of a member that is about to serve, which is quicker than dialing it again.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
+const RECEIVING: &str = "the takeover is decided, and this member waits for its data or for a quorum that has it";
+
+/// The status and the body for a request, or `None` to close its connection.
+type Answer = Option<(StatusCode, Bytes)>;
 
 pub(crate) struct Ports {
     pub(crate) peers: Vec<Listener>,
@@ -48,11 +53,20 @@ pub(super) struct Server {
 impl Ports {
     pub(super) fn serve(self, takeover: &Arc<Mutex<Takeover>>) -> Server {
         let (stop, stopped) = watch::channel(false);
-        let serve = |listener, answer: Answer| serve(listener, answer, takeover.clone(), stopped.clone());
-
-        let peers = self.peers.into_iter().map(|listener| serve(listener, answer_peer));
-        let probes = self.probes.into_iter().map(|listener| serve(listener, answer_probe));
-        Server { stop, listeners: peers.chain(probes).collect() }
+        let mut listeners = JoinSet::new();
+        for listener in self.peers {
+            let takeover = takeover.clone();
+            listeners.spawn(serve(listener, move |request| answer_peer(&takeover.lock(), request), stopped.clone()));
+        }
+        for listener in self.probes {
+            let takeover = takeover.clone();
+            listeners.spawn(serve(
+                listener,
+                move |request| answer_probe(&takeover.lock().reason(), request),
+                stopped.clone(),
+            ));
+        }
+        Server { stop, listeners }
     }
 }
 
@@ -64,12 +78,42 @@ impl Server {
     }
 }
 
-async fn serve(listener: Listener, answer: Answer, takeover: Arc<Mutex<Takeover>>, stopped: watch::Receiver<bool>) {
+/// Answers probes on a client port from the decision of the takeover until `ready` returns. A snapshot may take longer than a
+/// liveness probe allows, and a restart would only begin it again.
+pub(crate) async fn answer_probes_until(
+    listener: &mut Listener,
+    acceptor: Option<Arc<TlsAcceptor>>,
+    ready: impl Future,
+) {
+    let security = match (&listener.security, acceptor) {
+        (Security::Tls(_), Some(acceptor)) => Security::Tls(acceptor),
+        (Security::Either(_), Some(acceptor)) => Security::Either(acceptor),
+        (security, _) => security.clone(),
+    };
+    let for_clients = std::mem::replace(&mut listener.security, security);
+
+    let (_running, stopped) = watch::channel(false);
+    let answering = async {
+        sleep(BACKLOG_TIMEOUT).await;
+        serve(&*listener, |request| answer_probe(RECEIVING, request), stopped).await;
+    };
+    tokio::select! {
+        _ = ready => {}
+        () = answering => {}
+    }
+    listener.security = for_clients;
+}
+
+async fn serve(
+    listener: impl Borrow<Listener>,
+    answer: impl Fn(&Request<Incoming>) -> Answer + Clone + Send + 'static,
+    stopped: watch::Receiver<bool>,
+) {
     let serve = move |accepted: Accepted| {
-        let takeover = takeover.clone();
+        let answer = answer.clone();
         let service = service_fn(move |request| {
             let respond = |(status, body)| Response::builder().status(status).body(Full::<Bytes>::new(body)).ok();
-            std::future::ready(answer(&takeover.lock(), &request).and_then(respond).ok_or("the member waits"))
+            std::future::ready(answer(&request).and_then(respond).ok_or("the member waits"))
         });
         async move {
             // A broken connection is its client's own matter.
@@ -83,20 +127,18 @@ async fn serve(listener: Listener, answer: Answer, takeover: Arc<Mutex<Takeover>
 }
 
 /// The report is public, as `/members` is. A poll changes nothing, and a member believes only the answers at its peers' URLs.
-fn answer_peer(takeover: &Takeover, request: &Request<Incoming>) -> Option<(StatusCode, Bytes)> {
+fn answer_peer(takeover: &Takeover, request: &Request<Incoming>) -> Answer {
     (request.uri().path() == TAKEOVER_PATH).then(|| (StatusCode::OK, takeover.report().encode_to_vec().into()))
 }
 
 /// Passes liveness probes, since a restart would not end the wait, and fails readiness probes.
-fn answer_probe(takeover: &Takeover, request: &Request<Incoming>) -> Option<(StatusCode, Bytes)> {
+fn answer_probe(reason: &str, request: &Request<Incoming>) -> Answer {
     let is_serializable = parameters(request.uri().query().unwrap_or_default(), "serializable").next() == Some("true");
     let (status, text) = match request.uri().path().split('/').nth(1)? {
         "livez" => (StatusCode::OK, "ok\n".to_owned()),
         "health" if is_serializable => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()),
-        "health" => {
-            (StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": takeover.reason()}).to_string())
-        }
-        "readyz" => (StatusCode::SERVICE_UNAVAILABLE, takeover.reason() + "\n"),
+        "health" => (StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": reason}).to_string()),
+        "readyz" => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         _ => return None,
     };
     Some((status, text.into()))

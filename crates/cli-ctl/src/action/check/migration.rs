@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::StatusQuery;
 
 use crate::action::alarm;
+use crate::action::server_error::is_auth_disabled;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use crate::settings::Settings;
@@ -32,10 +33,14 @@ struct Answer {
     status: pb::StatusResponse,
     /// `None` if the revision was compacted meanwhile.
     hash: Option<pb::HashKvResponse>,
+    /// Why else the member has given no hash.
+    hash_error: Option<String>,
     is_quorate: bool,
     /// The names and values of the flags on its command line, if it shows them.
     flags: Vec<(String, String)>,
     serves_v2: bool,
+    /// Whether it serves the v2 API without that API's own authentication.
+    is_v2_open: bool,
     /// Whether a client needs a user. It counts as true if the member does not say.
     may_need_login: bool,
 }
@@ -51,6 +56,11 @@ pub(crate) async fn migration(mut invocation: Invocation) -> Result<(), Failure>
     let survey = async |member: pb::Member| Surveyed { answer: ask(&settings, &member, revision).await, member };
     let surveyed = join_all(members.into_iter().map(survey)).await;
     let members: String = surveyed.iter().map(describe).collect();
+    if surveyed.iter().any(|each| each.answer.as_ref().is_ok_and(|answer| answer.is_quorate)) {
+        return write_out(
+            (members + "\nThe cluster already runs Quorate. Change any member that still runs etcd.\n").as_bytes(),
+        );
+    }
     write_out((members + &differences(&surveyed)).as_bytes())?;
 
     let problems = problems(&surveyed, &listed.alarms);
@@ -65,7 +75,7 @@ pub(crate) async fn migration(mut invocation: Invocation) -> Result<(), Failure>
 /// Asks a member at the first of its client URLs that answers.
 async fn ask(settings: &Arc<Settings>, member: &pb::Member, revision: i64) -> Result<Answer, String> {
     if member.client_ur_ls.is_empty() {
-        return Err("it has never started".to_owned());
+        return Err("it has never started, or still runs etcd beside Quorate".to_owned());
     }
     if member.is_learner {
         // A learner refuses logins and hashes, and its data is not used.
@@ -84,18 +94,23 @@ async fn ask(settings: &Arc<Settings>, member: &pb::Member, revision: i64) -> Re
 
     // A linearizable read waits until the member has the revision. A refusal of it does no harm.
     let _ = client.call_with_timeout(pb::RangeRequest { key: "health".into(), ..Default::default() }).await;
-    let hash = client.call_without_deadline(pb::HashKvRequest { revision }).await.ok();
+    let hashed = client.call_without_deadline(pb::HashKvRequest { revision }).await;
+    let hash_error = hashed.as_ref().err().filter(|error| !error.is_compacted()).map(ToString::to_string);
 
     let page = async |path| client.page(client.endpoint(), path, client.command_deadline()).await;
     let flags = page("/debug/vars").await.map(|page| flags_in(&page)).unwrap_or_default();
     let serves_v2 = page("/v2/machines").await.is_some();
+    let is_v2_open = serves_v2 && !page("/v2/auth/enable").await.is_some_and(|page| page.contains("true"));
 
-    // etcd 3.4 has no status of authentication, but cannot enable it without a user.
+    // etcd 3.4 has no status of authentication, but its refusal of a login tells.
     let may_need_login = match client.call_with_timeout(pb::AuthStatusRequest {}).await {
         Ok(status) => status.enabled,
-        Err(_) => !client.call_with_timeout(pb::AuthUserListRequest {}).await.is_ok_and(|list| list.users.is_empty()),
+        Err(_) => !client
+            .call_with_timeout(pb::AuthenticateRequest::default())
+            .await
+            .is_err_and(|error| is_auth_disabled(&error)),
     };
-    Ok(Answer { status, hash, is_quorate, flags, serves_v2, may_need_login })
+    Ok(Answer { status, hash: hashed.ok(), hash_error, is_quorate, flags, serves_v2, is_v2_open, may_need_login })
 }
 
 /// Returns the flags in etcd's page of variables. A flag without `=` gets the next word as its value.
@@ -145,6 +160,7 @@ fn differences(surveyed: &[Surveyed]) -> String {
                 Condition::Always => true,
                 Condition::Authentication => answer.may_need_login,
                 Condition::V2OffByDefault => !answer.serves_v2 && !has("enable-v2"),
+                Condition::V2WithAuthentication => answer.is_v2_open && answer.may_need_login,
                 Condition::DefaultLog => !has("logger"),
             }
         })
@@ -158,17 +174,21 @@ fn differences(surveyed: &[Surveyed]) -> String {
 /// Returns what would make the migration fail or stop the cluster, each with its remedy.
 fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
     let answers = || surveyed.iter().filter_map(|each| Some((name(&each.member), each.answer.as_ref().ok()?)));
-    if answers().any(|(_, answer)| answer.is_quorate) {
-        return vec!["Nothing: the cluster already runs Quorate. Change any member that still runs etcd.".to_owned()];
-    }
-
     let silent = surveyed.iter().filter(|each| each.answer.is_err() && !each.member.is_learner);
-    let mut problems: Vec<String> = silent
-        .map(|each| format!("Start {}, or remove it. Otherwise etcd loses its quorum earlier.", name(&each.member)))
-        .collect();
+    let absent = |each: &Surveyed| {
+        format!(
+            "Start {}, unless you have changed it and it waits. Otherwise etcd loses its quorum earlier.",
+            name(&each.member)
+        )
+    };
+    let mut problems: Vec<String> = silent.map(absent).collect();
 
     let commit = answers().map(|(_, answer)| answer.status.raft_index).max().unwrap_or(0);
-    for (name, Answer { status, flags, .. }) in answers() {
+    for (name, Answer { status, flags, hash_error, .. }) in answers() {
+        if let Some(error) = hash_error {
+            problems
+                .push(format!("Run this check with the role root. The data of {name} cannot be compared: {error}."));
+        }
         for (flag, value) in flags {
             if let Some(Fate::Refused(remedy)) = retired::setting(flag, value) {
                 problems.push(format!("Change --{flag} of {name}, which Quorate refuses: {remedy}."));
@@ -183,6 +203,12 @@ fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
         } else if commit.saturating_sub(status.raft_applied_index) > LAG_MAX {
             problems.push(format!("Wait until {name} has caught up."));
         }
+    }
+
+    if answers().any(|(_, answer)| answer.is_v2_open && answer.may_need_login) {
+        problems.push(
+            "Enable v2 authentication, or turn the v2 API off. Otherwise Quorate locks v2 clients out.".to_owned(),
+        );
     }
 
     let hashes = || answers().filter_map(|(name, answer)| Some((name, answer.hash?)));
@@ -205,11 +231,19 @@ fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
 
 /// Returns the steps for a cluster without problems.
 fn plan(surveyed: &[Surveyed]) -> String {
-    // The leader serves for as long as etcd has a quorum, which saves its clients an election.
+    // The leader serves for as long as etcd has a quorum, which saves its clients an election. Then no etcd must be left, because
+    // one without a quorum holds on to its clients.
     let mut order: Vec<&Surveyed> = surveyed.iter().collect();
     order.sort_by_key(|each| (each.member.is_learner, is_leader(each), name(&each.member)));
     let names: Vec<String> = order.iter().map(|each| name(&each.member)).collect();
-    let last_of_majority = &names[order.iter().filter(|each| !each.member.is_learner).count() / 2];
+    let (minority, rest) =
+        names.split_at(order.iter().filter(|each| !each.member.is_learner).count().saturating_sub(1) / 2);
+    let last =
+        format!("Stop etcd on {}, and start Quorate there. Writes pause until it has taken over.", rest.join(" and "));
+    let changes = match minority {
+        [] => format!("3. {last}"),
+        _ => format!("3. Change the program on {}. etcd goes on serving.\n4. {last}", minority.join(", then ")),
+    };
 
     let sizes = surveyed.iter().filter_map(|each| each.answer.as_ref().ok()).map(|answer| answer.status.db_size_in_use);
     let needed = quorate_datadir::adopt::space_needed(sizes.max().unwrap_or(0).cast_unsigned());
@@ -217,9 +251,8 @@ fn plan(surveyed: &[Surveyed]) -> String {
         "The cluster can migrate in place (docs/migration.md):\n\
          1. Save a snapshot.\n\
          2. On each machine, run `quorate server --check-config` with etcd's flags. Its data directory needs {} of free space.\n\
-         3. Change the program on {}. Writes pause at {last_of_majority}, until Quorate has taken over.\n",
+         {changes}\n",
         size_text(needed),
-        names.join(", then ")
     )
 }
 
@@ -240,7 +273,7 @@ mod tests {
     #[test]
     fn the_leader_changes_last() {
         assert!(problems(&healthy(), &[]).is_empty());
-        assert!(plan(&healthy()).contains("on m2, then m3, then m1. Writes pause at m3,"));
+        assert!(plan(&healthy()).contains("on m2. etcd goes on serving.\n4. Stop etcd on m3 and m1,"));
     }
 
     #[test]
@@ -256,6 +289,8 @@ mod tests {
             |answer| answer.flags = flags_in(r#"{"cmdline":["etcd","--experimental-enable-v2v3","/v2"]}"#),
             "Change --exp",
         );
+        check(|answer| answer.hash_error = Some("permission denied".to_owned()), "Run this check with the role root");
+        check(|answer| (answer.is_v2_open, answer.may_need_login) = (true, true), "Enable v2 authentication");
         check(|answer| answer.status.leader = 0, "Connect m2");
         check(|answer| answer.status.raft_index = 2 * LAG_MAX, "Wait until");
         check(|answer| answer.hash.as_mut().unwrap().hash = 5, "Replace the member whose data differs");
