@@ -11,6 +11,7 @@ Usage:
   quorate server [flags]       run a member, with all of etcd's flags
   quorate ctl COMMAND          work with a cluster, as etcdctl does: keys, members, RBAC, rate limits
   quorate init DIR m1=HOST     write the configuration and mTLS certificates to bootstrap a cluster
+  quorate deploy DIR           install, change and upgrade that cluster over ssh, with rolling restarts
   quorate cert COMMAND         issue, renew and list TLS certificates, and rotate the CA
   quorate recover              disaster recovery after a loss of quorum or data, and point-in-time recovery
   quorate backup COMMAND       list, verify, export and prune a continuous backup
@@ -35,12 +36,13 @@ const LINKS: &str =
     "Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves exactly as those do.\n";
 
 /// The tools, each with its purpose.
-pub(crate) const TOOLS: [(&str, &str); 12] = [
+pub(crate) const TOOLS: [(&str, &str); 13] = [
     ("backup", "Lists, verifies, exports and prunes a continuous backup"),
     ("bench", "Measures a cluster"),
     ("cert", "Issues, renews and lists certificates"),
     ("ctl", "Talks to a running cluster, as etcdctl does"),
     ("demo", "Runs three members with sample data on this machine"),
+    ("deploy", "Installs, changes and upgrades a cluster over ssh"),
     ("gateway", "Runs a TCP proxy in front of the members"),
     ("grpc-proxy", "Runs a gRPC proxy that coalesces watches and caches reads"),
     ("init", "Writes the configuration and certificates of a new cluster"),

@@ -101,8 +101,13 @@ groups:
             address. Compare `quorate ctl member list` with the targets.
 
       - alert: QuorateFrequentElections
+        # The first restart of each member explains one change, so that a rolling restart does not count.
         expr: >-
-          increase(etcd_server_leader_changes_seen_total{job=~"quorate.*"}[15m]) >= 4
+          increase(etcd_server_leader_changes_seen_total{job=~"quorate.*"}[15m])
+          >= on (job) group_left ()
+          4 + sum by (job) (
+          changes(process_start_time_seconds{job=~"quorate.*"}[15m]) > bool 0
+          or 0 * etcd_server_leader_changes_seen_total{job=~"quorate.*"})
           unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
         labels:
           severity: warning

@@ -109,6 +109,15 @@ tests:
         values: 1+1x15
       - series: 'etcd_server_leader_changes_seen_total{job="quorate",instance="good"}'
         values: 1x15
+      # In this rolling restart, each member is the leader when its turn comes.
+      - series: 'etcd_server_leader_changes_seen_total{job="quorate-rolled",instance="m1"}'
+        values: 5x3 6 1 2 3x8
+      - series: 'process_start_time_seconds{job="quorate-rolled",instance="m1"}'
+        values: 1x4 2x10
+      - series: 'process_start_time_seconds{job="quorate-rolled",instance="m2"}'
+        values: 1x5 2x9
+      - series: 'process_start_time_seconds{job="quorate-rolled",instance="m3"}'
+        values: 1x6 2x8
     promql_expr_test:
       - expr: ALERTS{alertname="QuorateFrequentElections", alertstate="firing"}
         eval_time: 15m

@@ -20,12 +20,12 @@ scrape_configs:
           - 10.0.0.2:2379
           - 10.0.0.3:2379
 
-    # For members with TLS, using the files from certificates/make.sh:
+    # For members with TLS, using the files that `quorate cert user prod prometheus --password-login` writes:
     # scheme: https
     # tls_config:
-    #   ca_file: /etc/quorate/pki/ca.crt
-    #   cert_file: /etc/quorate/pki/client.crt
-    #   key_file: /etc/quorate/pki/client.key
+    #   ca_file: /etc/prometheus/quorate/ca.crt
+    #   cert_file: /etc/prometheus/quorate/client.crt
+    #   key_file: /etc/prometheus/quorate/client.key
 
     # For the members of kubernetes/statefulset.yaml, instead of `static_configs`:
     # dns_sd_configs:

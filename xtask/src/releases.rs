@@ -12,14 +12,15 @@ use crate::test_bin::{copy, test_bin};
 /// A release that was published.
 pub(crate) struct Release {
     version: &'static str,
-    commit: &'static str,
+    pub(crate) commit: &'static str,
     /// The variable that names its program to the tests.
     pub(crate) variable: &'static str,
 }
 
 /// The newest comes first. 0.2.0 is the last one without feature levels.
-const RELEASES: [Release; 3] = [
-    Release { version: "0.4.0", commit: "ff33791", variable: "LAST_RELEASE" },
+const RELEASES: [Release; 4] = [
+    Release { version: "0.5.0", commit: "e899579", variable: "LAST_RELEASE" },
+    Release { version: "0.4.0", commit: "ff33791", variable: "RELEASE_0_4" },
     Release { version: "0.3.0", commit: "d8c1ea1", variable: "RELEASE_0_3" },
     Release { version: "0.2.0", commit: "286ceb7", variable: "RELEASE_0_2" },
 ];

@@ -135,10 +135,13 @@ fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
     Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?))
 }
 
-/// Packs the program that was tested, installs it in a clean Debian, and uses it there.
+/// Packs the program that was tested, installs it in a clean Debian, uses it there, and deploys it over the last release.
 fn packages() -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", "packaging/build \"$0\" && packaging/check"]).arg(crates::program()).current_dir(root());
+    let (script, last) =
+        (r#"packaging/build "$0" && packaging/check && packaging/check-deploy "$@""#, &releases::tested()[0]);
+    let program = std::env::var_os(last.variable).map_or_else(|| last.program(), Into::into);
+    command.args(["-c", script]).arg(crates::program()).arg(last.commit).arg(program).current_dir(root());
     command
 }
 

@@ -260,7 +260,7 @@ const EDGES: [(&str, &[&str]); 37] = [
     ),
     (
         "quorate-cli-deploy",
-        &["quorate-go-compat", "quorate-backup", "quorate-dns", "quorate-net", "quorate-cli-common"],
+        &["quorate-go-compat", "quorate-backup", "quorate-dns", "quorate-net", "quorate-cli-common", "quorate-cli-ctl"],
     ),
     (
         "quorate-sim",

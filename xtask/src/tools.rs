@@ -97,6 +97,9 @@ const PARTS: [(&str, &[Tool]); 20] = [
         &[
             ROOT,
             IP,
+            HISTORY,
+            command!("ssh", "openssh-client"),
+            command!("ansible-playbook", "ansible-core"),
             command!("dh", "debhelper"),
             command!("fakeroot", "fakeroot"),
             command!("mmdebstrap", "mmdebstrap"),

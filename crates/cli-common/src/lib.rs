@@ -23,6 +23,7 @@ pub mod progress;
 pub mod release;
 pub mod restored;
 pub mod retention;
+pub mod survey;
 pub mod watch_reply;
 
 pub use child::guard;

@@ -133,8 +133,8 @@ fn find_keys(directory: &Directory, sources: &Sources) -> anyhow::Result<BTreeMa
     Ok(keys)
 }
 
-/// `machines.sh` knows the keys by the same pattern.
-fn is_key_file(name: &str) -> bool {
+/// The `machines.sh` of release 0.5.0 knows the keys by the same pattern.
+pub(crate) fn is_key_file(name: &str) -> bool {
     name.starts_with("backup") && name.ends_with(".key")
 }
 

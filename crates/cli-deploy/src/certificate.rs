@@ -3,7 +3,9 @@
 //! Keys are P-256 in PKCS #8, the one form that the gRPC libraries of Go, Python and Java all read.
 
 use anyhow::{Context, anyhow, ensure};
-use p256::pkcs8::EncodePrivateKey;
+use p256::pkcs8::der::Encode;
+use p256::pkcs8::der::asn1::{AnyRef, OctetStringRef};
+use p256::pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef};
 use quorate_go_compat::user_file;
 use quorate_net::tls::CertificateNames;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -20,6 +22,12 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 const CA_VALIDITY_DAYS: u32 = 3_650;
 /// A certificate's validity begins this far in the past, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = DAY;
+
+const RSA_ENCRYPTION: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const EC_PUBLIC_KEY: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+/// P-256 and P-384.
+const CURVES: [ObjectIdentifier; 2] =
+    [ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7"), ObjectIdentifier::new_unwrap("1.3.132.0.34")];
 
 /// The name, hosts and usages in a certificate. A renewal keeps them all.
 pub(crate) struct Subject {
@@ -45,6 +53,8 @@ pub(crate) struct Certificate {
 pub(crate) struct Signer {
     issuer: Issuer<'static, KeyPair>,
     not_after: SystemTime,
+    /// The certificate of an intermediate CA. It follows each one that it signs, for those who trust only the root.
+    chain: String,
 }
 
 impl Certificate {
@@ -102,16 +112,26 @@ pub(crate) fn new_ca(purpose: &str) -> anyhow::Result<CertificateAndKey> {
     Ok(CertificateAndKey { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
+/// Takes the CA from `certificates` whose key is in `keys`. The CAs above it are left out, so that no port trusts their other
+/// certificates.
+pub(crate) fn adopt_ca(certificates: &str, keys: &str) -> anyhow::Result<CertificateAndKey> {
+    let all = Certificate::read_all(certificates)?;
+    let ca = all.iter().find(|ca| Signer::new(ca, keys).is_ok()).unwrap_or(&all[0]);
+    ensure!(ca.parsed().is_ca(), "the certificate {:?} is not that of a CA", ca.names.common_name);
+    Ok(CertificateAndKey { certificate: ca.pem(), key: Signer::new(ca, keys)?.key() })
+}
+
 impl Signer {
     /// Finds the key of `ca` among those of a PEM text.
     pub(crate) fn new(ca: &Certificate, keys: &str) -> anyhow::Result<Self> {
         let public = ca.parsed().public_key().subject_public_key.data.to_vec();
         let keys = user_file::pem(keys.as_bytes());
         let mut keys = PrivateKeyDer::pem_slice_iter(&keys).filter_map(|der| key_pair(&der.ok()?));
-        let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
-            anyhow!("it contains no key of the CA {:?} in PKCS #8 without a passphrase", ca.names.common_name)
-        })?;
-        Ok(Self { issuer: Issuer::from_ca_cert_der(&ca.der, key)?, not_after: ca.not_after() })
+        let key = keys
+            .find(|key| key.public_key_raw() == public)
+            .ok_or_else(|| anyhow!("it contains no key of the CA {:?} without a passphrase", ca.names.common_name))?;
+        let chain = if ca.parsed().issuer() == ca.parsed().subject() { String::new() } else { ca.pem() };
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&ca.der, key)?, not_after: ca.not_after(), chain })
     }
 
     pub(crate) fn key(&self) -> String {
@@ -130,7 +150,8 @@ impl Signer {
         parameters.use_authority_key_identifier_extension = true;
 
         let key = KeyPair::generate()?;
-        Ok(CertificateAndKey { certificate: parameters.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+        let certificate = parameters.signed_by(&key, &self.issuer)?.pem() + &self.chain;
+        Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
     }
 }
 
@@ -148,9 +169,16 @@ fn parameters(name: &str, hosts: Vec<String>, not_after: SystemTime) -> anyhow::
     Ok(parameters)
 }
 
-/// `make.sh` writes its keys in SEC 1, which rcgen does not read.
+/// rcgen reads only PKCS #8. `make.sh` writes its keys in SEC 1, and cfssl and kubeadm write RSA keys in PKCS #1.
 fn key_pair(der: &PrivateKeyDer<'_>) -> Option<KeyPair> {
-    let PrivateKeyDer::Sec1(sec1) = der else { return KeyPair::try_from(der).ok() };
-    let pkcs8 = p256::SecretKey::from_sec1_der(sec1.secret_sec1_der()).ok()?.to_pkcs8_der().ok()?;
-    KeyPair::try_from(pkcs8.as_bytes()).ok()
+    let wrapped = |oid, parameters: AnyRef<'_>| {
+        let algorithm = AlgorithmIdentifierRef { oid, parameters: Some(parameters) };
+        let pkcs8 = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(der.secret_der()).ok()?).to_der().ok()?;
+        KeyPair::try_from(pkcs8).ok()
+    };
+    match der {
+        PrivateKeyDer::Sec1(_) => CURVES.iter().find_map(|curve| wrapped(EC_PUBLIC_KEY, curve.into())),
+        PrivateKeyDer::Pkcs1(_) => wrapped(RSA_ENCRYPTION, AnyRef::NULL),
+        _ => KeyPair::try_from(der).ok(),
+    }
 }

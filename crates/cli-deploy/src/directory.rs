@@ -12,7 +12,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// In a member's subdirectory: a line with the SHA-256 of each version of its files. `machines.sh` reads and extends it.
+/// In a member's subdirectory: a line with the SHA-256 of each version of its files. The `machines.sh` of release 0.5.0 reads and
+/// extends it, too.
 const HISTORY_FILE: &str = ".history";
 
 /// The port for which a CA signs.
@@ -112,8 +113,12 @@ pub(crate) struct Directory {
 impl Directory {
     pub(crate) fn open(path: PathBuf) -> anyhow::Result<Self> {
         ensure!(path.is_dir(), "{} is not a directory: name the one that `quorate init` wrote", path.display());
-        let lock = File::open(&path).and_then(|lock| lock.lock().map(|()| lock));
-        Ok(Self { lock: lock.map_err(failed("open", &path))?, path })
+        let lock = File::open(&path).map_err(failed("open", &path))?;
+        if lock.try_lock().is_err() {
+            eprintln!("Waiting for another command that uses {}", path.display());
+            lock.lock().map_err(failed("open", &path))?;
+        }
+        Ok(Self { path, lock })
     }
 
     pub(crate) fn create(path: PathBuf) -> anyhow::Result<Self> {
@@ -238,7 +243,28 @@ impl Directory {
 
     /// Returns whether a file of this member has ever had these contents.
     pub(crate) fn is_in_history(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
-        Ok(self.history(member)?.contains(&history_line(contents)))
+        self.has_checksum_in_history(member, &checksum(contents))
+    }
+
+    /// Works like [`Self::is_in_history`], for a file of which only the checksum is known.
+    pub(crate) fn has_checksum_in_history(&self, member: &str, checksum: &str) -> anyhow::Result<bool> {
+        Ok(self.history(member)?.lines().any(|line| line == checksum))
+    }
+
+    /// Notes that a member's files have had these contents.
+    pub(crate) fn add_to_history<'a>(
+        &self,
+        member: &str,
+        versions: impl Iterator<Item = &'a [u8]>,
+    ) -> anyhow::Result<()> {
+        let mut history = self.history(member)?;
+        for sum in versions.map(checksum) {
+            if !history.contains(&sum) {
+                history += &(sum + "\n");
+            }
+        }
+        let path = self.path.join(member).join(HISTORY_FILE);
+        write_atomically(&path, history.as_bytes()).map_err(failed("write", &path))
     }
 
     fn history(&self, member: &str) -> anyhow::Result<String> {
@@ -253,23 +279,18 @@ impl Directory {
                 continue;
             }
 
-            let mut history = self.history(member)?;
-            for (file, contents) in files.0.iter().filter(|(file, _)| file.starts_with(&prefix)) {
-                for line in self.bytes(file).iter().chain([contents]).map(|version| history_line(version)) {
-                    if !history.contains(&line) {
-                        history += &line;
-                    }
-                }
-            }
-            let path = self.path.join(member).join(HISTORY_FILE);
-            write_atomically(&path, history.as_bytes()).map_err(failed("write", &path))?;
+            let own = files.0.iter().filter(|(file, _)| file.starts_with(&prefix));
+            let versions: Vec<Vec<u8>> =
+                own.flat_map(|(file, next)| self.bytes(file).into_iter().chain([next.clone()])).collect();
+            self.add_to_history(member, versions.iter().map(Vec::as_slice))?;
         }
         Ok(())
     }
 }
 
-fn history_line(contents: &[u8]) -> String {
-    hex(&Sha256::digest(contents)[..]) + "\n"
+/// Returns the SHA-256 of a file, as `sha256sum` prints it.
+pub(crate) fn checksum(contents: &[u8]) -> String {
+    hex(&Sha256::digest(contents)[..])
 }
 
 fn write_atomically(path: &Path, contents: &[u8]) -> io::Result<()> {

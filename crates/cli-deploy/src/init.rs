@@ -1,20 +1,22 @@
 //! `quorate init`: writes the directory of a new cluster, or generates the members' files in a directory that exists.
 
 use super::backup::{self, BackupOptions};
-use super::certificate::new_ca;
+use super::certificate::{CertificateAndKey, adopt_ca, new_ca};
+use super::deploy::{RECORD_FILE, RELEASE_DIRECTORY};
 use super::directory::{CaBundle, Directory, Files, Port};
 use super::installed::compare;
 use super::issue::{add_member, add_user, end_of_validity, is_issued};
 use super::member::{Member, MemberEntry, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
 use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
+use anyhow::{Context, anyhow};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::{hex, shell_word};
+use quorate_go_compat::{hex, io_text, shell_word, user_file};
 
 const ROOT: &str = "root";
-const USERS_FILE: &str = "users.json";
+pub(crate) const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
 const USAGE: &str = "name a directory and the members: quorate init DIRECTORY m1=HOST m2=HOST m3=HOST";
 
@@ -60,20 +62,22 @@ fn create(
     directory.write_new(&files)?;
 
     let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
-    let config_dir = values.text("config-dir");
     let secrets = if directory.has(backup::KEY_FILE) { "CAs and of the backup" } else { "CAs" };
     print!(
         "Wrote a directory for each member: {names}. The next steps:\n\
-         1. Copy the files of each member's directory to {config_dir} on its machine, and start the member there.\n\
-         2. Enable authentication:\n     . {environment}\n     quorate ctl auth apply {users}\n\
+         1. Install and start the members, and enable authentication:\n     {deploy} --bootstrap --release=DIRECTORY-OF-PACKAGES\n\
+         2. Make `quorate ctl` and etcdctl act as root:\n     . {environment}\n\
          3. Keep {directory} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
          Change the configuration only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
         names = names.join(", "),
+        deploy = update::deploy_command(directory),
         environment = shell_word(&directory.show(ENVIRONMENT_FILE)),
-        users = shell_word(&directory.show(USERS_FILE)),
         directory = values.words[0],
         shared = directory.show(SHARED_FILE),
     );
+    if values.is_given("ca-cert") {
+        eprintln!("Warning: each client certificate of your CA logs in as the user that it names, even root.");
+    }
     if names.len() < 3 {
         eprintln!("Warning: a cluster of fewer than three members stops when one of them fails.");
     }
@@ -99,6 +103,15 @@ fn refresh(directory: &Directory, backup: BackupOptions, values: &Values) -> Res
         }
     }
 
+    for port in [Port::Client, Port::Peer] {
+        if let Some(given) = existing_ca(values, port)?
+            && !directory.read(port.ca_file())?.contains(&given.certificate)
+        {
+            let file = directory.show(port.ca_file());
+            return Err(Failure::failed(format!("{file} exists with a different CA, and nothing is overwritten")));
+        }
+    }
+
     update::plan(directory, &mut sources, backup, &mut files)?;
     update::write(directory, &sources, &files)?;
     if files.paths().contains(&backup::KEY_FILE) {
@@ -117,6 +130,7 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
     let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
+    taken.extend([RECORD_FILE, RELEASE_DIRECTORY]);
     taken.extend(ports.iter().flat_map(|port| [port.ca_file(), port.key_file()]));
     if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
         return Err(Failure::arguments(format!(
@@ -126,8 +140,15 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     }
 
     let mut files = Files::default();
+    let given = [existing_ca(values, Port::Client)?, existing_ca(values, Port::Peer)?];
+    if matches!(&given, [Some(clients), Some(peers)] if clients.key == peers.key) {
+        return Err(Failure::arguments(
+            "with one CA for both ports, clients could act as members. Leave out --peer-ca-cert",
+        ));
+    }
+    let mut given = given.into_iter();
     let [clients, peers] = ports.map(|port| {
-        let pair = new_ca(port.word())?;
+        let pair = given.next().flatten().map_or_else(|| new_ca(port.word()), Ok)?;
         files.add(port.key_file(), &pair.key);
         files.add(port.ca_file(), &pair.certificate);
         CaBundle::from_new_ca(&pair)
@@ -146,6 +167,25 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
     files.add(ENVIRONMENT_FILE, environment(&cluster));
     Ok((sources, files))
+}
+
+/// Reads the CA that the flags name for a port, if they do.
+fn existing_ca(values: &Values, port: Port) -> Result<Option<CertificateAndKey>, Failure> {
+    let flags = if port == Port::Client { ["ca-cert", "ca-key"] } else { ["peer-ca-cert", "peer-ca-key"] };
+    let [certificate, key] = match flags.map(|flag| values.given(flag)) {
+        [None, None] => return Ok(None),
+        [Some(certificate), Some(key)] => [certificate, key],
+        _ => return Err(Failure::arguments(format!("--{} and --{} belong together", flags[0], flags[1]))),
+    };
+
+    let read = |file: &str| {
+        let bytes = user_file::read_bytes(path(file))
+            .map_err(|error| anyhow!("cannot read {file}: {}", io_text::reason(&error)))?;
+        user_file::text(&bytes).map_err(|error| anyhow!("cannot read {file}: {error}"))
+    };
+    let ca =
+        adopt_ca(&read(certificate)?, &read(key)?).with_context(|| format!("cannot use {certificate} with {key}"))?;
+    Ok(Some(ca))
 }
 
 fn secret() -> String {

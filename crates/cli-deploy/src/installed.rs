@@ -1,4 +1,4 @@
-//! `quorate init --compare`: what a member would lose if the directory replaced the configuration on its machine.
+//! What a member would lose if the directory replaced the configuration on its machine.
 
 use super::directory::Directory;
 use super::document::Document;
@@ -12,21 +12,44 @@ use std::path::Path;
 /// The most that is read from standard input.
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
-/// Fails with every reason not to replace the configuration on standard input, because one flag overrides them all.
+/// The configuration that the package leaves on a new machine.
+const EXAMPLE: &str = include_str!("../../../packaging/quorate.yaml");
+
+/// `quorate init --compare`, which the `machines.sh` of release 0.5.0 calls with the configuration on standard input.
 pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let mut bytes = Vec::new();
     std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
-    let text = user_file::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
-    let installed = Document::read(&text).with_context(|| format!("the file on the machine of {name}"))?;
+    let objections = objections(directory, &Sources::load(directory)?, name, &bytes)?;
+    ensure!(objections.is_empty(), "{}", objections.join("\nError: "));
+    Ok(())
+}
 
-    let sources = Sources::load(directory)?;
+pub(crate) fn parse(name: &str, bytes: &[u8]) -> anyhow::Result<Document> {
+    let text = user_file::text(bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
+    Document::read(&text).with_context(|| format!("the file on the machine of {name}"))
+}
+
+/// Returns whether a configuration has just the settings that the package gave it.
+pub(crate) fn is_example(installed: &Document) -> bool {
+    let example = Document::read(EXAMPLE).expect("the package's file is valid");
+    installed.keys().chain(example.keys()).all(|key| installed.get(key) == example.get(key))
+}
+
+/// Returns every reason not to replace a configuration, because one flag overrides them all.
+pub(crate) fn objections(
+    directory: &Directory,
+    sources: &Sources,
+    name: &str,
+    bytes: &[u8],
+) -> anyhow::Result<Vec<String>> {
+    let (installed, text) = (parse(name, bytes)?, user_file::text(bytes).unwrap_or_default());
     let member =
         sources.find(name).with_context(|| format!("{} is not the directory of a member", directory.show(name)))?;
     let wanted = member.config(&sources.shared);
 
     let mut objections = Vec::new();
-    if !directory.is_in_history(name, &bytes)? {
-        objections.extend(foreign_settings(directory, &sources, name, &text, [installed.clone(), wanted.clone()])?);
+    if !directory.is_in_history(name, bytes)? {
+        objections.extend(foreign_settings(directory, sources, name, &text, [installed.clone(), wanted.clone()])?);
     }
     for key in ["data-dir", "wal-dir"] {
         let [old, new] = [&installed, &wanted].map(|config| config.string(key));
@@ -38,8 +61,7 @@ pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
             ));
         }
     }
-    ensure!(objections.is_empty(), "{}", objections.join("\nError: "));
-    Ok(())
+    Ok(objections)
 }
 
 /// Describes a file that this directory has not written, unless the directory has all of its settings.
@@ -54,7 +76,7 @@ fn foreign_settings(
     if owner != name && !is_generated(text) {
         return Ok(Some(format!(
             "the machine of {name} has the configuration of a member named {owner:?}. Check its host. \
-             If the machine is new, copy the files and start the member as install.md says"
+             If the machine is new, use `quorate deploy`"
         )));
     }
 

@@ -249,6 +249,8 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     directory.replace(&files)?;
 
     println!("Renewed the certificates and keys of {}.", subdirectories.join(", "));
-    println!("Copy the .crt and .key files of each directory to its machine. Members need no restart.");
+    println!(
+        "Copy the .crt and .key files of each directory to its machine. `quorate deploy` does that for members, without a restart."
+    );
     Ok(())
 }

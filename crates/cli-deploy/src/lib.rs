@@ -1,11 +1,12 @@
-//! `quorate init` and `quorate cert`: the directory from which an operator sets up a cluster, and the certificates in it.
+//! `quorate init`, `cert` and `deploy`: the directory that describes a cluster, its certificates, and the way to its machines.
 //!
 //! ```text
 //! ca.crt, ca.key            the certificate authority (CA) of the client port
 //! peer-ca.crt, peer-ca.key  the CA of the peer port; without it, the first CA signs for both ports
 //! cluster.yaml              the configuration of all members
 //! backup.key, environment   the key and the credentials of the backup; each member's subdirectory has copies
-//! env, machines.sh          the operator's shell scripts; the second one finds the machines in members.txt
+//! env, machines.sh          the operator's shell scripts; release 0.5.0 wrote a machines.sh that reads members.txt
+//! cluster-id, release/      the cluster that was deployed, and the packages to deploy
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
 //!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key;
 //!                           .history with a checksum of each version that these files have had
@@ -21,6 +22,7 @@ extern crate quorate_cli_common;
 
 mod backup;
 mod certificate;
+mod deploy;
 mod directory;
 mod document;
 mod init;
@@ -35,7 +37,7 @@ mod update;
 
 use quorate_cli_common::command_line::execute::execute;
 use quorate_cli_common::command_line::manual;
-use tree::{CERT, CERT_PROGRAM, INIT, INIT_PROGRAM};
+use tree::{CERT, CERT_PROGRAM, DEPLOY, DEPLOY_PROGRAM, INIT, INIT_PROGRAM};
 
 /// Runs `quorate init` with the words after its name, and returns the exit code.
 pub fn init_main(arguments: &[String]) -> i32 {
@@ -47,6 +49,12 @@ pub fn cert_main(arguments: &[String]) -> i32 {
     execute(&CERT, CERT_PROGRAM, arguments)
 }
 
+/// Runs `quorate deploy` with the words after its name, and returns the exit code.
+pub fn deploy_main(arguments: &[String]) -> i32 {
+    execute(&DEPLOY, DEPLOY_PROGRAM, arguments)
+}
+
 pub fn manual_pages() -> Vec<manual::Page> {
-    [manual::pages(&INIT, INIT_PROGRAM), manual::pages(&CERT, CERT_PROGRAM)].concat()
+    [manual::pages(&INIT, INIT_PROGRAM), manual::pages(&CERT, CERT_PROGRAM), manual::pages(&DEPLOY, DEPLOY_PROGRAM)]
+        .concat()
 }

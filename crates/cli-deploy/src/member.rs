@@ -181,7 +181,7 @@ pub(crate) fn shared_settings(
     let text = format!(
         "\
 # The configuration of all members. Each key is a flag of `quorate server --help` without its dashes.
-# After a change, run `rollout` of machines.sh. `quorate init DIRECTORY` only generates each member's quorate.yaml.
+# After a change, run `quorate deploy DIRECTORY`. `quorate init DIRECTORY` only generates each member's quorate.yaml.
 data-dir: {data_dir}
 
 # This list follows the members' directories.

@@ -1,12 +1,13 @@
-//! The commands `quorate init` and `quorate cert`, with their flags and texts.
+//! The commands `quorate init`, `cert` and `deploy`, with their flags and texts.
 
-use super::{init, issue, list, rotate_ca};
+use super::{deploy, init, issue, list, rotate_ca};
 use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(crate) const INIT_PROGRAM: &str = "quorate init";
 pub(crate) const CERT_PROGRAM: &str = "quorate cert";
+pub(crate) const DEPLOY_PROGRAM: &str = "quorate deploy";
 
 const DAYS: Flag = Flag::new("days", Kind::Int, "Number of days for which the certificates are valid").or("365");
 
@@ -23,12 +24,46 @@ pub(crate) static INIT: Command<Action> = Command::leaf(
 .flags(&[
     Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key. Without --backup-to, the members get only the key").with_hint(Hint::File),
     Flag::new("backup-to", Kind::Text, "Set up an encrypted continuous backup to this directory or s3://, gs:// or az:// URL"),
+    Flag::new("ca-cert", Kind::Text, "Certificate of an existing CA that signs for the client port, instead of a new CA").with_hint(Hint::File),
+    Flag::new("ca-key", Kind::Text, "Key of that CA").with_hint(Hint::File),
     Flag::new("compare", Kind::Text, "Only check that nothing is lost if the named member's installed quorate.yaml, read from standard input, is replaced"),
     Flag::new("config-dir", Kind::Text, "Directory of a member's configuration and certificates on its machine").or("/etc/quorate"),
     Flag::new("data-dir", Kind::Text, "Data directory of each member").or("/var/lib/quorate"),
     DAYS,
+    Flag::new("peer-ca-cert", Kind::Text, "Certificate of an existing CA for the peer port. Each certificate that it signs can act as a member").with_hint(Hint::File),
+    Flag::new("peer-ca-key", Kind::Text, "Key of that CA").with_hint(Hint::File),
 ])
 .example("PROGRAM prod m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3,kv.example.com\nPROGRAM prod --backup-to=s3://bucket/prod");
+
+pub(crate) static DEPLOY: Command<Action> = Command::leaf(
+    "deploy <directory> [<name>...]",
+    "Installs, changes and upgrades the cluster of a directory of `quorate init`, over ssh",
+    run(deploy::deploy),
+)
+.long(
+    "Compares the directory with the machines of all members, or of the named ones, and shows its plan. It then installs what \
+     differs, starts new and stopped members, and restarts changed ones, one at a time and the leader last.\n\
+     It never removes a member or deletes data. After an interruption, repeat it.\n\
+     Each machine needs systemd, bash, and a login that is root or may use sudo.",
+)
+.flags(&[
+    Flag::new("bootstrap", Kind::Bool, "Create the cluster if no machine has data, and enable authentication"),
+    Flag::new("certificates-only", Kind::Bool, "Install only the certificates, on every machine that can be reached"),
+    Flag::new("downgrade", Kind::Bool, "Allow a release that is older than the installed one"),
+    Flag::new("dry-run", Kind::Bool, "Check the files and show the plan, but change no machine. Exits with 2 if there is something to do"),
+    Flag::new("interrupt-quorum", Kind::Bool, "Restart a voter even if no quorum remains meanwhile, as in a cluster of one or two"),
+    Flag::new("no-start", Kind::Bool, "Install the files and the release, but start and restart no member"),
+    Flag::new("no-verify", Kind::Bool, "Install a certificate although the member itself would reject it"),
+    Flag::new("overwrite", Kind::Bool, "Override the objections that were listed, such as an edit on a machine"),
+    Flag::new("release", Kind::Text, "Directory with the packages or archives to install (default DIRECTORY/release). Without one, each machine keeps its release").with_hint(Hint::File),
+    Flag::new("restart", Kind::Bool, "Also restart the members that have not changed"),
+    Flag::new("skip", Kind::Text, "Members to leave alone, which may be down (comma-separated)"),
+    Flag::new("ssh", Kind::Text, "Command that connects to a machine, such as \"ssh -l admin -J bastion\"").or("ssh"),
+    Flag::new("tunnel", Kind::Bool, "Reach the members' client ports through ssh, too"),
+    Flag::new("wait", Kind::Duration, "How long a member may take to become healthy").or("2m"),
+    Flag::new("yes", Kind::Bool, "Do not ask before the plan is carried out").short('y'),
+])
+.example("PROGRAM prod --bootstrap --release=target/packages\nPROGRAM prod --dry-run\nPROGRAM prod m2 --restart");
 
 pub(crate) static CERT: Command<Action> = Command::parent(
     "cert",

@@ -8,7 +8,7 @@ use quorate_go_compat::shell_word;
 
 pub(crate) const ENVIRONMENT_FILE: &str = "env";
 pub(crate) const SCRIPT_FILE: &str = "machines.sh";
-/// A line for each member with its name, its host and a client URL, which the script reads.
+/// A line for each member with its name, its host and a client URL, which the script of release 0.5.0 reads.
 pub(crate) const MEMBERS_FILE: &str = "members.txt";
 const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 
@@ -24,9 +24,7 @@ pub(crate) fn plan(
 
     // The operator may have adapted the script.
     if !directory.has(SCRIPT_FILE) {
-        let config_dir = Some(sources.config_dir()).filter(|path| path.starts_with('/')).unwrap_or("/etc/quorate");
-        let line = format!("quorate_etc={}", shell_word(config_dir));
-        files.add(SCRIPT_FILE, include_str!("machines.sh").replacen("quorate_etc=/etc/quorate", &line, 1));
+        files.add(SCRIPT_FILE, include_str!("machines.sh"));
     }
 
     let cluster = sources.member_entries(directory)?;
@@ -50,22 +48,29 @@ pub(crate) fn plan(
 
 /// Writes the planned files into a directory that exists, and tells the operator.
 pub(crate) fn write(directory: &Directory, sources: &Sources, files: &Files) -> anyhow::Result<()> {
-    directory.replace(files)?;
-    for warning in &sources.warnings {
-        eprintln!("Warning: {warning}.");
-    }
+    write_quietly(directory, sources, files)?;
 
     let paths = files.paths();
     if paths.is_empty() {
         println!("The members' files are up to date.");
     } else {
         println!("Updated {}.", paths.join(", "));
-        println!(
-            "To deploy the change to the running members: . {} && rollout",
-            shell_word(&directory.show(SCRIPT_FILE))
-        );
+        println!("To bring the change to the machines: {}", deploy_command(directory));
     }
     Ok(())
+}
+
+/// Works like [`write()`], but prints only the warnings.
+pub(crate) fn write_quietly(directory: &Directory, sources: &Sources, files: &Files) -> anyhow::Result<()> {
+    directory.replace(files)?;
+    for warning in &sources.warnings {
+        eprintln!("Warning: {warning}.");
+    }
+    Ok(())
+}
+
+pub(crate) fn deploy_command(directory: &Directory) -> String {
+    format!("quorate deploy {}", shell_word(directory.show("").trim_end_matches('/')))
 }
 
 /// Returns the line of the shell script `env` that names the members.

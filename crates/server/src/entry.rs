@@ -90,7 +90,7 @@ fn check(config: Result<Config, String>) -> i32 {
             }
             println!("The configuration is valid.");
             if quota_bytes > 0 {
-                // `rollout` compares this number with the size of the data.
+                // `quorate deploy` compares this number with the size of the data.
                 println!("The quota is {quota_bytes} bytes.");
             }
             0

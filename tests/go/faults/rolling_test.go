@@ -66,7 +66,12 @@ const newestLevel = "5"
 
 func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, LastRelease), "4")
+	upgradeWithABackup(t, Earlier(t, LastRelease), "5")
+}
+
+func TestRollingUpgradeFromLevel4(t *testing.T) {
+	t.Parallel()
+	upgradeWithABackup(t, Earlier(t, Release04), "4")
 }
 
 // The history gets its id at the end of this upgrade.

@@ -24,6 +24,8 @@ type Release string
 // CI has the last release, and the release check has all.
 const (
 	LastRelease Release = "LAST_RELEASE"
+	// Release04 has the feature level 4.
+	Release04 Release = "RELEASE_0_4"
 	// Release03 has the feature level 3.
 	Release03 Release = "RELEASE_0_3"
 	// Release02 is the last one without feature levels.
@@ -49,7 +51,7 @@ func Earlier(t testing.TB, release Release) string {
 
 // OnEachEarlier runs a test with the server of each earlier release.
 func OnEachEarlier(t *testing.T, test func(t *testing.T, earlier string)) {
-	for _, release := range []Release{LastRelease, Release03, Release02} {
+	for _, release := range []Release{LastRelease, Release04, Release03, Release02} {
 		t.Run(string(release), func(t *testing.T) { test(t, Earlier(t, release)) })
 	}
 }

@@ -134,7 +134,7 @@ func TestDisasters(t *testing.T) {
 	s.write("sixth")
 	s.loseDisks("1 2 3")
 	s.succeeds("quorate init new m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --backup-to=/mnt/backup --backup-key=prod/backup.key && . new/env")
-	s.succeeds("for n in 1 2 3; do install -o 9999 -m 600 new/m$n/* $MACHINES/10.0.0.$n/etc/quorate; done")
+	s.succeeds("rm $MACHINES/10.0.0.[123]/etc/quorate/*")
 	section("The site is lost")
 	s.has("sixth")
 	s.write("seventh")

@@ -1,48 +1,34 @@
 # shellcheck shell=bash
 # Machines from 10.0.0.1 on, as the Debian package leaves them. Source it in a shell with networks and mounts of its own.
 #
-# Each machine has its own network, /etc, /var/lib and home directory. The functions stand in for ssh, scp, sudo and systemctl. The member
-# runs as the package's user, with the command and the initial configuration of the package; packaging/check runs it under systemd itself.
+# Each machine has its own network, /etc, /run, /var/lib and home directory. The scripts in machine/ stand in for ssh, sudo and systemctl.
+# The member runs as the package's user, with the command and the initial configuration of the package. packaging/check-deploy uses the
+# real programs.
 
 export MACHINES=$PWD/machines PACKAGING
 PACKAGING=$(dirname "${BASH_SOURCE[0]}")/../../../packaging
+PATH=$(dirname "${BASH_SOURCE[0]}")/machine:$PATH
 
-ssh() {
-  # shellcheck disable=SC2016
-  local enter='mount --rbind "$0/etc" /etc && mount --bind "$0/lib" /var/lib && cd "$0/home" && eval "$1"'
-  ADDRESS=$1 nsenter --net="/run/netns/$1" unshare --mount bash -c "$enter" "$MACHINES/$1" "${*:2}" < /dev/null
+# The shell's own input holds the next commands of the test.
+ssh() { command ssh "$@" < /dev/null; }
+
+# The operator agrees to every plan.
+quorate() {
+  if [ "$1" = deploy ]; then command quorate "$@" <<< y; else command quorate "$@"; fi
 }
 
 # scp FLAGS DIRECTORY HOST:
 scp() { cp -r "$2" "$MACHINES/${3%:}/home"; }
 
-sudo() { "$@"; }
-
-systemctl() {
-  local command
-  case $1 in
-    start | enable)
-      command=$(sed -n 's|^ExecStart=/usr/bin|/run/netns|p' "$PACKAGING/debian/quorate.service")
-      # shellcheck disable=SC2086
-      (cd / && exec env -i flock /var/lib/running setpriv --reuid=quorate --regid=9999 --clear-groups $command) \
-        >> "$MACHINES/../$ADDRESS.log" 2>&1 &
-      ;;
-    stop)
-      # A member that was removed may exit by itself meanwhile.
-      ip netns pids "$ADDRESS" | while read -r id; do
-        if [ "$(cat "/proc/$id/comm" 2> /dev/null)" = quorate ]; then kill "$id" 2> /dev/null; fi
-      done
-      flock /var/lib/running true
-      ;;
-  esac
-}
-export -f sudo systemctl
-
 # Makes the machines 10.0.0.1 to 10.0.0.3.
 make_machines() {
   # The package's user may not enter the directory in which the program was built.
   touch /run/netns/quorate
-  mount --bind "$(command -v quorate)" /run/netns/quorate
+  mount --bind "$(type -P quorate)" /run/netns/quorate
+  # The machines have this release already, so its file is never read.
+  mkdir -p target/packages
+  touch "target/packages/quorate_$(quorate --version | cut -d ' ' -f 2)_all.deb"
+
   ip link add machines type bridge
   ip address add 10.0.0.100/24 dev machines
   ip link set machines up
@@ -61,7 +47,7 @@ add_machines() {
     ip -n "$host" link set eth0 up
     ip -n "$host" link set lo up
 
-    install -d "$MACHINES/$host"/{etc/quorate,lib,home}
+    install -d "$MACHINES/$host"/{etc/quorate,lib,home,run/netns}
     install -d -m 700 -o 9999 "$MACHINES/$host/lib/quorate"
     install -m 644 /dev/stdin "$MACHINES/$host/etc/passwd" <<< "quorate:x:9999:9999::/var/lib/quorate:/bin/false"
     install -m 644 /dev/stdin "$MACHINES/$host/etc/hosts" <<< "127.0.0.1 localhost"

@@ -1,8 +1,11 @@
 package stories
 
 import (
+	"path/filepath"
 	"strings"
 	"testing"
+
+	. "quorate/tests/harness"
 )
 
 // fails runs commands that must fail, and must print the reason.
@@ -13,24 +16,30 @@ func (s *shell) fails(commands, reason string) {
 	}
 }
 
-// The functions of machines.sh are tested with the mistakes that operations.md and security.md list.
-func TestRollout(t *testing.T) {
+// refuses wants that a command fails with this reason, and leaves the machines' processes and files as they were.
+func (s *shell) refuses(command, reason string) {
+	s.t.Helper()
+	before := s.succeeds(machineState)
+	s.fails(command, reason)
+	if after := s.succeeds(machineState); after != before {
+		s.t.Fatalf("%s has changed the machines from\n%s\nto\n%s", command, before, after)
+	}
+}
+
+const machineState = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cksum $MACHINES/10.0.0.$n/etc/quorate/*; done
+	ls -A $MACHINES/*/{home,lib,etc/quorate}`
+
+// Directories of release 0.5.0 keep the machines.sh that it wrote. Its functions must go on working, also under mistakes.
+func TestTheRolloutOfRelease05(t *testing.T) {
 	t.Parallel()
 	s := withMachines(t)
 	s.followSection("install.md", "Bootstrap a cluster")
+	script, err := filepath.Abs("machines-0.5.0.sh")
+	Must(t, err)
+	s.succeeds("cp " + script + " prod/machines.sh")
 	s.succeeds(". prod/env; . prod/machines.sh; cp prod/cluster.yaml first.yaml; cp -a prod stale")
 	set := func(line string) { s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml") }
-
-	// A refused rollout leaves the processes and their files as they were.
-	const state = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cksum $MACHINES/10.0.0.$n/etc/quorate/*; done; ls -A $MACHINES/*/{home,etc/quorate}`
-	refuses := func(command, reason string) {
-		t.Helper()
-		before := s.succeeds(state)
-		s.fails(command, reason)
-		if after := s.succeeds(state); after != before {
-			t.Fatalf("%s has changed the machines from\n%s\nto\n%s", command, before, after)
-		}
-	}
+	refuses := s.refuses
 
 	set("election-timeout: 7")
 	refuses("rollout", "--election-timeout")
@@ -85,19 +94,19 @@ func TestRollout(t *testing.T) {
 	set("quota-backend-bytes: 8000000000")
 	s.succeeds("rollout m3")
 	s.await("quorate ctl health", "the members differ in quota-backend-bytes")
-	s.succeeds(shellBlock(t, "operations.md", "Change the configuration"))
+	s.succeeds("rollout")
 	if said := s.succeeds("quorate ctl health"); strings.Contains(said, "Warning") {
 		t.Errorf("after the rollout: %s", said)
 	}
 
 	refuses("(. stale/machines.sh; rollout)", "another copy of this one, and differs in quota-backend-bytes.")
-	s.succeeds("quorate init staging m1=10.0.0.1")
+	s.succeeds("quorate init staging m1=10.0.0.1 && cp prod/machines.sh staging")
 	refuses("(. staging/machines.sh; rollout)", "initial-cluster-token")
 	refuses("(. staging/machines.sh; send)", "send --overwrite m1")
 
-	s.succeeds("quorate init prod --backup-to=/mnt/backup && openssl rand -hex 32 > $MACHINES/10.0.0.2/etc/quorate/backup.key")
+	s.succeeds("openssl rand -hex 32 > $MACHINES/10.0.0.2/etc/quorate/backup.key")
 	refuses("rollout --overwrite", "backup.key on 10.0.0.2 differs")
-	s.succeeds("rm $MACHINES/10.0.0.2/etc/quorate/backup.key")
+	s.succeeds("cp prod/backup.key $MACHINES/10.0.0.2/etc/quorate")
 
 	// The check takes no port, so it cannot see that the service may not have this one.
 	set("listen-metrics-urls: http://0.0.0.0:80")

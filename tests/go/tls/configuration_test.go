@@ -88,7 +88,7 @@ func TestADirectoryFollowsTheOperatorsChoices(t *testing.T) {
 	prod := newDirectory(t, "m1=10.0.0.1", "--backup-to=/b")
 	d := newDirectory(t, "m1=10.0.0.4", "--config-dir=/etc/kv", "--backup-key="+prod.path+"/backup.key")
 	wantText(t, d.settings("m1"), []string{"quorate-backup-key-file: /etc/kv/backup.key"}, []string{"quorate-backup-to"})
-	d.shell("cmp m1/backup.key " + prod.path + "/backup.key; grep -x quorate_etc=/etc/kv machines.sh")
+	d.shell("cmp m1/backup.key " + prod.path + "/backup.key")
 
 	d.shell("mv cluster.yaml ../linked.yaml; ln -s ../linked.yaml cluster.yaml")
 	mustRun(t, "cert", "member", d.path, "m2=10.0.0.5")
@@ -96,6 +96,26 @@ func TestADirectoryFollowsTheOperatorsChoices(t *testing.T) {
 
 	mustRun(t, "cert", "renew", d.path, "m1=kv.example.com")
 	wantText(t, mustRun(t, "cert", "list", d.path), []string{"m1 at kv.example.com, 10.0.0.4\n", "m2 at 10.0.0.5\n"}, nil)
+}
+
+// Keys of existing CAs come in three forms, and an intermediate CA's certificates must be valid for those who trust only its root.
+func TestAnExistingCASigns(t *testing.T) {
+	onlyOnQuorate(t)
+	for _, key := range []string{"genrsa -traditional", "genrsa", "ecparam -genkey -name secp384r1", "genpkey -algorithm ed25519"} {
+		own := directory{t, t.TempDir()}
+		own.shell(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout root.key -out root.crt -subj /CN=root
+			openssl ` + key + ` > ca.key
+			openssl req -x509 -key ca.key -CA root.crt -CAkey root.key -subj '/C=DE/O=Example/CN=issuing' | cat - root.crt > ca.crt`)
+		flags := []string{"--ca-cert=" + own.path + "/ca.crt", "--ca-key=" + own.path + "/ca.key"}
+		d := newDirectory(t, append(flags, "m1=10.0.0.1")...)
+		mustRun(t, "cert", "renew", d.path)
+		d.shell("openssl verify -CAfile " + own.path + "/root.crt -untrusted m1/server.crt m1/server.crt")
+		d.shell("! openssl verify -CAfile " + own.path + "/ca.crt m1/peer.crt && test $(grep -c BEGIN m1/ca.crt) = 1")
+
+		if said, err := quorate(t, "init", d.path, "--ca-cert="+own.path+"/root.crt", "--ca-key="+own.path+"/root.key"); err == nil {
+			t.Errorf("another CA is accepted: %s", said)
+		}
+	}
 }
 
 func TestEditsOfGeneratedFilesAreKept(t *testing.T) {

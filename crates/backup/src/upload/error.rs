@@ -58,7 +58,7 @@ pub enum UploadError {
          begins a separate backup"
     )]
     BackupAhead,
-    /// A replica has failed its write test.
+    /// A member that does not upload has failed its write test.
     #[error("it cannot write to the backup: {0}")]
     WriteTest(PreflightError),
     /// The upload of a base failed.

@@ -17,7 +17,7 @@ const STAGGER_MS: u64 = 250;
 const LOG_GAP_FACTOR: u64 = 5;
 /// The interval between two checks while the last one found a problem, ms.
 const RECHECK_MS: u64 = 3_000;
-/// The interval between two successful write tests of a replica, ms. A bucket with versioning keeps each of them.
+/// The interval between two successful write tests, ms. A bucket with versioning keeps each of them.
 const WRITE_TEST_MS: u64 = 3_600_000;
 /// A manifest that is this many tokens behind the mark is not the one that the uploader writes.
 const TOKENS_BEHIND_MAX: u64 = 2;
@@ -44,7 +44,7 @@ pub(super) struct Standby {
     proposed_ms: Option<u64>,
     /// When this member began to wait because it has moved.
     begun_ms: Option<u64>,
-    /// When a replica tests its writes next.
+    /// When this member tests its writes next.
     write_test_ms: u64,
 }
 
@@ -94,7 +94,9 @@ impl Standby {
     fn check(&mut self, context: &Context<'_>, mark: &BackupMark) {
         self.expected_manifest = mark.verified_base.is_some();
         let not_shared = || self.expected_manifest.then_some(UploadError::NotShared);
-        self.problem = match context.check_key().and_then(|()| ownership::read_own_manifest(context, mark)) {
+        let manifest = context.check_key().and_then(|()| ownership::read_own_manifest(context, mark));
+        let is_own = manifest.is_ok();
+        self.problem = match manifest {
             Ok(manifest) if manifest.token_count + TOKENS_BEHIND_MAX <= mark.token_count && mark.problem.is_empty() => {
                 not_shared()
             }
@@ -104,13 +106,10 @@ impl Standby {
             Err(error) => Some(error),
         };
 
-        // A replica never becomes the uploader, so without this test it would first write during a recovery.
-        if context.input.is_replica && self.problem.is_none() && context.input.now_ms >= self.write_test_ms {
-            match preflight::test_writes(
-                context.storage,
-                context.directory,
-                &format!("replica-{:x}", context.member.id),
-            ) {
+        // Without this test, a member would first write when the uploader has failed, or during a recovery.
+        if is_own && self.problem.is_none() && context.input.now_ms >= self.write_test_ms {
+            let name = format!("member-{:x}", context.member.id);
+            match preflight::test_writes(context.storage, context.directory, &name) {
                 Ok(()) => self.write_test_ms = context.input.now_ms + WRITE_TEST_MS,
                 Err(error) => self.problem = Some(UploadError::WriteTest(error)),
             }
@@ -127,7 +126,10 @@ impl Standby {
         let timeout_ms = match mark {
             _ if context.input.is_replica => return false,
             BackupMark { member: 0, .. } => 0,
-            _ if self.problem.is_some() && !self.sees_other_destination() => return false,
+            // The write test also deletes, which an upload can do without.
+            _ if !matches!(self.problem, None | Some(UploadError::NotShared | UploadError::WriteTest(_))) => {
+                return false;
+            }
             _ if context.input.is_uploader_gone => TIMEOUT_GONE_MS,
             BackupMark { problem, .. } if !problem.is_empty() => TIMEOUT_PROBLEM_MS,
             _ => TIMEOUT_MS,

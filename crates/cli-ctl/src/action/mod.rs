@@ -41,6 +41,7 @@ mod server_error;
 pub(crate) mod service;
 pub(crate) mod shell;
 pub(crate) mod snapshot;
+pub(crate) mod survey;
 pub(crate) mod top;
 pub(crate) mod txn;
 pub(crate) mod user;

@@ -106,3 +106,8 @@ pub(super) fn is_quorate_specific(message: &str) -> bool {
 pub(super) fn is_alarm(status_error: &str) -> bool {
     status_error.contains("alarm:")
 }
+
+/// Returns whether such an entry describes the alarm of a full store.
+pub(super) fn is_no_space_alarm(status_error: &str) -> bool {
+    status_error.contains("alarm:NOSPACE")
+}

@@ -1,7 +1,7 @@
 //! The flags and help of `member`.
 
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
-use crate::action::{member, member_keep, replace};
+use crate::action::{member, member_keep, replace, survey};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Kind};
 
@@ -61,6 +61,17 @@ pub(super) const QUORATE_MEMBER: Command<Action> = MEMBER.children(&[
         .completing(Lookup::MemberNames)
         .example("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
+    leaf("may-stop <memberName>", "Exits with 0 if a member may be stopped now, as in a rolling restart", &survey::may_stop)
+        .long(
+            "A voter may stop if all other voters are healthy, have caught up, and form a quorum. A member without a \
+             vote or without a leader may always stop. The command reserves nothing, so restart one member at a time.",
+        )
+        .flags(&[
+            Flag::new("skip", Kind::Text, "members that may be down, if a quorum remains without them (comma-separated)"),
+            Flag::new("wait", Kind::Duration, "how long to wait until the member may stop"),
+        ])
+        .completing(Lookup::MemberNames)
+        .example("PROGRAM member may-stop node2 --wait=2m"),
     Command { usage: "promote <member name or ID>", ..MEMBER_PROMOTE.completing(Lookup::Learner) },
     Command { usage: "remove <member name or ID>", ..MEMBER_REMOVE.completing(Lookup::Member) },
     leaf("replace <old member name or ID> <new member name> [options]", "Replaces a member with a new one", &replace::replace)

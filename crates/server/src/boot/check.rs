@@ -46,7 +46,7 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     let mut warnings: Vec<String> = notes.map(|note| format!("{}: {}", note.subject, note.text)).collect();
     warnings.extend(tls.trust.warnings(&tls.dialer));
     if config.cluster.force_new_cluster {
-        // `rollout` stops at this warning.
+        // `quorate deploy` stops at this warning.
         warnings.push("force-new-cluster: each start removes all other members from this member's cluster".to_owned());
     }
 
@@ -80,7 +80,7 @@ fn rejected_certificates(config: &Config) -> anyhow::Result<Vec<String>> {
         let urls = advertised.iter().filter_map(|url| parse(url).ok()).filter(|url| url.scheme == "https");
         let failures: Option<Vec<_>> = urls.map(|url| runtime.block_on(handshake(settings, &url.host)).err()).collect();
         if let Some(reason) = failures.unwrap_or_default().first() {
-            // `rollout` and `send` stop at this warning.
+            // `quorate deploy` stops at this warning.
             warnings.push(format!("the certificate of the {port} port would be rejected: {reason}"));
         }
     }

@@ -1,0 +1,239 @@
+//! `quorate deploy`: makes the machines of a cluster match its directory.
+//!
+//! The command locks and reads the machines (`target`), asks the cluster (`cluster`), plans (`plan`), looks for what would
+//! be lost (`objections`), lets each machine check its new files (`staging`), and only then changes anything (`run`).
+//!
+//! Invariant: it keeps no progress of its own. Each run plans from what it finds, so repeating it is always enough.
+
+mod cluster;
+mod connection;
+mod machine;
+mod objections;
+mod options;
+mod plan;
+mod release;
+mod report;
+mod run;
+mod staging;
+mod target;
+mod tunnel;
+
+pub(crate) use cluster::RECORD_FILE;
+pub(crate) use options::RELEASE_DIRECTORY;
+
+use self::cluster::{Cluster, read_record};
+use self::connection::Ssh;
+use self::machine::Machine;
+use self::objections::{Findings, Review};
+use self::options::Options;
+use self::plan::{MemberState, Plan, Scope, Situation};
+use self::release::Release;
+use self::run::Run;
+use self::target::{Target, backup_directory};
+use crate::backup::BackupOptions;
+use crate::directory::{Directory, Files};
+use crate::sources::{Sources, distinct};
+use crate::update;
+use anyhow::{Context, bail, ensure};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::new_member::path;
+use quorate_cli_common::print::write_out;
+use quorate_go_compat::flags::Values;
+use std::io::{BufRead, IsTerminal};
+
+/// The exit code of a dry run that has found something to do.
+const CHANGES_PENDING: i32 = 2;
+
+pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
+    let options = Options::read(values)?;
+    let directory = Directory::open(path(&options.directory))?;
+    let sources = generate(&directory)?;
+    let mut targets = choose(&directory, &sources, &options)?;
+
+    let mut ssh = Ssh::new(&options.ssh);
+    let missed = inspect(&mut targets, &mut ssh, sources.config_dir(), &options)?;
+    let mut cluster = Cluster::new(&directory, &targets, options.uses_tunnel.then_some(&ssh))?;
+    let (survey, record) = (cluster.survey()?, read_record(&directory)?);
+
+    // A machine of another cluster explains every refusal of the planner, so it is reported first.
+    let review =
+        Review { directory: &directory, sources: &sources, options: &options, targets: &targets, survey: &survey };
+    let mut findings = review.findings()?;
+    if !findings.errors.is_empty() {
+        tell(&findings, &options)?;
+    }
+    let members: Vec<MemberState> = targets.iter().map(Target::state).collect();
+    let situation = Situation { order: &options.order, record, members: &members, survey: &survey };
+    let plan = situation.plan().map_err(anyhow::Error::from)?;
+
+    let makes_backup_directory = plan.is_bootstrap || survey.has_quorum() && is_backup_new(&targets);
+    for (_, target) in
+        targets.iter().enumerate().filter(|(member, _)| plan.steps.iter().any(|step| step.member() == *member))
+    {
+        review.stage(target, &mut findings).with_context(|| format!("cannot check the files of {}", target.name()))?;
+    }
+    if options.order.scope != Scope::Certificates {
+        warn_of_members(&review, makes_backup_directory, &mut findings)?;
+    }
+    tell(&findings, &options)?;
+
+    println!("{}", report::plan_text(&plan, &situation, &targets));
+    if !options.is_dry_run {
+        confirm(&plan, &options)?;
+        let (directory, config_dir, options) = (&directory, sources.config_dir(), &options);
+        Run { directory, config_dir, options, record, targets, cluster, survey, makes_backup_directory }
+            .carry_out(&plan)?;
+    }
+
+    if !missed.is_empty() {
+        let names = missed.join(", ");
+        return Err(Failure::failed(format!(
+            "these members did not get their certificates: {names}. Correct the cause, and repeat the command"
+        )));
+    }
+    if options.is_dry_run && plan != Plan::default() { Err(Failure::new(CHANGES_PENDING, "")) } else { Ok(()) }
+}
+
+/// Brings the generated files of the directory up to date, as `quorate init` does.
+fn generate(directory: &Directory) -> anyhow::Result<Sources> {
+    let (mut sources, mut files) = (Sources::load(directory)?, Files::default());
+    ensure!(
+        !sources.members.is_empty(),
+        "{} contains no member's configuration: run `quorate init` first",
+        directory.show("")
+    );
+    ensure!(
+        sources.config_dir().starts_with('/'),
+        "the members' certificates need absolute paths, so that the service finds them"
+    );
+
+    update::plan(directory, &mut sources, BackupOptions::default(), &mut files)?;
+    update::write_quietly(directory, &sources, &files)?;
+    Ok(sources)
+}
+
+/// Returns all members of the directory, in the order of their names.
+fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow::Result<Vec<Target>> {
+    if let Some(unknown) = options.chosen.iter().find(|name| sources.find(name).is_none()) {
+        bail!("{unknown} is not a member of {}", options.directory);
+    }
+
+    let mut targets = Vec::new();
+    for entry in sources.member_entries(directory)? {
+        let wanted = sources.find(&entry.name).expect("each entry has a source").config(&sources.shared);
+        let is_named = options.chosen.is_empty() || options.chosen.contains(&entry.name);
+        let is_chosen = is_named && !options.order.skipped.contains(&entry.name);
+        targets.push(Target::read(directory, entry, wanted, is_chosen)?);
+    }
+    ensure!(targets.iter().any(|target| target.is_chosen), "--skip leaves no member to deploy");
+    Ok(targets)
+}
+
+/// Locks and reads every machine that is not skipped. All operators lock in the same order, so they cannot deadlock.
+///
+/// Returns the members whose certificates must wait for a later run. The others get theirs, because those may be expiring.
+fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Options) -> anyhow::Result<Vec<String>> {
+    let release = options.release.as_deref().map(Release::find).transpose()?;
+    let machine_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let holder = format!(
+        "{}@{}, process {}",
+        std::env::var("USER").unwrap_or_default(),
+        machine_name.trim(),
+        std::process::id()
+    );
+
+    let mut missed = Vec::new();
+    for target in targets.iter_mut().filter(|target| !options.order.skipped.contains(&target.entry.name)) {
+        let name = target.entry.name.clone();
+        match ssh.connect(&target.entry.host).map(Machine) {
+            Ok(machine) => {
+                machine.lock(&name, &holder)?;
+                let reading = target.inspect(machine, config_dir, release.as_ref(), options.order.scope);
+                reading.with_context(|| format!("cannot read the machine of {name}"))?;
+            }
+            Err(error) if target.is_chosen && options.order.scope != Scope::Certificates => {
+                bail!("{error:#}. Nothing was changed. To go on without {name}, pass --skip={name}");
+            }
+            Err(error) => {
+                eprintln!("Warning: {error:#}.");
+                missed.extend(target.is_chosen.then_some(name));
+            }
+        }
+    }
+    Ok(missed)
+}
+
+/// Returns whether no machine has been told of its backup's directory yet.
+fn is_backup_new(targets: &[Target]) -> bool {
+    let has_setting = |target: &Target| {
+        target.site.as_ref().is_some_and(|site| backup_directory(&site.installed) == backup_directory(&target.wanted))
+    };
+    targets.iter().any(|target| target.site.as_ref().is_some_and(|site| site.has_data))
+        && !targets.iter().any(has_setting)
+}
+
+/// Warns of the members that run but are not healthy, and of the machines that lack the backup's storage.
+fn warn_of_members(review: &Review<'_>, makes_backup_directory: bool, findings: &mut Findings) -> anyhow::Result<()> {
+    for target in review.targets {
+        let (name, Some(site)) = (target.name(), &target.site) else { continue };
+        let listed = review
+            .survey
+            .member(name)
+            .filter(|member| member.role.is_voter() && site.has_data && site.facts.is_running());
+        if let Some(problem) = listed.and_then(|member| member.health.problem()) {
+            findings.warnings.push(format!("{name} is not healthy: {problem}"));
+        }
+
+        if let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen && !makes_backup_directory)
+            && !site.machine.is_directory(path)?
+        {
+            findings.warnings.push(format!(
+                "the machine of {name} lacks {path}, so that member cannot write the backup. Mount the storage there, and \
+                 restart the member"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the findings, and fails if one of them stands against the deployment.
+fn tell(findings: &Findings, options: &Options) -> anyhow::Result<()> {
+    let objection = if options.overwrites { "Warning" } else { "Error" };
+    for (label, texts) in
+        [("Warning", &findings.warnings), (objection, &findings.objections), ("Error", &findings.errors)]
+    {
+        for text in distinct(texts.iter().map(String::as_str)) {
+            eprintln!("{label}: {}.", text.trim_end_matches('.'));
+        }
+    }
+
+    ensure!(findings.errors.is_empty(), "no machine was changed");
+    ensure!(
+        findings.objections.is_empty() || options.overwrites,
+        "no machine was changed. If you want all of the above, pass --overwrite"
+    );
+    Ok(())
+}
+
+fn confirm(plan: &Plan, options: &Options) -> Result<(), Failure> {
+    if options.is_confirmed || *plan == Plan::default() {
+        return Ok(());
+    }
+
+    write_out(b"Go ahead? [y/N] ")?;
+    let mut answer = String::new();
+    let has_answer = std::io::stdin().lock().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
+    if !has_answer || !std::io::stdin().is_terminal() {
+        println!("{}", if has_answer && is_yes(&answer) { "y" } else { "" });
+    }
+
+    match has_answer {
+        true if is_yes(&answer) => Ok(()),
+        true => Err(Failure::failed("no machine was changed")),
+        false => Err(Failure::failed("no machine was changed, because nobody answered. In a script, pass --yes")),
+    }
+}
+
+fn is_yes(answer: &str) -> bool {
+    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+}

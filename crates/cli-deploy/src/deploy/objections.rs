@@ -1,0 +1,224 @@
+//! Finds what a deployment would lose or break, before any machine changes.
+
+use super::machine::Installation;
+use super::options::Options;
+use super::plan::Scope;
+use super::release::is_older;
+use super::target::{Site, Target, urls};
+use crate::certificate::Certificate;
+use crate::directory::Directory;
+use crate::document::Document;
+use crate::sources::{CONFIG_FILE, Sources, is_generated};
+use crate::{backup, installed};
+use quorate_cli_common::survey::Survey;
+
+const PACKAGE_CONFIG_DIR: &str = "/etc/quorate";
+const TOKEN: &str = "initial-cluster-token";
+
+/// All findings are collected, so that the operator has seen every objection before one flag overrides them all.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// No flag that overrides objections overrides these.
+    pub(super) errors: Vec<String>,
+    pub(super) objections: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// What the members are checked against.
+pub(super) struct Review<'a> {
+    pub(super) directory: &'a Directory,
+    pub(super) sources: &'a Sources,
+    pub(super) options: &'a Options,
+    pub(super) targets: &'a [Target],
+    pub(super) survey: &'a Survey,
+}
+
+impl Review<'_> {
+    pub(super) fn findings(&self) -> anyhow::Result<Findings> {
+        let mut findings = Findings::default();
+        for target in self.targets {
+            let Some(site) = &target.site else { continue };
+            self.check_origin(target, site, &mut findings)?;
+            if !target.is_chosen {
+                continue;
+            }
+
+            self.check_files(target, site, &mut findings)?;
+            self.check_program(target, site, &mut findings);
+            self.check_peer_trust(target, site, &mut findings)?;
+            if site.has_data && site.changed.contains_key(CONFIG_FILE) && !site.installed_bytes.is_empty() {
+                self.check_peer_urls(target, site, &mut findings);
+            }
+        }
+
+        let is_known = |name: &str| self.targets.iter().any(|target| target.name() == name);
+        for member in self.survey.members.iter().filter(|member| !is_known(&member.name)) {
+            findings.warnings.push(format!("the cluster has the member {}, which this directory lacks", member.name));
+        }
+        Ok(findings)
+    }
+
+    /// Checks that the machine's data and configuration belong to this member of this directory.
+    fn check_origin(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+        let name = target.name();
+        if site.installed_bytes.is_empty() || installed::is_example(&site.installed) {
+            if target.is_chosen && site.has_data {
+                findings.objections.push(format!(
+                    "the machine of {name} has data, but not the configuration of this member. Unless you have restored \
+                     that data for {name}, stop the service there and move the data away"
+                ));
+            }
+            return Ok(());
+        }
+
+        let is_own = self.directory.is_in_history(name, &site.installed_bytes)?;
+        if !is_own && site.has_data && site.installed.get(TOKEN) != target.wanted.get(TOKEN) {
+            findings.errors.push(format!(
+                "the machine of {name} belongs to another cluster, because its {TOKEN} differs. Check the directory and \
+                 the addresses"
+            ));
+            return Ok(());
+        }
+
+        // A machine that is left alone can still show that this directory is an outdated copy.
+        let is_of_other_copy = !is_own && is_generated(&String::from_utf8_lossy(&site.installed_bytes));
+        let is_replaced = target.is_chosen && site.changed.contains_key(CONFIG_FILE);
+        if is_replaced || is_of_other_copy && self.options.order.scope != Scope::Certificates {
+            findings.objections.extend(installed::objections(
+                self.directory,
+                self.sources,
+                name,
+                &site.installed_bytes,
+            )?);
+        }
+        Ok(())
+    }
+
+    /// Objects to each other file on the machine that this directory has never held.
+    fn check_files(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+        for (file, sum) in site.changed.iter().filter(|(file, _)| *file != CONFIG_FILE) {
+            let Some(sum) = sum else { continue };
+            let place = format!("{}/{file} on {}", self.sources.config_dir(), target.entry.host);
+            if backup::is_key_file(file) {
+                let own = self.directory.show(&format!("{}/{file}", target.name()));
+                findings
+                    .errors
+                    .push(format!("{place} differs from {own}. Put the key of the running backup into this directory"));
+            } else if !self.directory.has_checksum_in_history(target.name(), sum)? {
+                findings.objections.push(format!("{place} was changed there, or comes from another directory"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_program(&self, target: &Target, site: &Site, findings: &mut Findings) {
+        let name = target.name();
+        match (&site.facts.installation, &site.update) {
+            (Installation::Missing { .. }, None) => findings.errors.push(format!(
+                "the machine of {name} does not have Quorate. Pass --release with the directory of its packages or archives"
+            )),
+            (Installation::Missing { .. }, Some(_)) if self.sources.config_dir() != PACKAGE_CONFIG_DIR => {
+                findings.errors.push(format!(
+                    "the packaged service reads {PACKAGE_CONFIG_DIR}. Install Quorate and a unit for {} on the machine of {name}",
+                    self.sources.config_dir()
+                ));
+            }
+            (installation, Some(update)) if !self.options.may_downgrade => {
+                if let Some(present) = installation.version().filter(|present| is_older(&update.version, present)) {
+                    findings.errors.push(format!(
+                        "{name} has the release {present}, which is newer than {}. Pass --downgrade if you want that, or \
+                         --release= to keep the program",
+                        update.version
+                    ));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Objects if two steps of a CA's rotation would arrive together. Health does not show it, because open connections survive.
+    fn check_peer_trust(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+        let [Some(certificate), Some(cas)] = ["cert-file", "trusted-ca-file"].map(|key| {
+            let name = peer_file(&target.wanted, key)?.strip_prefix(self.sources.config_dir())?.strip_prefix('/')?;
+            target.files.get_key_value(name)
+        }) else {
+            return Ok(());
+        };
+        if !site.changed.contains_key(certificate.0) && !site.changed.contains_key(cas.0) {
+            return Ok(());
+        }
+
+        // A member that is stopped starts only after the chosen ones have got their certificates.
+        let peers = self
+            .targets
+            .iter()
+            .filter(|peer| peer.name() != target.name() && (site.facts.is_running() || !peer.is_chosen));
+        for (peer, far) in
+            peers.filter_map(|peer| Some((peer, peer.site.as_ref().filter(|far| far.facts.is_running())?)))
+        {
+            let read = |key| peer_file(&far.installed, key).map_or(Ok(Vec::new()), |path| far.machine.read(path));
+            if is_rejected(certificate.1, &read("trusted-ca-file")?) || is_rejected(&read("cert-file")?, cas.1) {
+                findings.objections.push(format!(
+                    "the new certificates of {} and the installed ones of {} reject each other, as when a step of a CA's \
+                     rotation was not deployed. Those two could not connect until both have their new files",
+                    target.name(),
+                    peer.name()
+                ));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A member that its peers cannot dial still dials them, and looks healthy until the last one has restarted.
+    fn check_peer_urls(&self, target: &Target, site: &Site, findings: &mut Findings) {
+        let keys = ["initial-advertise-peer-urls", "listen-peer-urls"];
+        let Some(key) = keys.into_iter().find(|key| urls(&site.installed, key) != urls(&target.wanted, key)) else {
+            return;
+        };
+        let (name, [advertised, listening]) = (target.name(), keys.map(|key| urls(&target.wanted, key)));
+        let mut listed = self.survey.member(name).map(|member| member.peer_urls.clone()).unwrap_or_default();
+        listed.sort();
+
+        // Without a quorum, the list cannot be updated, and a restart has no quorum to lose.
+        let (has_quorum, shown) = (self.survey.has_quorum(), advertised.join(","));
+        if advertised != listed {
+            let reason = format!("the {key} of {name} would change, and the member list does not have {shown} for it");
+            match has_quorum && !listed.is_empty() {
+                true => findings.errors.push(format!(
+                    "{reason}. Move one member at a time: run `quorate ctl member update {name} --peer-urls={shown}`, and \
+                     deploy only {name}"
+                )),
+                false => findings.objections.push(reason),
+            }
+        } else if !advertised.iter().any(|url| listens_at(&listening, url)) {
+            let reason =
+                format!("the {key} of {name} would change, and it may not listen at {shown}, where its peers dial it");
+            match has_quorum && self.options.chosen != [name] {
+                true => findings.errors.push(format!(
+                    "{reason}. If that URL does lead there, as with NAT or a DNS name, change one member at a time: deploy \
+                     only {name}, with --overwrite"
+                )),
+                false => findings.objections.push(reason),
+            }
+        }
+    }
+}
+
+fn peer_file<'a>(config: &'a Document, key: &str) -> Option<&'a str> {
+    config.get("peer-transport-security")?.get(key)?.as_str()
+}
+
+/// Returns whether both files can be read, and no CA has signed a certificate of the chain.
+fn is_rejected(chain: &[u8], cas: &[u8]) -> bool {
+    let [Ok(chain), Ok(cas)] = [chain, cas].map(|pem| Certificate::read_all(&String::from_utf8_lossy(pem))) else {
+        return false;
+    };
+    !chain.iter().any(|certificate| cas.iter().any(|ca| certificate.is_signed_by(ca)))
+}
+
+fn listens_at(listening: &[String], url: &str) -> bool {
+    let (Some((scheme, _)), Some((_, port))) = (url.split_once(':'), url.rsplit_once(':')) else { return false };
+    let forms = [url.to_owned(), format!("{scheme}://0.0.0.0:{port}"), format!("{scheme}://[::]:{port}")];
+    forms.iter().any(|form| listening.contains(form))
+}

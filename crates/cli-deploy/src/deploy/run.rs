@@ -1,0 +1,263 @@
+//! Takes the steps of a plan. Before each one, it reads the machines and the cluster again, and asks the planner.
+
+use super::cluster::{Cluster, write_record};
+use super::options::Options;
+use super::plan::{MemberState, Plan, Record, Refusal, Scope, Situation, Step, Turn};
+use super::target::{Target, backup_directory, data_directories, is_certificate, writable_value};
+use crate::directory::Directory;
+use crate::init::USERS_FILE;
+use anyhow::{Context, bail, ensure};
+use quorate_cli_common::survey::{Role, Survey};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// A shorter wait is not worth a line.
+const SILENT_WAIT: Duration = Duration::from_secs(5);
+
+pub(super) struct Run<'a> {
+    pub(super) directory: &'a Directory,
+    pub(super) config_dir: &'a str,
+    pub(super) options: &'a Options,
+    pub(super) record: Record,
+    pub(super) targets: Vec<Target>,
+    pub(super) cluster: Cluster,
+    pub(super) survey: Survey,
+    /// Whether the directory of the backup is new. Otherwise, a missing one means that its storage is not mounted.
+    pub(super) makes_backup_directory: bool,
+}
+
+/// Counts down `--wait`.
+struct Patience {
+    began: Instant,
+    limit: Duration,
+    has_told: bool,
+}
+
+impl Patience {
+    fn new(options: &Options) -> Self {
+        Self { began: Instant::now(), limit: options.wait, has_told: false }
+    }
+
+    /// Pauses before the next attempt. Returns `false` if the time is up.
+    fn pause(&mut self, reason: &str) -> bool {
+        if self.began.elapsed() >= self.limit {
+            return false;
+        }
+        if self.began.elapsed() >= SILENT_WAIT && !std::mem::replace(&mut self.has_told, true) {
+            eprintln!("Waiting, because {reason}");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        true
+    }
+}
+
+impl Run<'_> {
+    pub(super) fn carry_out(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        if plan.is_bootstrap {
+            write_record(self.directory, None)?;
+            self.record = Record::Bootstrapping;
+        }
+
+        let mut remaining = Vec::new();
+        for &step in &plan.steps {
+            match step {
+                Step::Certificates(member) => self.install_certificates(member)?,
+                Step::Install(member) => {
+                    self.install(member)?;
+                    println!("{} has its files", self.targets[member].name());
+                }
+                Step::Activate(member) => remaining.push(member),
+            }
+        }
+        if self.options.order.scope != Scope::Everything {
+            return Ok(());
+        }
+
+        while !remaining.is_empty() {
+            let member = self.await_turn(&remaining)?;
+            self.activate(member)?;
+            remaining.retain(|other| *other != member);
+        }
+        self.finish(plan)
+    }
+
+    /// Reads the cluster, and then the machines, so that the locks are proved last.
+    fn observe(&mut self) -> anyhow::Result<Vec<MemberState>> {
+        self.survey = self.cluster.survey()?;
+        self.targets.iter_mut().try_for_each(Target::refresh)?;
+        let members: Vec<MemberState> = self.targets.iter().map(Target::state).collect();
+        self.situation(&members).ensure_own_cluster()?;
+        Ok(members)
+    }
+
+    fn situation<'a>(&'a self, members: &'a [MemberState]) -> Situation<'a> {
+        Situation { order: &self.options.order, record: self.record, members, survey: &self.survey }
+    }
+
+    /// Waits until the next of these members may be started or restarted, and returns it.
+    fn await_turn(&mut self, candidates: &[usize]) -> anyhow::Result<usize> {
+        let mut patience = Patience::new(self.options);
+        loop {
+            let members = self.observe()?;
+            let situation = self.situation(&members);
+            let member = candidates.iter().copied().min_by_key(|&member| situation.rank(Step::Activate(member)));
+            let member = member.expect("the callers name at least one");
+            let Err(blocker) = situation.may_activate(member) else { return Ok(member) };
+
+            let refusal =
+                Refusal::Blocked { name: members[member].name.clone(), verb: situation.turn(member).verb(), blocker };
+            ensure!(patience.pause(&refusal.to_string()), refusal);
+        }
+    }
+
+    fn activate(&mut self, member: usize) -> anyhow::Result<()> {
+        // An installation takes seconds, in which another member may have failed.
+        if self.install(member)? && self.targets[member].site()?.facts.is_running() {
+            self.await_turn(&[member])?;
+        }
+
+        let members: Vec<MemberState> = self.targets.iter().map(Target::state).collect();
+        let (turn, had_quorum) = (self.situation(&members).turn(member), self.survey.has_quorum());
+        let name = &members[member].name;
+        self.targets[member].site()?.machine.restart().with_context(|| format!("{name} cannot be {}", turn.verb()))?;
+
+        // Without a quorum, a member can become healthy only together with others, so that is checked at the end.
+        if !had_quorum {
+            println!("{name} is {}", turn.verb());
+            return Ok(());
+        }
+        self.await_health(&[member], turn == Turn::Join)?;
+        println!(
+            "{name} {} healthy",
+            if turn == Turn::Join { "has joined, and is".to_owned() } else { format!("is {} and", turn.verb()) }
+        );
+        Ok(())
+    }
+
+    fn install_certificates(&mut self, member: usize) -> anyhow::Result<()> {
+        self.install_files(member, is_certificate)?;
+        println!("{} has its certificates", self.targets[member].name());
+        Ok(())
+    }
+
+    /// Installs all that the machine lacks. Returns whether that was anything.
+    fn install(&mut self, member: usize) -> anyhow::Result<bool> {
+        let target = &self.targets[member];
+        let (site, name) = (target.site()?, target.name());
+        let differs = !site.changed.is_empty() || site.update.is_some() || !site.unwritable.is_empty();
+        if differs {
+            site.machine.mark_restart_due()?;
+        }
+        if let Some(update) = &site.update {
+            site.machine
+                .install_release(update.is_package)
+                .with_context(|| format!("cannot install the release of {name}"))?;
+        }
+
+        let of_data = data_directories(&target.wanted).filter(|_| !site.has_data);
+        for path in of_data.chain(backup_directory(&target.wanted).filter(|_| self.makes_backup_directory)) {
+            site.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
+        }
+        for path in &site.unwritable {
+            site.machine.allow_writes(&writable_value(path))?;
+        }
+        self.install_files(member, |_| true)?;
+        Ok(differs)
+    }
+
+    /// Installs those of a member's changed files that `is_chosen` accepts.
+    fn install_files(&mut self, member: usize, is_chosen: fn(&str) -> bool) -> anyhow::Result<()> {
+        let Target { entry, files, site: Some(site), .. } = &mut self.targets[member] else { return Ok(()) };
+        let names: Vec<&str> = site.changed.keys().map(String::as_str).filter(|name| is_chosen(name)).collect();
+
+        // The history must also list the files that the operator has put into the member's directory.
+        self.directory.add_to_history(&entry.name, names.iter().map(|name| files[*name].as_slice()))?;
+        let installing = site.machine.install_files(self.config_dir, &names);
+        installing.with_context(|| format!("cannot install the files of {}", entry.name))?;
+        site.changed.retain(|name, _| !is_chosen(name));
+        Ok(())
+    }
+
+    /// Waits until these members are healthy. A member that `must_join` has to get its vote, unless it is a replica.
+    fn await_health(&mut self, members: &[usize], must_join: bool) -> anyhow::Result<()> {
+        let mut patience = Patience::new(self.options);
+        loop {
+            self.observe()?;
+            let targets = || members.iter().map(|&member| &self.targets[member]);
+            let failed = targets().find(|target| target.site.as_ref().is_some_and(|site| site.facts.has_failed()));
+            let problem = match failed {
+                Some(target) => Some((target, "its service has failed".to_owned())),
+                None => targets().find_map(|target| Some((target, self.problem_of(target.name(), must_join)?))),
+            };
+            let Some((target, problem)) = problem else { return Ok(()) };
+
+            let reason = format!("{} is not healthy: {problem}", target.name());
+            if failed.is_some() || !patience.pause(&reason) {
+                bail!(
+                    "{reason}. Correct the cause, and repeat the command. Its log ends with:\n{}",
+                    target.site()?.machine.log().trim_end()
+                );
+            }
+        }
+    }
+
+    fn problem_of(&self, name: &str, must_join: bool) -> Option<String> {
+        match self.survey.member(name) {
+            None if self.survey.members.is_empty() => Some(format!(
+                "no member answers: {}. If only ssh reaches them, pass --tunnel",
+                self.survey.failure_text()
+            )),
+            None => Some("it has not joined".to_owned()),
+            // A learner serves no linearizable read, so an answer has to do.
+            Some(member) if member.role == Role::Learner && member.used_and_quota_bytes.is_some() => {
+                must_join.then(|| "it is still a learner".to_owned())
+            }
+            Some(member) => member.health.problem().map(str::to_owned),
+        }
+    }
+
+    /// Reads the result back, completes a bootstrap, and passes the cluster's warnings on.
+    fn finish(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        let chosen: Vec<usize> = (0..self.targets.len()).filter(|&member| self.targets[member].is_chosen).collect();
+        self.await_health(&chosen, false)?;
+
+        if plan.is_bootstrap && self.directory.has(USERS_FILE) {
+            let output = self.cluster.ctl(&self.survey, &["auth", "apply", &self.directory.show(USERS_FILE)])?;
+            ensure!(
+                output.status.success(),
+                "cannot enable authentication: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
+            print!("{}", String::from_utf8_lossy(&output.stdout));
+        }
+        if let Some(&(_, id)) = self.survey.cluster_ids.first().filter(|_| !matches!(self.record, Record::Cluster(_))) {
+            write_record(self.directory, Some(id))?;
+        }
+
+        let mut versions: Vec<(&str, Vec<&str>)> = Vec::new();
+        for target in chosen.iter().map(|&member| &self.targets[member]) {
+            let site = target.site()?;
+            let running = site.facts.running_version.as_deref().unwrap_or("of an unknown release");
+            if let Some(update) = site.update.as_ref().filter(|update| !update.version.starts_with(running)) {
+                bail!(
+                    "{} runs Quorate {running}, and not {}. Check the ExecStart of its unit",
+                    target.name(),
+                    update.version
+                );
+            }
+            match versions.iter_mut().find(|(version, _)| *version == running) {
+                Some((_, names)) => names.push(target.name()),
+                None => versions.push((running, vec![target.name()])),
+            }
+        }
+        for (version, names) in versions {
+            println!("Healthy with Quorate {version}: {}", names.join(", "));
+        }
+
+        let health = self.cluster.ctl(&self.survey, &["health"])?;
+        for warning in String::from_utf8_lossy(&health.stderr).lines().filter(|line| line.starts_with("Warning: ")) {
+            eprintln!("{warning}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+package stories
+
+import (
+	"strings"
+	"testing"
+)
+
+// deployed bootstraps the cluster of install.md. Its cluster.yaml is kept as first.yaml.
+func deployed(t *testing.T) *shell {
+	s := withMachines(t)
+	s.followSection("install.md", "Bootstrap a cluster")
+	s.succeeds(". prod/env; cp prod/cluster.yaml first.yaml; cp -a prod stale")
+	return s
+}
+
+// set makes cluster.yaml the first one with this line.
+func (s *shell) set(line string) {
+	s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml")
+}
+
+// prints runs a command that must succeed, and must print these texts in their order.
+func (s *shell) prints(command string, texts ...string) {
+	s.t.Helper()
+	said := s.succeeds(command)
+	rest := said
+	for _, text := range texts {
+		var isFound bool
+		if _, rest, isFound = strings.Cut(rest, text); !isFound {
+			s.t.Fatalf("$ %s\n%s\nlacks %q at its place", command, said, text)
+		}
+	}
+}
+
+func TestDeployRefusesMistakes(t *testing.T) {
+	t.Parallel()
+	s := deployed(t)
+	for line, reason := range map[string]string{
+		"election-timeout: soon":            "prod/cluster.yaml: election-timeout",
+		"quorate-dns-listen: 10.0.0.1:8053": "10.0.0.1 is not an address of this machine",
+		"auto-compaction-retension: 2h":     "m3 would ignore a key",
+		"force-new-cluster: true":           "force-new-cluster is never deployed",
+		"wal-dir: /var/lib/quorate/log":     "the wal-dir of m1 would change",
+	} {
+		s.set(line)
+		s.refuses("quorate deploy prod", reason)
+	}
+	s.succeeds("head -c 900000 /dev/urandom | quorate ctl put large")
+	s.set("quota-backend-bytes: 800000")
+	s.refuses("ETCDCTL_WRITE_OUT=table ETCDCTL_USER=web:x quorate deploy prod m1", "m1 would refuse writes")
+	s.set("quota-backend-bytes: 8000000000")
+	s.refuses("quorate deploy prod m9", "m9 is not a member")
+	s.refuses("quorate deploy prod --dry-run", "quota-backend-bytes: default -> 8000000000 (m1, m2, m3)\nstatus 2")
+	s.refuses("command quorate deploy prod < /dev/null", "pass --yes")
+
+	s.set("")
+	s.succeeds("cp prod/m1/member.yaml m1.yaml && sed -i '/^listen-peer-urls/s/:2380/:12380/' prod/m1/member.yaml")
+	s.refuses("quorate deploy prod --overwrite", "change one member at a time")
+	s.succeeds("sed -i s/:2380/:12380/ prod/m1/member.yaml")
+	s.refuses("quorate deploy prod --overwrite", "member update m1 --peer-urls=https://10.0.0.1:12380")
+	s.succeeds("cp m1.yaml prod/m1/member.yaml")
+
+	// The member could start with this certificate, and would look healthy.
+	s.succeeds("cp prod/m2/peer.* prod/m1")
+	s.refuses("quorate deploy prod --overwrite", "valid for 10.0.0.2, not 10.0.0.1")
+	s.succeeds("cp stale/m1/peer.* prod/m1; cp -a prod rotated")
+	s.succeeds("for step in add renew; do quorate cert authority $step rotated members; done")
+	s.refuses("quorate deploy rotated", "a step of a CA's rotation was not deployed")
+
+	s.succeeds("echo 'max-txn-ops: 200' >> $MACHINES/10.0.0.3/etc/quorate/quorate.yaml")
+	s.refuses("quorate deploy prod", "m3 was edited there, and differs in max-txn-ops.")
+	s.set("max-txn-ops: 200")
+	s.succeeds(shellBlock(t, "operations.md", "Change the configuration"))
+	s.refuses("quorate deploy stale", "another copy of this one, and differs in max-txn-ops.")
+	s.succeeds("quorate init staging m1=10.0.0.1")
+	s.refuses("quorate deploy staging --bootstrap --overwrite", "belongs to another cluster")
+
+	s.succeeds("openssl rand -hex 32 > $MACHINES/10.0.0.2/etc/quorate/backup.key")
+	s.refuses("quorate deploy prod --overwrite", "backup.key on 10.0.0.2 differs")
+	s.succeeds("cp prod/backup.key $MACHINES/10.0.0.2/etc/quorate")
+
+	// Names and contents reach the machine as text.
+	s.succeeds(`printf 'no end' > 'prod/m1/$(touch run); a*.crt' && quorate deploy prod && cmp prod/m1/*a\*.crt $MACHINES/*1/etc/quorate/*a\*.crt`)
+
+	s.succeeds("quorate ctl member remove m3")
+	s.await("ssh 10.0.0.3 systemctl show ActiveState | grep -c ^active", "0")
+	s.refuses("quorate deploy prod", "the cluster has no such member")
+
+	site{s}.loseDisks("1 2 3")
+	s.refuses("quorate deploy prod --bootstrap", "no machine has its data")
+	s.refuses("rm prod/cluster-id; quorate deploy prod", "pass --bootstrap")
+}
+
+func TestDeployKeepsTheQuorum(t *testing.T) {
+	t.Parallel()
+	s := deployed(t)
+	before := s.succeeds(machineState)
+	s.prints("quorate deploy prod", "unchanged", "unchanged", "unchanged", "Healthy with Quorate")
+	if after := s.succeeds(machineState); after != before {
+		t.Fatalf("a run without a difference has changed the machines from\n%s\nto\n%s", before, after)
+	}
+
+	s.set("max-txn-ops: 200")
+	s.succeeds("quorate ctl move-leader m1")
+	s.prints("quorate deploy prod", "m2 is restarted", "m3 is restarted", "m1 is restarted")
+
+	// The check takes no port, so it cannot see that the service may not have this one.
+	s.set("listen-metrics-urls: http://0.0.0.0:80")
+	s.fails("quorate deploy prod m1", "m1 is not healthy: its service has failed")
+	s.set("")
+	s.refuses("quorate deploy prod m2 --wait=1s", "m2 cannot be restarted, because m1 is not healthy")
+	s.refuses("quorate deploy prod --skip=m1", "--interrupt-quorum")
+	s.fails("quorate ctl member may-stop m2", "m2 must not stop, because m1 is not healthy")
+	s.prints("quorate ctl member may-stop m1 && quorate deploy prod", "m1 may stop", "m1 is started and healthy", "is restarted")
+
+	// Files that are installed without a restart are not forgotten.
+	s.set("max-txn-ops: 300")
+	s.succeeds("quorate deploy prod --no-start")
+	s.prints("quorate deploy prod", "restart for what was installed earlier", "is restarted")
+
+	s.succeeds("add_machines machines 4 && quorate cert member prod m4=10.0.0.4")
+	s.prints("quorate deploy prod", "m4 has joined", "is restarted", "Healthy with Quorate")
+	site{s}.loseDisks("2")
+	site{s}.stop("1 3 4")
+	s.prints("quorate deploy prod", "m1 is started", "m2 has joined")
+	s.prints("quorate ctl member list | grep -c 'started.*false'", "4")
+}
+
+func TestTheWrappersOfANewDirectory(t *testing.T) {
+	t.Parallel()
+	s := deployed(t)
+	s.prints(". prod/machines.sh && rollout m2", "m2 is restarted and healthy")
+
+	s.succeeds("quorate cert renew prod && mv $MACHINES/10.0.0.1 $MACHINES/away")
+	s.fails("send", "did not get their certificates: m1.")
+	s.fails("rollout", "pass --skip=m1")
+	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.1 && send m1")
+	s.succeeds("(for n in 1 2 3; do cmp prod/m$n/server.crt $MACHINES/10.0.0.$n/etc/quorate/server.crt || exit; done)")
+	s.refuses("(. stale/machines.sh; send m2)", "server.crt on 10.0.0.2 was changed there, or comes from another directory")
+
+	s.succeeds("cp -a prod/m1 m1 && cp prod/m2/peer.* prod/m1 && quorate_verify=no send m1 && cp m1/peer.* prod/m1 && send m1")
+
+	// Without client-cert-auth, a certificate names no user.
+	s.succeeds("sed -i '0,/^  client-cert-auth/{/^  client-cert-auth/d}' prod/cluster.yaml")
+	s.succeeds("ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password) rollout m1")
+}
