@@ -130,8 +130,9 @@ impl Machine {
         Ok(!self.run("list", &directories.iter().map(String::as_str).collect::<Vec<_>>())?.is_empty())
     }
 
-    pub(super) fn is_directory(&self, path: &str) -> anyhow::Result<bool> {
-        Ok(self.0.request("is_directory", &[path], &[])?.is_success)
+    /// Returns whether a directory exists, and the service's user may write to it.
+    pub(super) fn is_writable(&self, path: &str) -> anyhow::Result<bool> {
+        Ok(self.0.request("is_writable", &[path], &[])?.is_success)
     }
 
     /// Reads a small file. A missing one is empty.
@@ -170,7 +171,9 @@ impl Machine {
         self.run("mark_restart_due", &[]).map(drop)
     }
 
-    pub(super) fn install_release(&self, is_package: bool) -> anyhow::Result<()> {
+    /// A new user gets the ID that owns `backup_directory`.
+    pub(super) fn install_release(&self, is_package: bool, backup_directory: Option<&str>) -> anyhow::Result<()> {
+        self.run("add_user", backup_directory.as_slice())?;
         if is_package { self.run("install_package", &[]) } else { self.run("install_archive", &[UNIT]) }.map(drop)
     }
 

@@ -185,11 +185,11 @@ fn warn_of_members(review: &Review<'_>, makes_backup_directory: bool, findings: 
         }
 
         if let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen && !makes_backup_directory)
-            && !site.machine.is_directory(path)?
+            && !site.machine.is_writable(path)?
         {
             findings.warnings.push(format!(
-                "the machine of {name} lacks {path}, so that member cannot write the backup. Mount the storage there, and \
-                 restart the member"
+                "{name} cannot write the backup to {path}. Mount the storage there, give the user quorate the same ID on all \
+                 machines, and restart the member"
             ));
         }
     }

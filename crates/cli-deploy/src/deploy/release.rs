@@ -117,7 +117,7 @@ mod tests {
 
         files.write("quorate_0.6.0_amd64.deb", "package");
         assert_eq!(error(), None);
-        files.write(SUMS_FILE, &format!("{}  quorate_0.6.0_amd64.deb\n", checksum(b"package")));
+        files.write(SUMS_FILE, format!("{}  quorate_0.6.0_amd64.deb\n", checksum(b"package")));
         assert_eq!(error(), None);
         files.write("quorate_0.6.0_amd64.deb", "pack");
         assert!(error().unwrap().contains("is not in"));

@@ -52,7 +52,7 @@ list() {
 }
 
 # A network file system may hang.
-is_directory() { timeout --signal=KILL 10 test -d "$1"; }
+is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1"; }
 
 show() { if [ -e "$1" ]; then head -c 1048576 "$1"; fi; }
 
@@ -73,6 +73,17 @@ receive() {
 
 service_user() { if id quorate > /dev/null 2>&1; then echo quorate; else echo root; fi; }
 
+as_service_user() { setpriv --reuid="$(service_user)" --regid="$(id -g "$(service_user)")" --init-groups "$@"; }
+
+# add_user [DIRECTORY]: the user gets the ID of the owner of the backup's directory if that is free, since NFS goes by IDs.
+add_user() {
+  local owner same=()
+  if id quorate > /dev/null 2>&1; then return; fi
+  owner=$(timeout --signal=KILL 10 stat --format=%u "${1-}" 2> /dev/null) || owner=0
+  if ((owner >= 100 && owner < 1000)) && ! getent passwd "$owner" > /dev/null; then same=(--uid "$owner"); fi
+  useradd --system --user-group "${same[@]}" --home-dir /var/lib/quorate --shell /usr/sbin/nologin quorate
+}
+
 # unpack package|archive: extracts the program from the staged release.
 unpack() {
   set -o pipefail
@@ -86,10 +97,9 @@ unpack() {
 
 # Checks the staged configuration as the service's user, with the program that will read it.
 check() {
-  local program=quorate user
+  local program=quorate
   if [ -x "$stage/quorate" ]; then program=$stage/quorate; fi
-  user=$(service_user)
-  setpriv --reuid="$user" --regid="$(id -g "$user")" --init-groups "$program" server --check-config --config-file="$stage/check.yaml"
+  as_service_user "$program" server --check-config --config-file="$stage/check.yaml"
 }
 
 mark_restart_due() {
@@ -101,12 +111,11 @@ mark_restart_due() {
 # A configuration file that an older package owns must stay as it is.
 install_package() { DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$stage/release"; }
 
-# install_archive UNIT: replaces the program where it is. A machine without the service also gets its user and its unit.
+# install_archive UNIT: replaces the program where it is. A machine without the service also gets its unit.
 install_archive() {
   local program
   program=$(command -v quorate) || program=/usr/local/bin/quorate
   program=$(realpath -m "$program")
-  id quorate > /dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/quorate --shell /usr/sbin/nologin quorate
 
   if [ "$(systemctl show --value --property=LoadState quorate)" = not-found ]; then
     printf '%s' "${1/ExecStart=\/usr\/bin\/quorate/ExecStart=$program}" > "$stage/unit"

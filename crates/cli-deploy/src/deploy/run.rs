@@ -145,12 +145,12 @@ impl Run<'_> {
         let target = &self.targets[member];
         let (site, name) = (target.site()?, target.name());
         let differs = !site.changed.is_empty() || site.update.is_some() || !site.unwritable.is_empty();
-        if differs {
+        if differs && site.facts.is_running() {
             site.machine.mark_restart_due()?;
         }
         if let Some(update) = &site.update {
             site.machine
-                .install_release(update.is_package)
+                .install_release(update.is_package, backup_directory(&target.wanted))
                 .with_context(|| format!("cannot install the release of {name}"))?;
         }
 
