@@ -21,7 +21,7 @@ use crate::layout::{DataDirectories, KEPT_OF_ETCD, PLACEHOLDER_TEXT, STORE, is_v
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
-use checks::{data_bytes, ensure_free_space, ensure_movable, lock_out};
+use checks::{data_bytes, ensure_free_space, ensure_usable, lock_out};
 use prost::Message;
 use quorate_etcd_files::import::take_records;
 use quorate_etcd_files::members::{self, MemberTable};
@@ -111,8 +111,12 @@ impl Adoption {
 
     fn read(directories: DataDirectories, file: PathBuf, began: Timestamp, lock: File) -> anyhow::Result<Self> {
         let log = directories.wal_directory();
-        let source = EtcdFiles::open(&file, &directories.snapshots(), &log)
-            .with_context(|| format!("its files cannot be read. Is {} its --wal-dir?", log.display()))?;
+        let source = EtcdFiles::open(&file, &directories.snapshots(), &log).with_context(|| {
+            format!(
+                "its files cannot be read. Is {} its --wal-dir? If they are damaged, replace this member",
+                log.display()
+            )
+        })?;
         let EtcdFiles { reader, content, v2, tail } = &source;
         ensure!(tail.member_id != 0, "there is no log in {}: is this the --wal-dir that etcd ran with?", log.display());
 
@@ -143,7 +147,11 @@ impl Adoption {
         };
         adoption.discard()?;
         ensure_free_space(&adoption.directories, data_bytes)?;
-        ensure_movable(&adoption.directories)?;
+        ensure_usable(&adoption.directories, &adoption.file)?;
+
+        // A file system without links must show now, while etcd still has its quorum.
+        let linked = adoption.link();
+        adoption.discard().and(linked)?;
         Ok(adoption)
     }
 
@@ -169,7 +177,6 @@ impl Adoption {
             TimelineStart { parent_term: source.tail.term.saturating_add(bump), ..TimelineStart::default() };
 
         let import = || {
-            // The link comes first, so that a file system without links fails before the long work.
             ensure_free_space(&self.directories, self.data_bytes)?;
             self.link()?;
             source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)

@@ -14,17 +14,13 @@ use crate::lock::lock_directory;
 use anyhow::{Context, bail};
 use quorate_consensus::api::{HardState, Persist, SnapshotPoint};
 use quorate_consensus::wal::{Identity, Wal};
-use quorate_etcd_files::wal::WalEntry;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
-use quorate_store::auth::AuthError;
-use quorate_store::error::Error;
 use quorate_store::meta::members::{Membership, is_plain_learner};
 use quorate_store::meta::timeline::{self, TimelineStart};
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::builder::{StoreBuilder, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -258,27 +254,6 @@ fn while_unfinished<T>(directories: &DataDirectories, work: impl FnOnce() -> any
     let removed = fs::remove_file(&path).and_then(|()| directory.sync_all());
     removed.with_context(|| format!("cannot remove {}", path.display()))?;
     Ok(made)
-}
-
-/// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of permissions.
-pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<ReplayStep<'_>> {
-    let apply = |store: &mut Store| {
-        for WalEntry { index, term, batch } in entries {
-            match batch {
-                Some(batch) => {
-                    let replies = store.apply_commands(index, term, batch, &|_| true)?.replies;
-                    denied.set(denied.get() + replies.iter().filter(|(_, reply)| is_denial(reply)).count() as u64);
-                }
-                None => store.apply_empty(index, term),
-            }
-        }
-        Ok(())
-    };
-    Some(Box::new(apply))
-}
-
-fn is_denial<T>(reply: &Result<T, Error>) -> bool {
-    matches!(reply, Err(Error::Auth(AuthError::PermissionDenied | AuthError::UserEmpty)))
 }
 
 fn open_log(directories: &DataDirectories, cluster: &NewCluster) -> anyhow::Result<Wal> {

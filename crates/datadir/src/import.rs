@@ -3,7 +3,8 @@
 //! The import copies etcd's backend file, and then replays the entries of etcd's log that the file lacks. Invariants:
 //! every entry that etcd recorded as committed is imported, and the old directory is not changed.
 
-use crate::build::{BuildPlan, Built, build, replay};
+use crate::build::{BuildPlan, Built, build};
+use crate::etcd_replay::replay;
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::lock::ensure_unused;
@@ -146,6 +147,7 @@ impl EtcdFiles {
         // Releases from 3.6 on have no v2 API, and 3.8 writes no `.snap` files.
         let lacks_v2 = v2.is_none() && content.is_before_3_6();
 
+        let is_lenient = content.is_before_3_6() || content.checkpoint.cluster_version.starts_with("3.6.");
         let (mut records, denied) = (0, std::cell::Cell::default());
         let replayed = tail.entries.len() as u64;
         let built = build(directories, cluster, |builder| {
@@ -160,7 +162,11 @@ impl EtcdFiles {
             checkpoint.v2 = v2.or(checkpoint.v2);
             Ok((
                 checkpoint,
-                BuildPlan { replay_step: replay(tail.entries, &denied), timeline_start, ..BuildPlan::default() },
+                BuildPlan {
+                    replay_step: Some(replay(tail.entries, is_lenient, &denied)),
+                    timeline_start,
+                    ..BuildPlan::default()
+                },
             ))
         })?;
         Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })

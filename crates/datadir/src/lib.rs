@@ -8,6 +8,7 @@ pub mod build;
 pub mod check;
 pub mod defragment;
 pub mod disk;
+mod etcd_replay;
 mod fingerprint;
 pub mod follow;
 pub mod from_backup;

@@ -23,8 +23,10 @@ pub fn table(content: &Content, snapshot: &Snapshot, tail: &WalTail) -> MemberTa
     let file = &content.checkpoint;
     let stored: BTreeMap<u64, Member> = file.members.iter().map(|member| (member.id, member.clone())).collect();
 
-    // Releases before 3.6 go by the v2 tree. After a restore, their data file may list the old members.
-    let (mut members, mut removed, start) = if content.is_before_3_6() && tail.v2_steps.is_some() {
+    // Releases before 3.6 go by the v2 tree. After their restore, which ends at a snapshot, the data file may list the old members.
+    let is_snapshot_current = snapshot.index >= file.applied_index && !snapshot.members.is_empty();
+    let (mut members, mut removed, start) = if is_snapshot_current || content.is_before_3_6() && tail.v2_steps.is_some()
+    {
         (snapshot.members.clone(), snapshot.removed.clone(), snapshot.index)
     } else {
         (stored.clone(), file.removed_members.iter().copied().collect(), file.applied_index)

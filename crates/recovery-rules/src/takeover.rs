@@ -86,7 +86,7 @@ pub enum Objection {
     HasRun,
     #[error(
         "it has revision {own}, but the Quorate member {other:x} began with revision {first}, so etcd has taken writes that Quorate \
-         lacks. Start etcd on it again, and find out which cluster has the right data (\"Return to etcd\" in docs/migration.md)"
+         lacks. Find out which cluster has the right data. \"Return to etcd\" in docs/migration.md leads back to this one's"
     )]
     Diverged { own: i64, other: u64, first: i64 },
 }

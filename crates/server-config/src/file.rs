@@ -121,7 +121,22 @@ fn read_settings(
     for Setting { flag, text, key_path, line } in &found {
         check(flag, text).map_err(|reason| FileError::new(*line, format!("{key_path}: {reason}")))?;
     }
+    notes.extend(misplaced_tls_keys(&found));
     Ok(found)
+}
+
+/// Warns of TLS keys beside their section. Such a file was probably written for etcd, where they have no effect.
+fn misplaced_tls_keys(found: &[Setting]) -> impl Iterator<Item = Note> {
+    let is_misplaced = |setting: &&Setting| {
+        let sections =
+            NESTED.iter().filter(|(_, flag)| *flag == setting.key_path).filter_map(|(name, _)| name.split_once('.'));
+        let mut sections =
+            sections.map(|(section, _)| section).filter(|section| section.ends_with("-transport-security"));
+        sections.any(|section| found.iter().any(|other| other.key_path.starts_with(section)))
+    };
+    let text =
+        "etcd ignores this key outside its section, but Quorate applies it. Move it into the section, or remove it";
+    found.iter().filter(is_misplaced).map(|setting| Note::warning(text, setting.key_path.clone()))
 }
 
 /// Returns the setting of a top-level key, if its name or its value is retired.

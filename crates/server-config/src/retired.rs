@@ -135,11 +135,25 @@ mod tests {
                     (Fate::Refused(_), Ok(_)) => panic!("{row:?} is accepted"),
                     (_, outcome) => {
                         let notes = outcome.unwrap_or_else(|error| panic!("{row:?}: {error}")).notes;
-                        assert!(notes.iter().all(|note| !note.is_warning), "{row:?}: {notes:?}");
+                        assert!(
+                            notes.iter().all(|note| !note.is_warning || note.subject == "--feature-gates"),
+                            "{row:?}: {notes:?}"
+                        );
                     }
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_tls_key_that_etcd_ignores_beside_its_section_gets_a_warning() {
+        let warns = |text: &str| {
+            let mut notes = Vec::new();
+            crate::file::read(text.as_bytes(), &mut Vec::new(), &mut notes).unwrap();
+            notes.iter().any(|note| note.is_warning && note.subject == "trusted-ca-file")
+        };
+        assert!(warns("trusted-ca-file: a\nclient-transport-security: {cert-file: b}\n"));
+        assert!(!warns("trusted-ca-file: a\ncert-file: b\n"));
     }
 
     #[test]

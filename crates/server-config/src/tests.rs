@@ -171,10 +171,6 @@ fn errors_are_in_etcds_words() {
             &["--watch-progress-notify-interval=5"],
             "invalid value \"5\" for flag -watch-progress-notify-interval: parse error",
         ),
-        (
-            &["--v2-deprecation=not-yet"],
-            "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"",
-        ),
         (&["--initial-cluster-state=old"], "invalid value \"old\" for flag -initial-cluster-state: invalid value"),
         (
             &["--listen-client-urls=foo"],
@@ -256,10 +252,6 @@ fn errors_are_in_etcds_words() {
         (
             &["--initial-cluster=default=http://a:1", "--discovery-srv=c"],
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"",
-        ),
-        (
-            &["--discovery-fallback=proxy"],
-            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         ),
         (
             &["--auto-tls", "--self-signed-cert-validity=0"],

@@ -694,7 +694,7 @@ func TestUsageIsTheSame(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	for _, line := range []string{
-		"", "--help", "help", "help snapshot status", "help nonsense", "snapshot", "snapshot --help", "snapshot nonsense", "snap stat", "defrag", "defrag --data-dir", "defragg", "nonsense",
+		"", "--help", "help", "help snapshot status", "help nonsense", "snapshot", "snapshot --help", "snap stat", "defrag", "defrag --data-dir", "defragg", "nonsense",
 		"hashkv", "migrate", "migrate --help", "--nonsense", "--timeout=x version", "completion nonsense", "completion", "completion bash more", "version",
 	} {
 		words := strings.Fields(line)

@@ -196,7 +196,7 @@ func TestImportNoticesAnotherHistoryUnderTheSameNumbers(t *testing.T) {
 	i.ends(1, "other changes at revision 3")
 }
 
-// etcd 3.4 grants a lease without a user. Its data file is put back, as if etcd was killed before it wrote the file.
+// etcd logs a put without a user, and then refuses it. Its data file is put back, as if etcd was killed before it wrote the file.
 func TestImportNamesEntriesThatItRefuses(t *testing.T) {
 	t.Parallel()
 	old := Single(t, oldEtcd(t), "--bcrypt-cost=4")
@@ -205,7 +205,9 @@ func TestImportNamesEntriesThatItRefuses(t *testing.T) {
 	stop(old)
 	file, earlier := filepath.Join(old.DataDir, "member", "snap", "db"), filepath.Join(folder(t), "db")
 	copyFile(t, file, earlier)
-	grant(t, begun(old), 7, 600)
+	if _, err := Client(t, begun(old)).Put(t.Context(), "key", "refused"); err == nil {
+		t.Fatal("etcd takes a put without a user")
+	}
 	old.Kill()
 	copyFile(t, earlier, file)
 

@@ -237,12 +237,13 @@ func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
 	stop(c.Members[2])
 
 	change(t, c, late)
-	if !late.Logs("now serving peer/client/metrics") {
-		t.Fatal("the member does not follow")
-	}
-	if live, ready := ask(t, late, "GET", "/livez"), ask(t, late, "GET", "/readyz"); live != "200 ok\n" || !strings.HasPrefix(ready, "503") {
-		t.Errorf("/livez gives %q, and /readyz %q", live, ready)
-	}
+	late.AwaitLog("set the files of etcd aside, and gets the data from the leader")
+	Eventually(t, ReadyLimit, "answers to probes", func() error {
+		if live, ready := ask(t, late, "GET", "/livez"), ask(t, late, "GET", "/readyz"); live != "200 ok\n" || !strings.HasPrefix(ready, "503") {
+			return Wanted("/livez gives %q, and /readyz %q", live, ready)
+		}
+		return nil
+	})
 	c.Start(c.Members[1])
 	late.AwaitReady()
 }
@@ -399,7 +400,7 @@ func TestCheckMigration(t *testing.T) {
 		Must(t, os.Symlink(Programs(t).Control, link))
 		words := []string{"ctl", "--endpoints", leader.ClientURL, "check", "migration"}
 
-		if said := succeed(t, "", link, words...); !strings.Contains(said, " and "+leader.Name+", and start Quorate") {
+		if said := succeed(t, "", link, words...); !strings.Contains(said, " and "+leader.Name+" with SIGKILL") {
 			t.Errorf("a healthy cluster: %s", said)
 		}
 		follower.Kill()

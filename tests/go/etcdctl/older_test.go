@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -103,6 +102,8 @@ func TestTheBackupScriptsOfOlderReleases(t *testing.T) {
 		must(release.control, "--endpoints", first.ClientURL, "put", "a", "in etcd")
 		quorate := move(first, ours.Control, ours.Server)
 		must(release.control, "--endpoints", quorate.ClientURL, "put", "b", "in Quorate")
+		// An old runbook restores with the old tool, which leaves the snapshot's members in the data file.
+		move(quorate, release.control, ours.Server)
 		back := move(quorate, release.control, release.server)
 		if got := must(release.control, "--endpoints", back.ClientURL, "get", "--prefix", ""); got != "a\nin etcd\nb\nin Quorate\n" {
 			t.Errorf("etcd has %q", got)
@@ -115,8 +116,8 @@ func TestTheBackupScriptsOfOlderReleases(t *testing.T) {
 }
 
 // The member changes in place, with every default of the old release spelled out.
-// The data file has neither write yet, so both come from the log, and newer releases would have refused the first.
-func TestALeaseThatEtcd34GrantedWithoutALoginKeepsItsKey(t *testing.T) {
+// These writes come from the log, and newer releases would have refused the grant and the transaction.
+func TestWhatAKilledEtcd34HasAllowedIsKept(t *testing.T) {
 	t.Parallel()
 	s, control := Single(t, Releases(t)[0], "--backend-batch-interval=1h", "--bcrypt-cost=4"), Programs(t).Control
 	must := func(words ...string) string {
@@ -127,12 +128,18 @@ func TestALeaseThatEtcd34GrantedWithoutALoginKeepsItsKey(t *testing.T) {
 		return text
 	}
 	must("user", "add", "root:p")
-	must("auth", "enable")
-	must("--user=root:p", "put", "key", "acknowledged", "--lease", strings.Fields(must("lease", "grant", "900"))[1])
+	for _, line := range []string{"user add app:p", "role add app", "role grant-permission app readwrite key2", "user grant-role app app", "auth enable"} {
+		must(strings.Fields(line)...)
+	}
+	lease := strings.Fields(must("lease", "grant", "900"))[1]
+	must("--user=root:p", "put", "key", "acknowledged", "--lease", lease)
+	txn := exec.Command(control, "--endpoints", s.ClientURL, "--user=app:p", "txn")
+	txn.Stdin = strings.NewReader("\nput key2 too --lease=" + lease + "\n\n\n")
+	Must(t, txn.Run())
 
 	ClusterOf(t, s).Change(s, syscall.SIGKILL, Programs(t).Server)
 	s.AwaitReady()
-	if got := must("--user=root:p", "get", "key"); got != "key\nacknowledged\n" {
+	if got := must("--user=root:p", "get", "--prefix", "key"); got != "key\nacknowledged\nkey2\ntoo\n" {
 		t.Errorf("Quorate has %q", got)
 	}
 }

@@ -36,13 +36,32 @@ pub(super) fn lock_out(file: &Path, wal_directory: &Path) -> anyhow::Result<Opti
     Ok((!logs.any(is_held) && is_found_at(&lock, file)).then_some(lock))
 }
 
-/// Refuses a log in a directory from which no file can be renamed into the work directory, since that would fail after the commit.
-pub(super) fn ensure_movable(directories: &DataDirectories) -> anyhow::Result<()> {
+/// Refuses files that could not be read, changed or moved, since that would fail only after etcd has lost its quorum.
+pub(super) fn ensure_usable(directories: &DataDirectories, file: &Path) -> anyhow::Result<()> {
+    let (snapshots, log) = (directories.snapshots(), directories.wal_directory());
+    for path in [&directories.data, &directories.member(), &snapshots, file, &log] {
+        let permitted = access(path, Access::READ_OK | Access::WRITE_OK).map_err(io::Error::from);
+        permitted.with_context(|| format!("this user cannot write {}", path.display()))?;
+    }
+    for entry in [&snapshots, &log].into_iter().flat_map(fs::read_dir).flatten().flatten() {
+        let is_of_etcd = entry.path().extension().is_some_and(|ending| ending == "wal" || ending == "snap");
+        let is_denied = is_of_etcd && access(entry.path(), Access::READ_OK) == Err(Errno::ACCESS);
+        ensure!(!is_denied, "this user cannot read {}", entry.path().display());
+    }
+
     // The kernel compares the mounts before it looks for the file.
-    let (log, absent) = (directories.wal_directory(), "etcd-import.absent");
-    let tried = fs::rename(log.join(absent), directories.data.join(absent));
+    let is_apart = |directory: &Path| {
+        let absent = "etcd-import.absent";
+        let tried = fs::rename(directory.join(absent), directories.data.join(absent));
+        tried.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+    };
     ensure!(
-        directories.wal.is_some() || !tried.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices),
+        !is_apart(&snapshots),
+        "{} is on another file system than the data directory: move it there, or use `quorate utl import`",
+        snapshots.display()
+    );
+    ensure!(
+        directories.wal.is_some() || !is_apart(&log),
         "its log is on another file system: add --wal-dir={}",
         log.display()
     );
@@ -55,11 +74,7 @@ pub fn check_unlocked(directories: &DataDirectories) -> anyhow::Result<()> {
     let log = directories.wal_directory();
     ensure!(directories.has_etcd_log(), "there is no log in {}: is this etcd's --wal-dir?", log.display());
 
-    for path in [&directories.data, &directories.member(), &directories.snapshots(), &file, &log] {
-        let permitted = access(path, Access::READ_OK | Access::WRITE_OK).map_err(io::Error::from);
-        permitted.with_context(|| format!("this user cannot write {}", path.display()))?;
-    }
-    ensure_movable(directories)?;
+    ensure_usable(directories, &file)?;
     ensure_free_space(directories, file.metadata()?.len()).context("unless `etcdctl defrag` shrinks the data file")
 }
 

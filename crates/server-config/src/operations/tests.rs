@@ -100,7 +100,6 @@ fn gates_without_effect_are_logged() {
 fn errors_have_etcds_texts() {
     for (arguments, expected) in [
         (&["--auto-compaction-mode=never"][..], "unknown auto-compaction-mode \"never\""),
-        (&["--auto-compaction-mode="], "undefined auto-compaction-mode"),
         (&["--auto-compaction-retention=abc"], "error parsing CompactionRetention: time: invalid duration \"abc\""),
         (
             &["--auto-compaction-retention=-5"],

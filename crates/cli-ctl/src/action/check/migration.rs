@@ -232,14 +232,16 @@ fn problems(surveyed: &[Surveyed], alarms: &[pb::AlarmMember]) -> Vec<String> {
 /// Returns the steps for a cluster without problems.
 fn plan(surveyed: &[Surveyed]) -> String {
     // The leader serves for as long as etcd has a quorum, which saves its clients an election. Then no etcd must be left, because
-    // one without a quorum holds on to its clients.
+    // one without a quorum holds on to its clients. SIGTERM would add up to 14 s to the pause.
     let mut order: Vec<&Surveyed> = surveyed.iter().collect();
     order.sort_by_key(|each| (each.member.is_learner, is_leader(each), name(&each.member)));
     let names: Vec<String> = order.iter().map(|each| name(&each.member)).collect();
     let (minority, rest) =
         names.split_at(order.iter().filter(|each| !each.member.is_learner).count().saturating_sub(1) / 2);
-    let last =
-        format!("Stop etcd on {}, and start Quorate there. Writes pause until it has taken over.", rest.join(" and "));
+    let last = format!(
+        "Kill etcd on {} with SIGKILL, and start Quorate there. Writes pause until it has taken over.",
+        rest.join(" and ")
+    );
     let changes = match minority {
         [] => format!("3. {last}"),
         _ => format!("3. Change the program on {}. etcd goes on serving.\n4. {last}", minority.join(", then ")),
@@ -273,7 +275,7 @@ mod tests {
     #[test]
     fn the_leader_changes_last() {
         assert!(problems(&healthy(), &[]).is_empty());
-        assert!(plan(&healthy()).contains("on m2. etcd goes on serving.\n4. Stop etcd on m3 and m1,"));
+        assert!(plan(&healthy()).contains("on m2. etcd goes on serving.\n4. Kill etcd on m3 and m1 with"));
     }
 
     #[test]
