@@ -1,7 +1,7 @@
 //! The election service. The oldest key of a queue is the leader, and its value is the leader's proclamation.
 
 use crate::errors;
-use crate::lock_queue::{LocalStore, Waiter, commit, enqueue, lease_or_grant};
+use crate::lock_queue::{LocalStore, Waiter, admit_waiter, commit, enqueue, lease_or_grant};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use quorate_api_core::{AbortSignal, Authorized, Reply};
@@ -26,6 +26,7 @@ fn not_leader() -> Status {
 }
 
 pub(super) async fn campaign(call: &Authorized, request: CampaignRequest) -> Result<Bytes, Status> {
+    let _admitted = admit_waiter(call)?;
     let lease = lease_or_grant(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);

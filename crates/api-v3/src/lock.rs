@@ -2,7 +2,7 @@
 
 use crate::header::header_only;
 use crate::kv::unexpected_reply;
-use crate::lock_queue::{Waiter, enqueue, lease_or_grant};
+use crate::lock_queue::{Waiter, admit_waiter, enqueue, lease_or_grant};
 use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_net::grpc::request::framed;
@@ -14,6 +14,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::kv::lock_queue::{Queue, QueueEntry, found, range, revision};
 
 pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
+    let _admitted = admit_waiter(call)?;
     let lease = lease_or_grant(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);

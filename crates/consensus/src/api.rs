@@ -28,6 +28,10 @@ pub struct NodeConfig {
     /// Maximum number of bytes of applied entries that stay in memory for lagging followers. A follower that needs
     /// older entries gets a snapshot.
     pub log_bytes_max: usize,
+    /// The same bound while a follower catches up from a snapshot, or while a voter lags.
+    pub catch_up_bytes_max: usize,
+    /// For how many ms the leader keeps the entries that a silent voter lacks. With 0, it keeps none for voters.
+    pub absence_ms_max: u64,
     /// Maximum number of commands that wait to be proposed or forwarded. Further commands are refused.
     pub waiting_max: usize,
     /// Maximum number of linearizable reads that may wait in the node. Further reads are refused. The same number also

@@ -364,7 +364,9 @@ impl Node {
         self.integrity.tick(&mut self.core, &mut self.leader_transfer, now_ms);
         self.record_repair.request_records(&mut self.core);
         self.snapshots.unpin_unneeded(&self.core);
+        self.snapshots.pin_voters(&self.core);
         self.snapshots.release_built(&mut self.core);
+        self.snapshots.trim(&mut self.core);
         self.snapshots.truncate_log(&mut self.core);
         self.writes.write_commit(&mut self.core);
     }

@@ -16,6 +16,7 @@ mod acks;
 mod append_throttle;
 mod convert;
 mod election;
+mod flow_control;
 mod log;
 mod membership;
 
@@ -40,10 +41,6 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::VecDeque;
 
-/// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB, and together they must fit into
-/// the 64 MiB send queue for that follower. If they did not fit, the queue would keep dropping its oldest messages
-/// while the follower catches up.
-const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// Maximum total size of the committed entries in one [`ReadyBatch`], in bytes. A larger entry is delivered alone.
@@ -171,7 +168,7 @@ impl RaftAdapter {
             heartbeat_tick: 1,
             applied: start.applied,
             max_size_per_msg: convert::APPEND_BYTES_MAX as u64,
-            max_inflight_msgs: INFLIGHT_MESSAGES_MAX,
+            max_inflight_msgs: flow_control::INFLIGHT_MESSAGES_MAX,
             check_quorum: true,
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
@@ -282,7 +279,7 @@ impl RaftAdapter {
             *context = [context, &self.reads_forwarded.to_le_bytes()[..]].concat().into();
         }
 
-        self.step_raft(message);
+        self.step_within_window(message);
         None
     }
 
@@ -499,6 +496,11 @@ impl RaftAdapter {
     /// Returns the index of the first entry in memory.
     pub(crate) fn first_index(&self) -> u64 {
         self.raw.store().first()
+    }
+
+    /// Returns the index up to which entries must be dropped for the applied ones to fit into `bytes_max`.
+    pub(crate) fn index_beyond(&self, bytes_max: usize) -> u64 {
+        self.raw.store().index_beyond(bytes_max)
     }
 
     /// Returns whether an entry of the current term is committed. Until then, a new leader's commit index may be out of

@@ -37,10 +37,9 @@ pub(crate) use recovery::read_fragments;
 pub(crate) const NORMAL_ENTRY: u32 = 0;
 /// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
-/// Size of each write that fills a new file with zeros, in bytes. It is small on purpose. Linux caches the data of one
-/// write as one unit (a folio), and a later small write into a folio costs CPU time in proportion to the folio's size.
-/// With chunks of 1 MiB, each append to the log would take a third more CPU time.
-const ZERO_CHUNK_BYTES: usize = 64 << 10;
+/// The most bytes in one write. It is small on purpose. Linux caches the data of one write as one unit (a folio), and a later small
+/// write into a folio dirties all of it, also once the file is reused. With 1 MiB, each append would take a third more CPU time.
+const WRITE_BYTES_MAX: usize = 64 << 10;
 /// The frame buffer is freed after a write if its capacity exceeds this many bytes.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
@@ -491,7 +490,9 @@ impl Wal {
             self.active.offset + self.buffer.len() as u64 <= self.active.file_bytes,
             "the frame must fit into the active segment"
         );
-        let result = self.active.file.write_at(&self.buffer, self.active.offset).and_then(|()| self.sync());
+        let mut pieces = self.buffer.chunks(WRITE_BYTES_MAX).zip((self.active.offset..).step_by(WRITE_BYTES_MAX));
+        let result =
+            pieces.try_for_each(|(piece, offset)| self.active.file.write_at(piece, offset)).and_then(|()| self.sync());
         self.poison_on_error(self.active.sequence, result)?;
 
         self.active.offset += self.buffer.len() as u64;
@@ -637,8 +638,8 @@ fn fill(file: &dyn DiskFile, length: u64, preallocation: Preallocation) -> io::R
     match preallocation {
         Preallocation::Length => file.set_len(length)?,
         Preallocation::Zeros => {
-            let zeros = vec![0; ZERO_CHUNK_BYTES.min(length as usize)];
-            for offset in (0..length).step_by(ZERO_CHUNK_BYTES) {
+            let zeros = vec![0; WRITE_BYTES_MAX.min(length as usize)];
+            for offset in (0..length).step_by(WRITE_BYTES_MAX) {
                 file.write_at(&zeros[..zeros.len().min((length - offset) as usize)], offset)?;
             }
         }

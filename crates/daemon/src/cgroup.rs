@@ -1,13 +1,23 @@
-//! Reads the memory limit of this process from its control groups, in version 1 or 2.
+//! Reads the memory limit of this process from its control groups, in version 1 or 2, and from its machine.
 
 use std::path::{Path, PathBuf};
 
 /// Version 1 shows the absence of a limit as a number just below 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-/// Returns the lowest memory limit of this process's cgroup and its ancestors, or `None` if none can be read.
-pub fn memory_limit() -> Option<u64> {
-    limit_in(|path| std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+/// The memory that is assumed if nothing can be read.
+const UNKNOWN_BYTES: u64 = 4 << 30;
+
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, or the machine's memory if that is lower.
+pub fn memory_limit() -> u64 {
+    let read = |path: &Path| std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let physical = read(Path::new("/proc/meminfo")).and_then(|text| physical_bytes(&text));
+    limit_in(read).into_iter().chain(physical).min().unwrap_or(UNKNOWN_BYTES)
+}
+
+fn physical_bytes(meminfo: &str) -> Option<u64> {
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
+    total.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
 }
 
 fn limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
@@ -55,6 +65,11 @@ mod tests {
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
         let files = [files, &[("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)]].concat();
         limit_in(|path| files.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| format!("{text}\n")))
+    }
+
+    #[test]
+    fn the_memory_of_the_machine_is_read() {
+        assert_eq!(physical_bytes("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
     }
 
     #[test]

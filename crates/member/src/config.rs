@@ -19,6 +19,11 @@ pub(crate) const FRAME_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;
 const ENTRY_BYTES_MAX: usize = 2 << 20;
 /// The most bytes of the log that stay in memory for followers that lag.
 const LOG_BYTES_MAX: usize = 16 << 20;
+/// While a follower catches up, the log may take this part of the member's memory, and at least [`CATCH_UP_BYTES_MIN`].
+const CATCH_UP_DIVISOR: u64 = 8;
+const CATCH_UP_BYTES_MIN: usize = 2 * LOG_BYTES_MAX;
+/// How long the log waits for a silent voter. That is enough for a reboot.
+const ABSENCE_MS_MAX: u64 = 120_000;
 /// The term of a member before the first election. etcd writes a new cluster's first entries in this term, so the first leader has
 /// term 2 in both programs.
 pub const BOOTSTRAP_TERM: u64 = 1;
@@ -40,6 +45,10 @@ pub struct MemberConfig {
     pub leader_priority: i64,
     /// `--snapshot-count`: the most entries between two checkpoints.
     pub snapshot_count: u64,
+    /// Whether the leader keeps more of its log for a voter that lags or restarts.
+    pub keeps_log_for_voters: bool,
+    /// The memory of the machine, or the limit of the process if that is lower.
+    pub memory_bytes: u64,
     /// The bounds on requests.
     pub limits: Limits,
     /// Whether the store is checked before the member serves.
@@ -84,6 +93,10 @@ impl MemberConfig {
             tick_ms: self.heartbeat_interval_ms,
             entry_bytes_max: ENTRY_BYTES_MAX,
             log_bytes_max: LOG_BYTES_MAX,
+            catch_up_bytes_max: usize::try_from(self.memory_bytes / CATCH_UP_DIVISOR)
+                .unwrap_or(usize::MAX)
+                .max(CATCH_UP_BYTES_MIN),
+            absence_ms_max: if self.keeps_log_for_voters { ABSENCE_MS_MAX } else { 0 },
             waiting_max: COMMANDS_MAX,
             // The node counts tickets, and each ticket stands for at least one read.
             reads_max: READS_MAX,

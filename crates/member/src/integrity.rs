@@ -21,13 +21,13 @@ use std::time::{Duration, Instant};
 /// How often [`watch`] checks whether a reader has found a corrupt record.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Unrepaired damage is examined repeatedly, because a compaction may have dropped the records, or more may be corrupt. The
-/// pause is `PAUSE_FACTOR` times as long as the examination, within these limits.
+/// pause is `PAUSE_FACTOR` times as long as the examination, within these limits. The scrub pauses by the same factor.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
 /// The bytes that one step of a scrub reads.
 const STEP_BYTES: u64 = 1 << 20;
-/// The pause before each pass of the scrub. It also keeps the first pass from competing with startup.
+/// The shortest pause before a pass of the scrub. It also keeps the first pass from competing with startup.
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 
 /// Handles the corruption that readers find, for as long as the member runs. Single records are requested from other members,
@@ -92,14 +92,16 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
 
 /// Reads all records repeatedly, at no more than `bytes_per_second`. A scrub also repairs, so it pauses while the disk is busy.
 pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc<Metrics>, bytes_per_second: u64) {
+    let mut read_bytes = 0;
     loop {
-        tokio::time::sleep(PASS_PAUSE).await;
+        tokio::time::sleep(pause_after(std::mem::take(&mut read_bytes), bytes_per_second)).await;
         if reader.health().is_quarantined() {
             continue;
         }
         let started = Instant::now();
         match scrub_once(&reader, &*disk, &metrics, bytes_per_second).await {
             Ok(bytes) => {
+                read_bytes = bytes;
                 metrics.scrub.passes.increment();
                 tracing::debug!(
                     bytes,
@@ -110,6 +112,11 @@ pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc
             Err(_) => metrics.scrub.broken.increment(),
         }
     }
+}
+
+/// Returns the pause after a pass. It grows with the pass, so that an idle member with a large store is idle, too.
+fn pause_after(read_bytes: u64, bytes_per_second: u64) -> Duration {
+    Duration::from_secs(read_bytes / bytes_per_second).saturating_mul(PAUSE_FACTOR).max(PASS_PAUSE)
 }
 
 /// Runs one pass of the scrub, and returns the number of bytes read. The reads run in the blocking pool, so that they do not
@@ -176,5 +183,16 @@ pub(crate) fn repair_from_own_log(reader: &StoreReader, log: &Recovered) {
             reason,
             "repaired corrupt records from the write-ahead log; look at this member's disk"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scrub_of_a_large_store_rests_most_of_the_time() {
+        assert_eq!(pause_after(1 << 20, 8_000_000), PASS_PAUSE);
+        assert_eq!(pause_after(2_400_000_000, 8_000_000), Duration::from_secs(6_000));
     }
 }

@@ -41,7 +41,7 @@ pub struct OperationsSettings {
     pub tracing: Option<TracingConfig>,
     /// `--socket-reuse-port`.
     pub socket_reuse_port: bool,
-    /// `--snapshot-catchup-entries`. It is only logged at startup, because Quorate limits the log for slow followers in bytes.
+    /// `--snapshot-catchup-entries`. It is compared with its default, because Quorate limits the log for slow followers in bytes.
     pub snapshot_catchup_entries: u64,
     /// `--bootstrap-defrag-threshold-megabytes`, or 0 if it is not set.
     pub bootstrap_defrag_megabytes: u64,
@@ -200,7 +200,6 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<Auto
     let by_revision = match mode {
         "periodic" => false,
         "revision" => true,
-        "" => return Err("undefined auto-compaction-mode".to_owned()),
         other => return Err(format!("unknown auto-compaction-mode {other:?}")),
     };
     let retention = if retention.is_empty() { "0" } else { retention };

@@ -240,7 +240,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "max-learners", Kind::Int, "1", Support::Served, "Maximum number of learners in the cluster."),
     flag(Section::Features, "compaction-sleep-interval", Kind::Duration, "10ms", Support::WithoutEffect, "Pause between etcd's steps of compaction."),
     flag(Section::Features, "downgrade-check-time", Kind::Duration, "5s", Support::Served, "Interval of the check whether a downgrade is complete; 0: never."),
-    flag(Section::Features, "snapshot-catchup-entries", Kind::Uint, "5000", Support::WithoutEffect, "Log entries that etcd keeps for slow followers; Quorate counts bytes, at least 16 MiB of entries."),
+    flag(Section::Features, "snapshot-catchup-entries", Kind::Uint, "5000", Support::Served, "Below 5000, the leader keeps only 16 MiB of its log for a voter that lags. Otherwise it keeps up to an eighth of its memory."),
     flag(Section::Unsafe, "force-new-cluster", Kind::Bool, "false", Support::Served, "Makes a one-member cluster of this member's data. If the other members still run, this can cause a split brain."),
     flag(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false", Support::Served, "Disables fsync: a crash of the machine loses acknowledged writes."),
 ];

@@ -330,7 +330,7 @@ func TestAKilledLeaderIsReplacedAtOnce(t *testing.T) {
 // it has caught up, as etcd does: a watch from the present revision would otherwise begin in the past.
 func TestCatchUp(t *testing.T) {
 	t.Parallel()
-	c := start(t)
+	c := start(t, "--snapshot-catchup-entries=5")
 	client := Client(t, c.Members...)
 	behind := c.Followers()[0]
 	behind.Kill()

@@ -13,6 +13,7 @@ import (
 // startUnreachable starts three members. The others cannot connect to the last one: nobody listens at its peer URL.
 func startUnreachable(t *testing.T, binary string) *Cluster {
 	return StartClusterOf(t, binary, 3, func(s *Server) {
+		s.AddFlags("--snapshot-catchup-entries=5")
 		if s.Name == "m2" {
 			s.AddFlags("--listen-peer-urls", "http://"+Address(t))
 		}

@@ -148,11 +148,11 @@ func TestTheTreeComesWithASnapshot(t *testing.T) {
 	t.Parallel()
 	eachTree(t, func(t *testing.T, binary string) {
 		// etcd 3.4 keeps 5,000 entries, whatever it is told; we keep 16 MiB, however many that are.
-		missed, writers, value := 5200, 200, ""
+		missed, writers, value, flags := 5200, 200, "", []string{"--snapshot-count=100"}
 		if binary != oldEtcd(t) {
-			missed, writers, value = 24, 2, strings.Repeat("x", 1<<20)
+			missed, writers, value, flags = 24, 2, strings.Repeat("x", 1<<20), append(flags, "--snapshot-catchup-entries=5")
 		}
-		cluster := harness.StartCluster(t, binary, 3, withV2(t, binary, "--snapshot-count=100")...)
+		cluster := harness.StartCluster(t, binary, 3, withV2(t, binary, flags...)...)
 		leader, behind := cluster.Leader(), cluster.Followers()[0]
 		behind.CloseConn()
 		behind.Kill()

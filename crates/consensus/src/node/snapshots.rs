@@ -6,11 +6,6 @@ use super::node_core::NodeCore;
 use crate::api::Effect;
 use std::collections::BTreeMap;
 
-/// While a follower catches up from a snapshot, the leader's log in memory may grow to this multiple of
-/// `log_bytes_max`. The follower needs all entries that are appended during the transfer. Without the extra room, the
-/// leader could drop them too early, and the follower would need one snapshot after another.
-const CATCH_UP_FACTOR: usize = 32;
-
 /// A snapshot that is ready to be sent.
 #[derive(Clone, Copy)]
 struct BuiltSnapshot {
@@ -20,7 +15,7 @@ struct BuiltSnapshot {
     tick: u64,
 }
 
-/// Keeps log entries in memory for a follower that was sent a snapshot and has not caught up.
+/// Keeps log entries in memory for a follower. Otherwise it could need one snapshot after another, or one for a mere restart.
 struct Pin {
     /// The follower needs the entries after this index.
     index: u64,
@@ -34,6 +29,8 @@ pub(super) struct Snapshots {
     building: bool,
     /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
     pins: BTreeMap<u64, Pin>,
+    /// The same for all other voters, while this member leads.
+    voter_pins: BTreeMap<u64, Pin>,
     /// The commit index at the last tick. A follower whose log reaches this index has caught up after its snapshot, so
     /// it is removed from `pins`.
     committed: u64,
@@ -53,13 +50,37 @@ impl Snapshots {
     /// Drops the oldest applied entries from the log in memory, until the remaining applied entries fit into
     /// `log_bytes_max`.
     ///
-    /// Entries that a follower needs after a snapshot are kept longer. They are dropped only if the applied entries
-    /// exceed [`CATCH_UP_FACTOR`] times that limit.
+    /// Entries that are pinned for a follower are dropped only if the applied entries exceed `catch_up_bytes_max`.
     pub(super) fn trim(&self, core: &mut NodeCore) {
-        let pinned = self.pins.values().map(|pin| pin.index);
-        let keep_after = pinned.chain(self.built.map(|built| built.index)).min();
+        // A follower that has missed what is gone already needs a snapshot anyway.
+        let start = core.raft.first_index() - 1;
+        let is_awaited =
+            |pin: &&Pin| (core.ticks - pin.last_active_tick) * core.config.tick_ms < core.config.absence_ms_max;
+        let pins =
+            self.pins.values().chain(self.voter_pins.values().filter(is_awaited).filter(|pin| pin.index >= start));
+
+        let keep_after = pins.map(|pin| pin.index).chain(self.built.map(|built| built.index)).min();
         core.raft.trim(core.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
-        core.raft.trim(core.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
+        core.raft.trim(core.config.catch_up_bytes_max, u64::MAX);
+    }
+
+    /// Moves each voter's pin to the end of its log. Runs once per tick.
+    pub(super) fn pin_voters(&mut self, core: &NodeCore) {
+        let raft = &core.raft;
+        let voters = if core.role.leads { raft.other_voters() } else { Vec::new() };
+        self.voter_pins.retain(|voter, _| voters.contains(voter));
+
+        for voter in voters {
+            // A new leader does not know where the log of a silent voter ends, so it keeps all that it has.
+            let pin = self
+                .voter_pins
+                .entry(voter)
+                .or_insert(Pin { index: raft.first_index() - 1, last_active_tick: core.ticks });
+            pin.index = pin.index.max(raft.matched(voter).unwrap_or(0));
+            if raft.is_active(voter) {
+                pin.last_active_tick = core.ticks;
+            }
+        }
     }
 
     /// Unpins the log entries that followers no longer need for catching up from a snapshot. Runs once per tick.
@@ -96,9 +117,9 @@ impl Snapshots {
     }
 
     /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it
-    /// and the log in memory has dropped it.
+    /// and it is not among the newest `log_bytes_max`. Pins do not count, so a follower cannot fill the leader's disk.
     pub(super) fn truncate_log(&mut self, core: &mut NodeCore) {
-        let up_to = self.checkpointed.min(core.raft.first_index() - 1);
+        let up_to = self.checkpointed.min(core.raft.index_beyond(core.config.log_bytes_max));
         if up_to > self.truncated {
             self.truncated = up_to;
             core.effects.push(Effect::TruncateLog { up_to });
@@ -142,5 +163,6 @@ impl Snapshots {
     /// Stops keeping entries for all followers.
     pub(super) fn stop_leading(&mut self) {
         self.pins.clear();
+        self.voter_pins.clear();
     }
 }

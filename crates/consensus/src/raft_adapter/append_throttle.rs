@@ -5,7 +5,7 @@
 //! original and delay all later entries. So this module drops copies, with exponential back-off.
 
 use quorate_proto::quoratepb::RaftMessage;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An append message of up to this many bytes may be resent at any time. Only larger ones must wait between sends.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -24,9 +24,13 @@ struct Sent {
     pause_ticks: usize,
 }
 
-/// The newest large append message that was sent to each follower, by the follower's id.
 #[derive(Default)]
-pub(super) struct AppendThrottle(BTreeMap<u64, Sent>);
+pub(super) struct AppendThrottle {
+    /// The newest large append message that was sent to each follower, by the follower's id.
+    sent: BTreeMap<u64, Sent>,
+    /// The followers that were sent an empty append since the last tick, to find out about a loss.
+    probed: BTreeSet<u64>,
+}
 
 impl AppendThrottle {
     /// Returns whether an append may be sent now. A large append may be repeated only after a pause. The first pause
@@ -37,17 +41,24 @@ impl AppendThrottle {
         }
 
         let is_same = |sent: &&Sent| sent.term == append.term && sent.index == append.index;
-        let pause_ticks = match self.0.get(&append.to).filter(is_same) {
+        let pause_ticks = match self.sent.get(&append.to).filter(is_same) {
             Some(sent) if sent.ticks_left > 0 => return false,
             Some(sent) => (2 * sent.pause_ticks).min(16 * pause_ticks),
             None => pause_ticks,
         };
-        self.0.insert(append.to, Sent { term: append.term, index: append.index, ticks_left: pause_ticks, pause_ticks });
+        self.sent
+            .insert(append.to, Sent { term: append.term, index: append.index, ticks_left: pause_ticks, pause_ticks });
         true
     }
 
+    /// Returns whether such an empty append may be sent now. One in a tick is enough.
+    pub(super) fn allows_probe(&mut self, peer: u64) -> bool {
+        self.probed.insert(peer)
+    }
+
     pub(super) fn tick(&mut self) {
-        for sent in self.0.values_mut() {
+        self.probed.clear();
+        for sent in self.sent.values_mut() {
             sent.ticks_left = sent.ticks_left.saturating_sub(1);
         }
     }
@@ -55,6 +66,6 @@ impl AppendThrottle {
     /// Forgets the last large append to `peer`, so that it may be resent at once. Called when the peer rejects an
     /// append or is unreachable, because the append is then no longer in flight.
     pub(super) fn forget(&mut self, peer: u64) {
-        self.0.remove(&peer);
+        self.sent.remove(&peer);
     }
 }

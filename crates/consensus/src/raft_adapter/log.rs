@@ -14,6 +14,8 @@ use std::collections::VecDeque;
 
 /// Memory that an entry takes in addition to its data, in bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 160;
+/// A log with room for this many entries keeps it.
+const SLOTS_KEPT: usize = 1 << 17;
 
 /// The part of the log that is in memory. It implements Raft's `Storage`.
 pub(crate) struct MemoryLog {
@@ -26,8 +28,8 @@ pub(crate) struct MemoryLog {
     entries: VecDeque<Entry>,
     /// Index of the last applied entry. Entries up to this index may be dropped.
     applied: u64,
-    /// Memory that the entries up to `applied` take, in bytes.
-    applied_bytes: usize,
+    /// For `start_index` and each later index up to `applied`: the memory of all entries up to it, from an arbitrary base.
+    applied_sums: VecDeque<u64>,
     /// The newest snapshot that can be sent.
     snapshot: Option<SnapshotPoint>,
     /// Whether a follower needs a newer snapshot than `snapshot`.
@@ -49,7 +51,7 @@ impl MemoryLog {
             start_term,
             entries,
             applied: start_index,
-            applied_bytes: 0,
+            applied_sums: VecDeque::from([0]),
             snapshot: None,
             snapshot_wanted: Cell::new(false),
         };
@@ -82,7 +84,7 @@ impl MemoryLog {
         self.start_index = index;
         self.start_term = term;
         self.applied = index;
-        self.applied_bytes = 0;
+        self.applied_sums = VecDeque::from([0]);
     }
 
     /// Records that the store has applied all entries up to `index`.
@@ -90,18 +92,41 @@ impl MemoryLog {
         while self.applied < index {
             self.applied += 1;
             let position = (self.applied - self.first()) as usize;
-            self.applied_bytes += self.entries.get(position).map_or(0, entry_bytes);
+            let bytes = self.entries.get(position).map_or(0, entry_bytes);
+            self.applied_sums.push_back(self.applied_sum() + bytes as u64);
         }
+    }
+
+    fn applied_sum(&self) -> u64 {
+        self.applied_sums.back().copied().unwrap_or(0)
+    }
+
+    /// Returns the index up to which entries must be dropped for the applied ones to fit into `bytes_max`.
+    pub(crate) fn index_beyond(&self, bytes_max: usize) -> u64 {
+        let is_beyond = |sum: &u64| self.applied_sum() - sum > bytes_max as u64;
+        self.start_index + self.applied_sums.partition_point(is_beyond) as u64
+    }
+
+    /// Returns the size of an entry's data, or 0 if the log lacks that entry.
+    pub(crate) fn data_bytes(&self, index: u64) -> usize {
+        let entry = index.checked_sub(self.first()).and_then(|position| self.entries.get(position as usize));
+        entry.map_or(0, |entry| entry.data.len())
     }
 
     /// Drops the oldest applied entries until the remaining applied entries take at most `bytes_max`. Entries with an
     /// index above `keep_after` are kept even if they exceed that size.
     pub(crate) fn trim(&mut self, bytes_max: usize, keep_after: u64) {
-        while self.applied_bytes > bytes_max && self.start_index < self.applied && self.start_index < keep_after {
+        while self.applied_sum() - self.applied_sums[0] > bytes_max as u64 && self.start_index < keep_after {
             let Some(entry) = self.entries.pop_front() else { break };
-            self.applied_bytes -= entry_bytes(&entry);
+            self.applied_sums.pop_front();
             self.start_index = entry.index;
             self.start_term = entry.term;
+        }
+
+        // A follower that was far behind must not leave its memory behind.
+        if self.entries.capacity() > SLOTS_KEPT.max(4 * self.entries.len()) {
+            self.entries.shrink_to_fit();
+            self.applied_sums.shrink_to_fit();
         }
     }
 

@@ -72,6 +72,8 @@ pub(super) fn config(id: u64) -> NodeConfig {
         tick_ms: 100,
         entry_bytes_max: 1 << 20,
         log_bytes_max: 1 << 20,
+        catch_up_bytes_max: 1 << 30,
+        absence_ms_max: 0,
         waiting_max: 1000,
         reads_max: 1000,
         waiting_ms_max: 5000,
@@ -203,6 +205,10 @@ pub(super) struct ModelLog {
 }
 
 impl ModelLog {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     fn write(&mut self, persist: Persist) {
         if let Some(point) = persist.snapshot {
             self.entries.clear();

@@ -1,6 +1,7 @@
 //! Tests of whole nodes in a model cluster, where the test controls every message, write and tick.
 
 mod acks;
+mod catching_up;
 mod cluster;
 mod costs;
 mod follower_reads;

@@ -652,3 +652,17 @@ proptest! {
         drop(open(&disk));
     }
 }
+
+#[test]
+fn a_large_frame_is_written_in_small_pieces() {
+    let disk = MemoryDisk::new();
+    let config = WalConfig { segment_bytes: 2 << 20, ..config(&disk) };
+    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), "wal", config, IDENTITY).unwrap();
+
+    let (before, large) = (disk.operations(), entries_of(1, 1, 1, 16 * WRITE_BYTES_MAX));
+    wal.append(std::slice::from_ref(&large)).unwrap();
+    assert!(disk.operations() - before > 16);
+
+    drop(wal);
+    assert_eq!(Wal::open(Arc::new(disk), "wal", config, IDENTITY).unwrap().1.entries, large.entries);
+}

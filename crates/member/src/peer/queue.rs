@@ -1,11 +1,12 @@
 //! The bounded queue of outgoing messages for one connection to a peer. The connection itself is in `writer`.
 //!
-//! Messages leave in order. When the queue is full, it drops the oldest messages that Raft or lease replication will
-//! repeat. It never drops forwarded commands to make room for another message. A partly written frame is either
+//! Messages leave in order. When the queue is full, it drops its newest appends, because the follower can use none
+//! without those before it. Then it drops the oldest other messages that will be repeated. It never drops forwarded commands to make room for another message. A partly written frame is either
 //! completed before all others, or discarded with its connection.
 
 use super::frame;
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_consensus::wire::is_append;
 use quorate_proto::quoratepb::{ForwardRejected, PeerMessage, peer_message};
 use std::collections::VecDeque;
 
@@ -20,7 +21,9 @@ pub(super) struct Queued {
 
 /// Decides what happens to a message that cannot be sent.
 pub(super) enum QueuedKind {
-    /// A message that Raft or lease replication repeats, so it may be dropped to make room.
+    /// An append. It never makes room for itself.
+    Append,
+    /// Another message that Raft or lease replication repeats, so it may be dropped to make room.
     Raft,
     /// Forwarded commands, with the rejection that the node gets if they are never sent.
     Forward(ForwardRejected),
@@ -31,6 +34,7 @@ pub(super) enum QueuedKind {
 impl Queued {
     pub(super) fn new(message: &PeerMessage) -> Self {
         let kind = match &message.kind {
+            _ if is_append(message) => QueuedKind::Append,
             Some(
                 peer_message::Kind::Raft(_)
                 | peer_message::Kind::LeaseRequests(_)
@@ -63,17 +67,22 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Appends a message, and returns how many older messages were dropped to make room. Returns the message as the
+    /// Appends a message, and returns how many messages were dropped, which may be this one. Returns the message as the
     /// error if no room can be made.
     pub(super) fn push(&mut self, queued: Queued, frames_max: usize, bytes_max: usize) -> Result<u64, Queued> {
         let mut dropped_count = 0;
         while self.frames.len() >= frames_max
             || (!self.frames.is_empty() && self.bytes + queued.framed.len() > bytes_max)
         {
-            let mut whole = usize::from(self.is_partly_written)..self.frames.len();
-            let is_raft = |&position: &usize| matches!(self.frames[position].kind, QueuedKind::Raft);
-            let Some(oldest) = whole.find(is_raft) else { return Err(queued) };
-            let dropped = self.frames.remove(oldest).expect("a position in the queue");
+            if matches!(queued.kind, QueuedKind::Append) {
+                return Ok(1);
+            }
+
+            let whole = || usize::from(self.is_partly_written)..self.frames.len();
+            let newest_append = whole().rfind(|&position| matches!(self.frames[position].kind, QueuedKind::Append));
+            let oldest_other = || whole().find(|&position| matches!(self.frames[position].kind, QueuedKind::Raft));
+            let Some(position) = newest_append.or_else(oldest_other) else { return Err(queued) };
+            let dropped = self.frames.remove(position).expect("a position in the queue");
             self.bytes -= dropped.framed.len();
             dropped_count += 1;
         }
@@ -155,6 +164,16 @@ mod tests {
         assert_eq!(queue.take().len(), 2);
         assert!(queue.push(queued(1_000, true), 3, 100).is_ok());
         assert_eq!(queue.bytes, 1_000, "one message always fits");
+    }
+
+    #[test]
+    fn a_full_queue_keeps_the_appends_that_are_needed_first() {
+        let append = |bytes| Queued { kind: QueuedKind::Append, ..queued(bytes, true) };
+        let mut queue = Queue::default();
+        let dropped =
+            [append(1), append(2), append(3), append(4), queued(5, true)].map(|queued| queue.push(queued, 3, 100).ok());
+        assert_eq!(dropped, [0, 0, 0, 1, 1].map(Some));
+        assert_eq!(queue.frames.iter().map(|queued| queued.framed.len()).collect::<Vec<_>>(), [1, 2, 5]);
     }
 
     #[test]

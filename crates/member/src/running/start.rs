@@ -125,8 +125,11 @@ impl RunningMember {
         let threads = vec![
             wiring.spawn_disk_thread(wal, disk_tasks, node.clone())?,
             wiring.spawn_apply_thread(store, apply_tasks, &peers)?,
-            thread::spawn("node", move || node_runtime.block_on(node.run(tick)))
-                .context("cannot start the node thread")?,
+            // tokio polls its driver once more whenever the future of `block_on` is woken, but not for a task.
+            thread::spawn("node", move || {
+                drop(node_runtime.block_on(node_runtime.spawn(async move { node.run(tick).await })))
+            })
+            .context("cannot start the node thread")?,
         ];
 
         let handle = wiring.handle(client_threads.count());

@@ -1,6 +1,6 @@
 //! Chooses the size of the memory budget.
 
-/// The budget of a process without a memory limit, and the most that a limit leads to.
+/// The most that a memory limit leads to.
 pub(super) const BUDGET_BYTES: usize = 1 << 30;
 const BUDGET_BYTES_MIN: usize = 32 << 20;
 /// Far more than any machine has, and small enough for sums not to overflow.
@@ -16,18 +16,18 @@ const REQUEST_FACTOR: usize = 10;
 pub struct Budget {
     pub(super) bytes: usize,
     source: &'static str,
-    memory_limit: Option<u64>,
+    memory_limit: u64,
 }
 
 impl Budget {
     /// `flag` is `--quorate-client-memory-bytes`, where 0 leaves the choice to `memory_limit`. In either case the budget
     /// has room for a request of `request_bytes_max`.
-    pub fn choose(flag: u64, memory_limit: Option<u64>, request_bytes_max: usize) -> Self {
+    pub fn choose(flag: u64, memory_limit: u64, request_bytes_max: usize) -> Self {
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        let of_limit = memory_limit.map(|limit| size(limit) / LIMIT_DIVISOR).filter(|&bytes| bytes < BUDGET_BYTES);
+        let of_limit = Some(size(memory_limit) / LIMIT_DIVISOR).filter(|&bytes| bytes < BUDGET_BYTES);
         let (bytes, source) = match (flag, of_limit) {
             (1.., _) => (size(flag).min(BUDGET_BYTES_MAX), "--quorate-client-memory-bytes"),
-            (0, Some(bytes)) => (bytes, "the memory limit of the cgroup"),
+            (0, Some(bytes)) => (bytes, "the memory of the cgroup or the machine"),
             (0, None) => (BUDGET_BYTES, "the default"),
         };
 
@@ -46,6 +46,14 @@ impl Budget {
             "memory-limit-bytes" = memory_limit,
             "set the memory budget for clients"
         );
+        if bytes as u64 > memory_limit {
+            tracing::warn!(
+                "budget-bytes" = bytes as u64,
+                source,
+                "memory-limit-bytes" = memory_limit,
+                "clients may take more memory than this process has, so that it could be killed"
+            );
+        }
     }
 }
 
@@ -65,7 +73,7 @@ mod tests {
             (1, None, 1, 32, "minimum"),
             (0, Some(256), 10, 100, "minimum"),
         ] {
-            let budget = Budget::choose(flag_mib << 20, limit_mib.map(|mib: u64| mib << 20), request_mib << 20);
+            let budget = Budget::choose(flag_mib << 20, limit_mib.unwrap_or(1_u64 << 20) << 20, request_mib << 20);
             assert!(budget.bytes == budget_mib << 20 && budget.source.contains(source), "{budget:?}");
         }
     }

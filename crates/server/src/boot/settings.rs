@@ -9,6 +9,9 @@ use quorate_server_config::{Config, InitialClusterState};
 use quorate_store::meta::quota::Quota;
 use std::time::Duration;
 
+/// Whoever lowers `--snapshot-catchup-entries` below this wants snapshots rather than a long log.
+const CATCH_UP_ENTRIES_DEFAULT: u64 = 5_000;
+
 pub(super) fn of_member(config: &Config) -> MemberConfig {
     // The shortest lease lasts one and a half election timeouts, rounded up to seconds, as in etcd.
     let lease_ttl_s_min = (3 * config.consensus.election_timeout_ms).div_ceil(2).div_ceil(1_000);
@@ -31,6 +34,8 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
         early_election: config.consensus.early_election,
         leader_priority: config.consensus.leader_priority,
         snapshot_count: config.consensus.snapshot_count,
+        keeps_log_for_voters: config.operations.snapshot_catchup_entries >= CATCH_UP_ENTRIES_DEFAULT,
+        memory_bytes: quorate_daemon::memory_limit(),
         limits,
         initial_check: config.integrity.initial_check,
         digest_interval: config.integrity.digest_interval,

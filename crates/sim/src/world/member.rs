@@ -208,6 +208,9 @@ impl World {
             tick_ms: scenario.tick_ms,
             entry_bytes_max: profile.entry_bytes_max,
             log_bytes_max: profile.log_bytes_max,
+            catch_up_bytes_max: 32 * profile.log_bytes_max,
+            // In the other runs, followers need snapshots more often.
+            absence_ms_max: if scenario.seed.is_multiple_of(4) { 10 * scenario.election_us() / 1000 } else { 0 },
             waiting_max: WAITING_MAX,
             reads_max: WAITING_MAX,
             waiting_ms_max: scenario.election_us() * if self.options.slow { 7 } else { 3 } / 1000,

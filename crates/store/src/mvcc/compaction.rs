@@ -2,7 +2,7 @@
 //!
 //! Applying a compaction command only makes the store refuse reads below its revision. A *sweep* does the rest:
 //! 1. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
-//! 2. It hashes the history up to that revision, for HashKV. The files still hold the dead records.
+//! 2. It hashes the history up to that revision, if HashKV is in use. The files still hold the dead records.
 //! 3. It rewrites segments to free the space of dead records.
 //!
 //! All compactions that come during a sweep merge into the next one, which prunes only after the disk space and the memory
@@ -26,6 +26,8 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
 /// keys would not bound a step's work, because one key may have millions of records.
 const MARK_DEAD_COST_BYTES: usize = 128;
+/// A hash reads the whole store. So one that is larger than this is hashed only once a client has asked this process for a hash.
+const HASHED_BYTES_MAX: u64 = 16 << 20;
 
 /// The pending work of one sweep.
 struct Job {
@@ -174,7 +176,7 @@ impl Compaction {
         self.stage = match self.stage.take().unwrap_or_else(|| Stage::Pruning(Pruning::default())) {
             Stage::Pruning(pruning) => prune(core, log, &mut self.garbage, job.revision, pruning, bytes_max)
                 .map(Stage::Pruning)
-                .or_else(|| begin_hashing(core, job).map(Stage::Hashing)),
+                .or_else(|| begin_hashing(core, log, job).map(Stage::Hashing)),
             Stage::Hashing(run) => hash(core, log, job, run, bytes_max).map(Stage::Hashing),
         };
 
@@ -190,8 +192,10 @@ impl Compaction {
     }
 }
 
-fn begin_hashing(core: &Core, job: &Job) -> Option<Box<HashJob>> {
-    job.hash.then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
+fn begin_hashing(core: &Core, log: &RevLog, job: &Job) -> Option<Box<HashJob>> {
+    let is_worthwhile = log.live_bytes() <= HASHED_BYTES_MAX || core.compaction_hashes.lock().are_wanted;
+    (job.hash && is_worthwhile)
+        .then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
 }
 
 /// Does one step of hashing. Returns `None` when the hash is kept, or cannot be computed.

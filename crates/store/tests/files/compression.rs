@@ -362,3 +362,21 @@ fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
     assert!(member.disk.contents(&path).is_none());
     member.copy().unwrap().assert_same(&sound, "without the file");
 }
+
+#[test]
+fn a_compaction_reads_a_large_store_only_once_somebody_uses_its_hashes() {
+    let mut log = puts(70, || vec![7; 256 << 10]);
+    let mut member = Member::with(&log, 4 << 20);
+    let mut bytes_read_for = |revision| {
+        log.push(compact(revision));
+        let before = member.disk.bytes_read();
+        member.follow(&log).unwrap();
+        member.maintain().unwrap();
+        let bytes = member.disk.bytes_read() - before;
+        (bytes, member.store.reader().hash_kv(revision).unwrap().compact_revision)
+    };
+
+    assert_eq!(bytes_read_for(69), (0, 69));
+    let (bytes, compact_revision) = bytes_read_for(70);
+    assert!(bytes > 16 << 20 && compact_revision == 69, "{bytes} {compact_revision}");
+}

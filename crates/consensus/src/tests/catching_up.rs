@@ -1,0 +1,102 @@
+//! A follower that is behind: the bytes that are sent to it, and the log that is kept for it.
+
+use super::cluster::{Cluster, Packet, put};
+use crate::api::{Input, NodeConfig};
+use crate::wire::is_append;
+use prost::Message as _;
+use std::collections::VecDeque;
+
+const MIB: usize = 1 << 20;
+
+/// Returns a cluster whose member 3 has missed this many writes of this size.
+fn with_follower_behind(writes: u64, bytes: usize, change: impl Fn(&mut NodeConfig)) -> Cluster {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], change);
+    cluster.elect(1);
+    cluster.tick_all();
+    cluster.crash(3);
+    for id in 1..=writes {
+        cluster.input(1, Input::Propose(vec![put(id, bytes)]));
+        cluster.settle();
+        cluster.tick_all();
+    }
+    cluster
+}
+
+/// Appends travel at 4 MiB/s, while all other messages are quick, and clients read 200 times a second.
+#[test]
+fn a_slow_link_carries_each_entry_once_from_a_bounded_queue() {
+    for (writes, bytes) in [(128, MIB - 100), (32, 4 * MIB)] {
+        let mut cluster = with_follower_behind(writes, bytes, |config| config.log_bytes_max = 256 * MIB);
+        cluster.start(3);
+        let (mut link, mut credit, mut carried) = (VecDeque::new(), 0, 0);
+
+        for round in 0.. {
+            if cluster.members[&3].store.ids.len() as u64 == writes {
+                break;
+            }
+            assert!(round < 200 * 40, "it takes longer than the link needs");
+            cluster.now_ms += 5;
+            if round % 20 == 0 {
+                [1, 2, 3].into_iter().for_each(|id| cluster.input(id, Input::Tick));
+            }
+            cluster.input(1, Input::Read { ticket: round });
+
+            while !cluster.wire.is_empty() {
+                match cluster.wire.remove(0) {
+                    (1, 3, Packet::Peer(message)) if is_append(&message) => {
+                        link.push_back((message.encoded_len(), message))
+                    }
+                    (from, to, packet) => cluster.hand_over(from, to, packet),
+                }
+            }
+            assert!(link.iter().map(|(bytes, _)| bytes).sum::<usize>() <= 48 * MIB && link.len() < 200);
+
+            credit = if link.is_empty() { 0 } else { credit + 4 * MIB / 200 };
+            while let Some((bytes, message)) = link.front().filter(|(bytes, _)| *bytes <= credit).cloned() {
+                (credit, carried, _) = (credit - bytes, carried + bytes, link.pop_front());
+                cluster.hand_over(1, 3, Packet::Peer(message));
+            }
+            while cluster.persist_one(3) | cluster.apply_one(3) {}
+        }
+        assert!(carried < 140 * MIB, "the link has carried {} MiB", carried / MIB);
+    }
+}
+
+#[test]
+fn a_full_window_of_lost_appends_is_sent_again() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.cut = vec![(1, 3)];
+    for id in 1..=100 {
+        cluster.input(1, Input::Propose(vec![put(id, 1)]));
+        cluster.settle();
+    }
+
+    cluster.cut.clear();
+    cluster.tick_all();
+    assert_eq!(cluster.members[&3].store.ids.len(), 100);
+}
+
+#[test]
+fn the_log_waits_for_a_voter_within_its_bounds_of_time_and_bytes() {
+    for (absence_ms_max, catch_up_bytes_max, needs_snapshot) in
+        [(60_000, MIB, false), (1_000, MIB, true), (60_000, 20_000, true)]
+    {
+        let mut cluster = with_follower_behind(50, 1_000, |config| {
+            *config = NodeConfig { log_bytes_max: 5_000, absence_ms_max, catch_up_bytes_max, ..config.clone() };
+        });
+
+        // The log on disk does not wait.
+        cluster.checkpoint(1);
+        assert!(cluster.members[&1].log.len() < 10);
+
+        cluster.start(3);
+        (0..5).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.members[&3].store.ids.len(), 50);
+        assert_eq!(
+            cluster.members[&1].built.is_some(),
+            needs_snapshot,
+            "{absence_ms_max} ms, {catch_up_bytes_max} bytes"
+        );
+    }
+}
