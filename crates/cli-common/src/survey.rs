@@ -9,6 +9,8 @@ pub struct Survey {
     pub cluster_ids: Vec<(String, u64)>,
     /// The member list. It is empty if no endpoint gave one.
     pub members: Vec<Member>,
+    /// The store's revision, if a member is healthy.
+    pub revision: Option<i64>,
     /// The error of each endpoint that did not answer.
     pub failures: Vec<(String, String)>,
 }

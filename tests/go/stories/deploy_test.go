@@ -39,6 +39,8 @@ func TestDeployRefusesMistakes(t *testing.T) {
 		"quorate-dns-listen: 10.0.0.1:8053": "10.0.0.1 is not an address of this machine",
 		"auto-compaction-retension: 2h":     "m3 would ignore a key",
 		"force-new-cluster: true":           "force-new-cluster is never deployed",
+		"data-dir: /var/lib/quorate/new":    "/var/lib/quorate/new/member has no data",
+		"quorate-backup-to: /nfs/a/backup":  "lacks /nfs/a",
 		"wal-dir: /var/lib/quorate/log":     "the wal-dir of m1 would change",
 	} {
 		s.set(line)
@@ -123,6 +125,22 @@ func TestDeployKeepsTheQuorum(t *testing.T) {
 	site{s}.stop("1 3 4")
 	s.prints("quorate deploy prod", "m1 is started", "m2 has joined")
 	s.prints("quorate ctl member list | grep -c 'started.*false'", "4")
+}
+
+// Without a backup, members that have all lost their data bootstrap again by themselves, under the same cluster ID.
+func TestDeployNoticesAClusterThatIsNotAsItLeftIt(t *testing.T) {
+	t.Parallel()
+	s := withMachines(t)
+	s.succeeds("quorate init prod m1=10.0.0.1 && . prod/env && quorate deploy prod --no-start && ssh 10.0.0.1 systemctl start quorate")
+	s.await("quorate ctl health", "cluster is healthy")
+	s.fails("quorate deploy prod --bootstrap", "authentication is off")
+	s.succeeds("quorate ctl auth apply prod/users.json && quorate deploy prod")
+
+	site{s}.loseDisks("1")
+	s.succeeds("ssh 10.0.0.1 systemctl start quorate")
+	s.await("quorate ctl health", "cluster is healthy")
+	s.refuses("quorate deploy prod", "had authentication enabled")
+	s.prints("rm prod/cluster-id && quorate deploy prod", "Warning: authentication is off")
 }
 
 func TestTheWrappersOfANewDirectory(t *testing.T) {

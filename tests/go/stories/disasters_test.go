@@ -16,7 +16,7 @@ type site struct{ *shell }
 func newSite(t *testing.T) site {
 	s := site{withMachines(t)}
 	s.follow("install.md")
-	s.succeeds("quorate ctl backup start --keep=99h")
+	s.succeeds(". prod/env; quorate ctl backup start --keep=99h")
 	return s
 }
 

@@ -97,7 +97,9 @@ async fn survey(settings: &Arc<Settings>, urls: &[String], routes: &BTreeMap<Str
             silent.flat_map(|member| &member.client_ur_ls).filter(|url| !answers.contains_key(*url)).cloned().collect();
     }
 
-    let mut survey = Survey::default();
+    let healthy = answers.values().flatten().filter(|answer| answer.health == Health::Healthy);
+    let revision = healthy.map(|answer| answer.status.header.unwrap_or_default().revision).max();
+    let mut survey = Survey { revision, ..Survey::default() };
     survey.members.extend(newest_list(&answers).iter().map(|member| describe(member, &answers)));
     for (url, answer) in answers {
         match answer {

@@ -1,10 +1,10 @@
-//! The running cluster, as the directory's user root reaches it, and the directory's record of that cluster.
+//! The running cluster, as the directory's user root reaches it.
 
 use super::connection::Ssh;
-use super::plan::Record;
+use super::record::Progress;
 use super::target::Target;
 use super::tunnel::Tunnels;
-use crate::directory::{Directory, Files};
+use crate::directory::Directory;
 use crate::update::ENVIRONMENT_FILE;
 use anyhow::{Context, anyhow, ensure};
 use quorate_cli_common::new_member::path;
@@ -15,9 +15,6 @@ use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
-/// Holds the cluster's ID, so that empty machines are never taken for a new cluster.
-pub(crate) const RECORD_FILE: &str = "cluster-id";
-const BOOTSTRAPPING: &str = "bootstrapping";
 const VARIABLE_PREFIX: &str = "ETCDCTL_";
 const LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD"];
 /// The error of a cluster that takes no user from the certificate.
@@ -59,6 +56,14 @@ impl Cluster {
         Ok(self.surveyor.survey(&self.urls))
     }
 
+    /// Returns `None` if no quorum answers.
+    pub(super) fn progress(&self, survey: &Survey) -> anyhow::Result<Option<Progress>> {
+        let Some(revision) = survey.revision else { return Ok(None) };
+        let status = self.ctl(survey, &["auth", "status", "--write-out=json"])?;
+        let status = serde_json::from_slice::<serde_json::Value>(&status.stdout).ok();
+        Ok(status.map(|status| Progress { revision, has_authentication: status["enabled"] == true }))
+    }
+
     /// Runs `quorate ctl` against the members that have answered.
     pub(super) fn ctl(&self, survey: &Survey, arguments: &[&str]) -> anyhow::Result<Output> {
         let routes = &self.tunnels.routes;
@@ -67,7 +72,7 @@ impl Cluster {
 
         let mut command = without_variables(Command::new(std::env::current_exe()?));
         command.arg0("quorate").arg("ctl").args(arguments.iter().map(|argument| word::os_string(argument)));
-        command.envs(&self.variables).env("ETCDCTL_ENDPOINTS", endpoints.join(","));
+        command.envs(&self.variables).env_remove("ETCDCTL_WRITE_OUT").env("ETCDCTL_ENDPOINTS", endpoints.join(","));
         command.stdin(Stdio::null()).output().context("cannot run `quorate ctl`")
     }
 }
@@ -96,21 +101,4 @@ fn read_variables(directory: &Directory) -> anyhow::Result<BTreeMap<String, Stri
     let pairs =
         text.split('\0').filter_map(|pair| pair.split_once('=')).filter(|(name, _)| name.starts_with(VARIABLE_PREFIX));
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-}
-
-pub(super) fn read_record(directory: &Directory) -> anyhow::Result<Record> {
-    match directory.read_if_present(RECORD_FILE)?.as_deref().map(str::trim) {
-        None => Ok(Record::Nothing),
-        Some(BOOTSTRAPPING) => Ok(Record::Bootstrapping),
-        Some(id) => u64::from_str_radix(id, 16)
-            .map(Record::Cluster)
-            .with_context(|| format!("{} does not hold a cluster ID", directory.show(RECORD_FILE))),
-    }
-}
-
-/// Writes the cluster's ID, or without one, that a bootstrap has begun.
-pub(super) fn write_record(directory: &Directory, cluster_id: Option<u64>) -> anyhow::Result<()> {
-    let mut files = Files::default();
-    files.add(RECORD_FILE, cluster_id.map_or(BOOTSTRAPPING.to_owned(), |id| format!("{id:x}")) + "\n");
-    directory.replace(&files)
 }

@@ -130,6 +130,10 @@ impl Machine {
         Ok(!self.run("list", &directories.iter().map(String::as_str).collect::<Vec<_>>())?.is_empty())
     }
 
+    pub(super) fn is_directory(&self, path: &str) -> anyhow::Result<bool> {
+        Ok(self.0.request("is_directory", &[path], &[])?.is_success)
+    }
+
     /// Returns whether a directory exists, and the service's user may write to it.
     pub(super) fn is_writable(&self, path: &str) -> anyhow::Result<bool> {
         Ok(self.0.request("is_writable", &[path], &[])?.is_success)

@@ -11,6 +11,7 @@ mod machine;
 mod objections;
 mod options;
 mod plan;
+mod record;
 mod release;
 mod report;
 mod run;
@@ -18,10 +19,10 @@ mod staging;
 mod target;
 mod tunnel;
 
-pub(crate) use cluster::RECORD_FILE;
 pub(crate) use options::RELEASE_DIRECTORY;
+pub(crate) use record::RECORD_FILE;
 
-use self::cluster::{Cluster, read_record};
+use self::cluster::Cluster;
 use self::connection::Ssh;
 use self::machine::Machine;
 use self::objections::{Findings, Review};
@@ -40,6 +41,7 @@ use quorate_cli_common::new_member::path;
 use quorate_cli_common::print::write_out;
 use quorate_go_compat::flags::Values;
 use std::io::{BufRead, IsTerminal};
+use std::path::Path;
 
 /// The exit code of a dry run that has found something to do.
 const CHANGES_PENDING: i32 = 2;
@@ -53,7 +55,7 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     let mut ssh = Ssh::new(&options.ssh);
     let missed = inspect(&mut targets, &mut ssh, sources.config_dir(), &options)?;
     let mut cluster = Cluster::new(&directory, &targets, options.uses_tunnel.then_some(&ssh))?;
-    let (survey, record) = (cluster.survey()?, read_record(&directory)?);
+    let (survey, (record, recorded)) = (cluster.survey()?, record::read(&directory)?);
 
     // A machine of another cluster explains every refusal of the planner, so it is reported first.
     let review =
@@ -65,6 +67,9 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     let members: Vec<MemberState> = targets.iter().map(Target::state).collect();
     let situation = Situation { order: &options.order, record, members: &members, survey: &survey };
     let plan = situation.plan().map_err(anyhow::Error::from)?;
+    if let Some(progress) = cluster.progress(&survey)?.filter(|_| options.order.scope == Scope::Everything) {
+        progress.ensure_not_behind(recorded, &directory)?;
+    }
 
     let makes_backup_directory = plan.is_bootstrap || survey.has_quorum() && is_backup_new(&targets);
     for (_, target) in
@@ -73,7 +78,7 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
         review.stage(target, &mut findings).with_context(|| format!("cannot check the files of {}", target.name()))?;
     }
     if options.order.scope != Scope::Certificates {
-        warn_of_members(&review, makes_backup_directory, &mut findings)?;
+        check_members(&review, makes_backup_directory, &mut findings)?;
     }
     tell(&findings, &options)?;
 
@@ -81,7 +86,7 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     if !options.is_dry_run {
         confirm(&plan, &options)?;
         let (directory, config_dir, options) = (&directory, sources.config_dir(), &options);
-        Run { directory, config_dir, options, record, targets, cluster, survey, makes_backup_directory }
+        Run { directory, config_dir, options, record, recorded, targets, cluster, survey, makes_backup_directory }
             .carry_out(&plan)?;
     }
 
@@ -172,8 +177,8 @@ fn is_backup_new(targets: &[Target]) -> bool {
         && !targets.iter().any(has_setting)
 }
 
-/// Warns of the members that run but are not healthy, and of the machines that lack the backup's storage.
-fn warn_of_members(review: &Review<'_>, makes_backup_directory: bool, findings: &mut Findings) -> anyhow::Result<()> {
+/// Finds the members that run but are not healthy, and the machines that lack the backup's storage.
+fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &mut Findings) -> anyhow::Result<()> {
     for target in review.targets {
         let (name, Some(site)) = (target.name(), &target.site) else { continue };
         let listed = review
@@ -184,9 +189,14 @@ fn warn_of_members(review: &Review<'_>, makes_backup_directory: bool, findings: 
             findings.warnings.push(format!("{name} is not healthy: {problem}"));
         }
 
-        if let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen && !makes_backup_directory)
-            && !site.machine.is_writable(path)?
-        {
+        let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen) else { continue };
+        if makes_backup_directory {
+            // Creating the parents, too, would put the backup on the local disk if its storage is not mounted.
+            let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or("/");
+            if !site.machine.is_directory(parent)? {
+                findings.errors.push(format!("the machine of {name} lacks {parent}. Mount the backup's storage there"));
+            }
+        } else if !site.machine.is_writable(path)? {
             findings.warnings.push(format!(
                 "{name} cannot write the backup to {path}. Mount the storage there, give the user quorate the same ID on all \
                  machines, and restart the member"

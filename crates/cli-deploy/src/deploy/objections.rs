@@ -45,6 +45,7 @@ impl Review<'_> {
 
             self.check_files(target, site, &mut findings)?;
             self.check_program(target, site, &mut findings);
+            check_moved_data(target, site, &mut findings)?;
             self.check_peer_trust(target, site, &mut findings)?;
             if site.has_data && site.changed.contains_key(CONFIG_FILE) && !site.installed_bytes.is_empty() {
                 self.check_peer_urls(target, site, &mut findings);
@@ -54,6 +55,11 @@ impl Review<'_> {
         let is_known = |name: &str| self.targets.iter().any(|target| target.name() == name);
         for member in self.survey.members.iter().filter(|member| !is_known(&member.name)) {
             findings.warnings.push(format!("the cluster has the member {}, which this directory lacks", member.name));
+        }
+        for name in
+            self.options.order.skipped.iter().filter(|name| !is_known(name) && self.survey.member(name).is_none())
+        {
+            findings.warnings.push(format!("--skip names {name}, which is not a member"));
         }
         Ok(findings)
     }
@@ -203,6 +209,21 @@ impl Review<'_> {
             }
         }
     }
+}
+
+/// A member whose new `data-dir` is empty would leave its data behind, and a single one would bootstrap a new cluster.
+fn check_moved_data(target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+    let [old, new] = [&site.installed, &target.wanted].map(|config| config.string("data-dir"));
+    if let Some(new) =
+        new.filter(|_| site.has_data && site.changed.contains_key(CONFIG_FILE) && old.is_some() && old != new)
+        && !site.machine.has_files(&[format!("{new}/member")])?
+    {
+        findings.errors.push(format!(
+            "the data-dir of {} would change, and {new}/member has no data. Stop the member, and move its data there",
+            target.name()
+        ));
+    }
+    Ok(())
 }
 
 fn peer_file<'a>(config: &'a Document, key: &str) -> Option<&'a str> {

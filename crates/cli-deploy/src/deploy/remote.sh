@@ -52,6 +52,8 @@ list() {
 }
 
 # A network file system may hang.
+is_directory() { timeout --signal=KILL 10 test -d "$1"; }
+
 is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1"; }
 
 show() { if [ -e "$1" ]; then head -c 1048576 "$1"; fi; }
@@ -108,8 +110,11 @@ mark_restart_due() {
   sync "$state"
 }
 
-# A configuration file that an older package owns must stay as it is.
-install_package() { DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$stage/release"; }
+# A package up to release 0.5.0 would ask about the configuration, and restart the member.
+install_package() {
+  DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 dpkg --force-confold --install "$stage/release"
+  systemctl daemon-reload
+}
 
 # install_archive UNIT: replaces the program where it is. A machine without the service also gets its unit.
 install_archive() {
@@ -148,6 +153,7 @@ allow_writes() {
   mkdir -p "$drop_ins"
   printf '[Service]\nReadWritePaths=%s\n' "$1" >> "$drop_ins/deploy.conf"
   sync "$drop_ins/deploy.conf"
+  systemctl daemon-reload
 }
 
 # The start does not block, because a member is ready only once its cluster has a quorum.
@@ -160,7 +166,7 @@ restart() {
   systemctl start --no-block quorate
 }
 
-log() { journalctl --unit=quorate --lines=5 --output=cat --no-pager --quiet; }
+log() { journalctl --identifier=quorate --lines=5 --output=cat --no-pager --quiet; }
 
 trap '' HUP
 trap 'rm -rf "$stage"; rmdir "$state" 2> /dev/null' EXIT

@@ -1,8 +1,9 @@
 //! Takes the steps of a plan. Before each one, it reads the machines and the cluster again, and asks the planner.
 
-use super::cluster::{Cluster, write_record};
+use super::cluster::Cluster;
 use super::options::Options;
 use super::plan::{MemberState, Plan, Record, Refusal, Scope, Situation, Step, Turn};
+use super::record::{self, Progress};
 use super::target::{Target, backup_directory, data_directories, is_certificate, writable_value};
 use crate::directory::Directory;
 use crate::init::USERS_FILE;
@@ -13,12 +14,15 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// A shorter wait is not worth a line.
 const SILENT_WAIT: Duration = Duration::from_secs(5);
+/// The members begin or move their backup by themselves, once all have tested its destination.
+const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Run<'a> {
     pub(super) directory: &'a Directory,
     pub(super) config_dir: &'a str,
     pub(super) options: &'a Options,
     pub(super) record: Record,
+    pub(super) recorded: Progress,
     pub(super) targets: Vec<Target>,
     pub(super) cluster: Cluster,
     pub(super) survey: Survey,
@@ -54,7 +58,7 @@ impl Patience {
 impl Run<'_> {
     pub(super) fn carry_out(&mut self, plan: &Plan) -> anyhow::Result<()> {
         if plan.is_bootstrap {
-            write_record(self.directory, None)?;
+            record::write_bootstrapping(self.directory)?;
             self.record = Record::Bootstrapping;
         }
 
@@ -216,7 +220,7 @@ impl Run<'_> {
         }
     }
 
-    /// Reads the result back, completes a bootstrap, and passes the cluster's warnings on.
+    /// Reads the result back, and completes a bootstrap.
     fn finish(&mut self, plan: &Plan) -> anyhow::Result<()> {
         let chosen: Vec<usize> = (0..self.targets.len()).filter(|&member| self.targets[member].is_chosen).collect();
         self.await_health(&chosen, false)?;
@@ -230,10 +234,26 @@ impl Run<'_> {
             );
             print!("{}", String::from_utf8_lossy(&output.stdout));
         }
-        if let Some(&(_, id)) = self.survey.cluster_ids.first().filter(|_| !matches!(self.record, Record::Cluster(_))) {
-            write_record(self.directory, Some(id))?;
+        let progress = self.cluster.progress(&self.survey)?.context("cannot read whether authentication is enabled")?;
+        progress.ensure_not_behind(self.recorded, self.directory)?;
+        let is_news = *plan != Plan::default() || self.recorded.has_authentication != progress.has_authentication;
+        if let Some(&(_, id)) = self.survey.cluster_ids.first().filter(|_| is_news || self.record == Record::Nothing) {
+            record::write_cluster(self.directory, id, progress)?;
         }
 
+        if !progress.has_authentication {
+            let open = format!(
+                "authentication is off. `quorate ctl auth apply {}` enables it",
+                self.directory.show(USERS_FILE)
+            );
+            ensure!(!self.options.order.may_bootstrap, "the cluster was bootstrapped before, and {open}");
+            eprintln!("Warning: {open}.");
+        }
+        self.report_versions(&chosen)?;
+        self.report_warnings(!plan.steps.is_empty())
+    }
+
+    fn report_versions(&self, chosen: &[usize]) -> anyhow::Result<()> {
         let mut versions: Vec<(&str, Vec<&str>)> = Vec::new();
         for target in chosen.iter().map(|&member| &self.targets[member]) {
             let site = target.site()?;
@@ -252,6 +272,27 @@ impl Run<'_> {
         }
         for (version, names) in versions {
             println!("Healthy with Quorate {version}: {}", names.join(", "));
+        }
+        Ok(())
+    }
+
+    /// Passes on the cluster's warnings, and warns if its backup does not go where the configuration says.
+    fn report_warnings(&self, has_changed: bool) -> anyhow::Result<()> {
+        if let Some(url) = self.targets.iter().find_map(|target| target.wanted.string("quorate-backup-to")) {
+            let limit = if has_changed { BACKUP_START_TIMEOUT.min(self.options.wait) } else { Duration::ZERO };
+            let mut patience = Patience { limit, ..Patience::new(self.options) };
+            let reason = format!("the backup does not run to {url}");
+            loop {
+                let status = self.cluster.ctl(&self.survey, &["backup", "status"])?.stdout;
+                let is_running = |line: &str| line.contains(url.trim_end_matches('/')) && line.contains(": running");
+                if String::from_utf8_lossy(&status).lines().next().is_some_and(is_running) {
+                    break;
+                }
+                if !patience.pause(&reason) {
+                    eprintln!("Warning: {reason}. `quorate ctl backup start {url}` starts it, or says why it cannot.");
+                    break;
+                }
+            }
         }
 
         let health = self.cluster.ctl(&self.survey, &["health"])?;

@@ -83,7 +83,7 @@ impl Target {
         let mut files = BTreeMap::new();
         for name in directory.names(&entry.name)? {
             let path = format!("{}/{name}", entry.name);
-            if !name.starts_with('.') && name != OWN_FILE && directory.has_file(&path) {
+            if !name.starts_with('.') && !name.ends_with('~') && name != OWN_FILE && directory.has_file(&path) {
                 // `sha256sum` and the plan print one line for each file.
                 ensure!(
                     !name.contains(char::is_control),
