@@ -179,7 +179,16 @@ impl Adoption {
         let import = || {
             ensure_free_space(&self.directories, self.data_bytes)?;
             self.link()?;
-            source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)
+            let imported =
+                source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)?;
+            ensure!(
+                imported.disputed == 0,
+                "its log ends with {} transactions that some releases of etcd permit and others refuse, so their outcome is unknown. \
+                 Start etcd on the members again, give their user the permissions that Quorate needs (docs/migration.md), write \
+                 any key, and stop etcd with SIGTERM",
+                imported.disputed
+            );
+            Ok(imported)
         };
         import().inspect_err(|_| drop(self.discard()))
     }

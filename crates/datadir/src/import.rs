@@ -4,7 +4,7 @@
 //! every entry that etcd recorded as committed is imported, and the old directory is not changed.
 
 use crate::build::{BuildPlan, Built, build};
-use crate::etcd_replay::replay;
+use crate::etcd_replay::{Denials, replay};
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::lock::ensure_unused;
@@ -36,6 +36,8 @@ pub struct Imported {
     /// Number of replayed commands that were refused for lack of permissions. Older releases of etcd check less, and may have
     /// carried them out.
     pub denied: u64,
+    /// How many of those the release that wrote the log may in fact have carried out.
+    pub disputed: u64,
     /// Whether the old cluster had other voters, which may have gone on without this member.
     pub has_other_voters: bool,
     /// Whether keys of the v2 API may be lost, because a snapshot or a part of the log is missing.
@@ -147,8 +149,8 @@ impl EtcdFiles {
         // Releases from 3.6 on have no v2 API, and 3.8 writes no `.snap` files.
         let lacks_v2 = v2.is_none() && content.is_before_3_6();
 
-        let is_lenient = content.is_before_3_6() || content.checkpoint.cluster_version.starts_with("3.6.");
-        let (mut records, denied) = (0, std::cell::Cell::default());
+        let may_be_lenient = content.is_before_3_6() || content.checkpoint.cluster_version.starts_with("3.6.");
+        let (mut records, denials) = (0, Denials::default());
         let replayed = tail.entries.len() as u64;
         let built = build(directories, cluster, |builder| {
             let taken = load_records(&reader, builder, progress)?;
@@ -162,14 +164,11 @@ impl EtcdFiles {
             checkpoint.v2 = v2.or(checkpoint.v2);
             Ok((
                 checkpoint,
-                BuildPlan {
-                    replay_step: Some(replay(tail.entries, is_lenient, &denied)),
-                    timeline_start,
-                    ..BuildPlan::default()
-                },
+                BuildPlan { replay_step: Some(replay(tail.entries, &denials)), timeline_start, ..BuildPlan::default() },
             ))
         })?;
-        Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
+        let (denied, disputed) = (denials.all.get(), if may_be_lenient { denials.disputed.get() } else { 0 });
+        Ok(Imported { built, records, replayed, uncommitted, denied, disputed, has_other_voters, lacks_v2 })
     }
 }
 

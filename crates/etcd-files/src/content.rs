@@ -139,7 +139,12 @@ fn take_auth(auth: &mut AuthRecord, bucket: &str, key: &[u8], value: &[u8]) -> R
             let user = authpb::User::decode(value).map_err(|_| "a value that is no user")?;
             auth.users.push(UserRecord { user: Some(user), ..UserRecord::default() });
         }
-        schema::AUTH_ROLES => auth.roles.push(authpb::Role::decode(value).map_err(|_| "a value that is no role")?),
+        schema::AUTH_ROLES => {
+            // etcd 3.4 has accepted permissions without a key. They allow nothing there, and would allow every key here.
+            let mut role = authpb::Role::decode(value).map_err(|_| "a value that is no role")?;
+            role.key_permission.retain(|permission| !permission.key.is_empty());
+            auth.roles.push(role);
+        }
         _ if key == schema::AUTH_ENABLED.as_bytes() => auth.enabled = value == schema::AUTH_IS_ENABLED,
         _ if key == schema::AUTH_REVISION.as_bytes() => {
             auth.revision = u64::from_be_bytes(value.try_into().map_err(|_| "a revision that cannot be read")?);

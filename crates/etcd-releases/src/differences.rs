@@ -37,8 +37,12 @@ pub static DIFFERENCES: &[Difference] = &[
     difference(V3_6, Condition::Always,
         "Tables of `etcdctl` and `etcdutl` have box-drawing borders, and no longer split at vertical bars.",
         "Set `QUORATE_ETCD_VERSION` to your release in scripts."),
+    difference(V3_6, Condition::Always,
+        "A read with `keys_only` reports no lease for its keys.",
+        "Leave that option out where you need the lease."),
     difference(V3_5, Condition::V2OffByDefault,
-        "The v2 API is on by default, so clients can store and read v2 keys. With v3 authentication, only root can.",
+        "The v2 API is on by default, so clients can store and read v2 keys. With v3 authentication, only root can, unless \
+         v2 authentication was once enabled: its old users then count again.",
         "Set `enable-v2` to false where your other settings are. etcd accepts that too."),
     difference(V3_5, Condition::V2WithAuthentication,
         "If authentication is enabled only for v3, the v2 API refuses everybody but root.",
@@ -52,7 +56,8 @@ pub static DIFFERENCES: &[Difference] = &[
     difference(V3_5, Condition::Authentication,
         "As in the last releases of 3.5, status, member list, alarms and all lease calls need a login. Compaction and `alarm disarm` \
          need the role `root`. A lease needs permission for all its keys, and `prev_kv` needs read permission.",
-        "Give monitoring and lease holders a user, and maintenance jobs that role. Patroni lists the members without its user, and \
+        "Give monitoring and lease holders a user, and maintenance jobs that role. First replace each `etcd grpc-proxy` with \
+         Quorate's, since older ones renew leases without a login. Patroni lists the members without its user, and \
          would lose its leader key: first upgrade it to 4.0.8 or 4.1.1, or set `use_proxies: true`."),
     difference(V3_4, Condition::DefaultLog,
         "The log is JSON, unless you choose text.",

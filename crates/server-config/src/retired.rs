@@ -133,6 +133,10 @@ mod tests {
                 match (row.fate, outcome) {
                     (Fate::Refused(remedy), Err(error)) => assert!(error.contains(remedy), "{error}"),
                     (Fate::Refused(_), Ok(_)) => panic!("{row:?} is accepted"),
+                    // As in etcd, this gate needs another one.
+                    (Fate::Gate("LeaseCheckpointPersist"), Err(error)) => {
+                        assert!(error.contains("requires"), "{error}")
+                    }
                     (_, outcome) => {
                         let notes = outcome.unwrap_or_else(|error| panic!("{row:?}: {error}")).notes;
                         assert!(

@@ -223,6 +223,17 @@ func goBack(t *testing.T, s *Server, wal string) {
 	succeed(t, "", "sh", "-c", strings.NewReplacer("/var/lib/etcd", s.DataDir, "WAL-DIR", wal, "etcd-TIME", name).Replace(commands))
 }
 
+func TestAnUnfinishedReturnToEtcdBootstrapsNothing(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	stop(s)
+	stop(become(s, Programs(t).Server))
+	succeed(t, s.DataDir, "sh", "-c", "mkdir aside && mv member/store aside && find member/ member/wal/ -maxdepth 1 -type f -exec mv -t aside {} +")
+	if serves(t, s, Programs(t).Server) || !s.Logs("unfinished return to etcd") {
+		t.Error("the member does not refuse the folder")
+	}
+}
+
 func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
 	t.Parallel()
 	s := etcdAlone(t, Programs(t).Peer)

@@ -128,19 +128,39 @@ func TestWhatAKilledEtcd34HasAllowedIsKept(t *testing.T) {
 		return text
 	}
 	must("user", "add", "root:p")
-	for _, line := range []string{"user add app:p", "role add app", "role grant-permission app readwrite key2", "user grant-role app app", "auth enable"} {
+	for _, line := range []string{"user add app:p", "role add app", "role grant-permission app readwrite key2", "user grant-role app app"} {
 		must(strings.Fields(line)...)
 	}
+	// This permission has no key, and allows nothing in etcd.
+	reply, err := http.Post(s.ClientURL+"/v3/auth/role/grant", "", strings.NewReader(`{"name":"app","perm":{"permType":2,"range_end":"AA=="}}`))
+	Must(t, err)
+	Must(t, reply.Body.Close())
+	must("auth", "enable")
 	lease := strings.Fields(must("lease", "grant", "900"))[1]
 	must("--user=root:p", "put", "key", "acknowledged", "--lease", lease)
 	txn := exec.Command(control, "--endpoints", s.ClientURL, "--user=app:p", "txn")
 	txn.Stdin = strings.NewReader("\nput key2 too --lease=" + lease + "\n\n\n")
 	Must(t, txn.Run())
 
-	ClusterOf(t, s).Change(s, syscall.SIGKILL, Programs(t).Server)
+	// The files do not tell whether etcd has carried out the transaction. The remedy is to let etcd finish its work.
+	c := ClusterOf(t, s)
+	c.Change(s, syscall.SIGKILL, Programs(t).Server)
+	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "1 transactions that some releases of etcd permit") {
+		t.Fatal("Quorate guesses")
+	}
+	c.Change(s, syscall.SIGKILL, Releases(t)[0])
 	s.AwaitReady()
-	if got := must("--user=root:p", "get", "--prefix", "key"); got != "key\nacknowledged\nkey2\ntoo\n" {
+	c.Change(s, syscall.SIGTERM, Releases(t)[0])
+	s.AwaitReady()
+	must("--user=root:p", "put", "key3", "later", "--lease", strings.Fields(must("lease", "grant", "900"))[1])
+
+	c.Change(s, syscall.SIGKILL, Programs(t).Server)
+	s.AwaitReady()
+	if got := must("--user=root:p", "get", "--prefix", "key"); got != "key\nacknowledged\nkey2\ntoo\nkey3\nlater\n" {
 		t.Errorf("Quorate has %q", got)
+	}
+	if _, code := printedAs("", t.TempDir(), control, "--endpoints", s.ClientURL, "--user=app:p", "get", "key"); code == 0 {
+		t.Error("a permission without a key allows another user's key")
 	}
 }
 

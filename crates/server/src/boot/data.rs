@@ -87,6 +87,12 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     directories.ensure_usable()?;
     let is_new = !directories.has_log() && !directories.has_store();
     ensure!(
+        !is_new || !adopt::is_closed(&directories) || adopt::kept(&directories).is_none(),
+        "{} has lost its store and its log, as after an unfinished return to etcd. Move them back from quorate-*, or finish \
+         \"Return to etcd\" in docs/migration.md. To start without data instead, remove its directory member",
+        directories.data.display()
+    );
+    ensure!(
         !is_new || !directories.data.join("proxy/cluster").exists(),
         "{} belongs to etcd's v2 proxy, and this process would become a member. Use `etcd gateway start --endpoints=...` \
          instead (docs/proxies.md)",

@@ -33,10 +33,7 @@ pub(crate) fn import(adoption: &mut Adoption, members: Vec<Member>) -> anyhow::R
         );
     }
     if imported.denied > 0 {
-        tracing::warn!(
-            entries = imported.denied,
-            "entries of etcd's log are left out for lack of permissions. If an older etcd was killed, it may have acknowledged them"
-        );
+        tracing::info!(entries = imported.denied, "entries of etcd's log are left out for lack of permissions");
     }
     Ok(())
 }
