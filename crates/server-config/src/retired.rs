@@ -100,7 +100,11 @@ mod tests {
 
     /// Returns the configuration with one setting as a flag, as a variable and as a key of the file.
     fn in_each_form(name: &str, text: &str, yaml: &str) -> [Result<Config, String>; 3] {
-        let path = std::env::temp_dir().join(format!("quorate-retired-{}-{name}-{}", std::process::id(), text.len()));
+        let path = std::env::temp_dir().join(format!(
+            "quorate-retired-{}-{:?}",
+            std::process::id(),
+            std::thread::current().id()
+        ));
         std::fs::write(&path, format!("{name}: {yaml}\n")).unwrap();
         let variable = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
 

@@ -46,6 +46,10 @@ func TestDeployRefusesMistakes(t *testing.T) {
 		s.set(line)
 		s.refuses("quorate deploy prod", reason)
 	}
+	// Each machine has its own /var/lib.
+	s.set("quorate-backup-to: /var/lib/backup")
+	s.refuses("quorate deploy prod --wait=1s", "the machine of m2 does not see it")
+
 	s.succeeds("head -c 900000 /dev/urandom | quorate ctl put large")
 	s.set("quota-backend-bytes: 800000")
 	s.refuses("ETCDCTL_WRITE_OUT=table ETCDCTL_USER=web:x quorate deploy prod m1", "m1 would refuse writes")

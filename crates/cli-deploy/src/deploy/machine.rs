@@ -175,9 +175,12 @@ impl Machine {
         self.run("mark_restart_due", &[]).map(drop)
     }
 
-    /// A new user gets the ID that owns `backup_directory`.
-    pub(super) fn install_release(&self, is_package: bool, backup_directory: Option<&str>) -> anyhow::Result<()> {
-        self.run("add_user", backup_directory.as_slice())?;
+    /// Adds the service's user if it is missing. It gets the ID that owns `backup_directory`.
+    pub(super) fn add_user(&self, backup_directory: Option<&str>) -> anyhow::Result<()> {
+        self.run("add_user", backup_directory.as_slice()).map(drop)
+    }
+
+    pub(super) fn install_release(&self, is_package: bool) -> anyhow::Result<()> {
         if is_package { self.run("install_package", &[]) } else { self.run("install_archive", &[UNIT]) }.map(drop)
     }
 
@@ -188,6 +191,10 @@ impl Machine {
 
     pub(super) fn make_directory(&self, path: &str) -> anyhow::Result<()> {
         self.run("make_directory", &[path]).map(drop)
+    }
+
+    pub(super) fn remove_empty_directory(&self, path: &str) -> anyhow::Result<()> {
+        self.run("remove_empty_directory", &[path]).map(drop)
     }
 
     /// Adds a value of `ReadWritePaths` to the service.

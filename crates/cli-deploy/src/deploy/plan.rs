@@ -110,8 +110,8 @@ pub(super) enum Refusal {
     )]
     UnfinishedBootstrap,
     #[error(
-        "the machine of {0} has data, but the cluster has no such member. If it was removed, delete its subdirectory. To \
-         add it again, first move its data away"
+        "the machine of {0} has data, but the cluster has no such member. If it was removed, delete its subdirectory, or \
+         move its data away to add it again. If it has missed a recovery, run `quorate recover` again"
     )]
     Removed(String),
     #[error("the machine of {0} has no data, but a member of that name is healthy elsewhere. Check its host")]

@@ -148,6 +148,8 @@ replace() {
 
 make_directory() { [ -d "$1" ] || install -d -o quorate -g "$(id -g quorate)" -m 700 "$1"; }
 
+remove_empty_directory() { rmdir "$1"; }
+
 # allow_writes VALUE: lets the service write to one more directory.
 allow_writes() {
   mkdir -p "$drop_ins"

@@ -16,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const SILENT_WAIT: Duration = Duration::from_secs(5);
 /// The members begin or move their backup by themselves, once all have tested its destination.
 const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest time for which NFS caches a directory by default.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Run<'a> {
     pub(super) directory: &'a Directory,
@@ -57,6 +59,9 @@ impl Patience {
 
 impl Run<'_> {
     pub(super) fn carry_out(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        if self.makes_backup_directory {
+            self.make_backup_directory()?;
+        }
         if plan.is_bootstrap {
             record::write_bootstrapping(self.directory)?;
             self.record = Record::Bootstrapping;
@@ -83,6 +88,31 @@ impl Run<'_> {
             remaining.retain(|other| *other != member);
         }
         self.finish(plan)
+    }
+
+    /// Creates the directory on one machine. If another one does not see it, the storage is not shared or not mounted.
+    fn make_backup_directory(&self) -> anyhow::Result<()> {
+        let mut sites = self
+            .targets
+            .iter()
+            .filter_map(|target| Some((target.name(), target.site.as_ref()?, backup_directory(&target.wanted)?)));
+        let Some((creator, first, path)) = sites.next() else { return Ok(()) };
+        let is_new = !first.machine.is_directory(path)?;
+        first.machine.add_user(None)?;
+        first.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
+
+        // A client of NFS may remember for a while that the directory is missing.
+        let mut patience = Patience { limit: SHARING_TIMEOUT.min(self.options.wait), ..Patience::new(self.options) };
+        for (name, site, path_there) in sites {
+            let reason = format!("{creator} has {path}, but the machine of {name} does not see it");
+            while !site.machine.is_directory(path_there)? {
+                if !patience.pause(&reason) {
+                    is_new.then(|| first.machine.remove_empty_directory(path)).transpose()?;
+                    bail!("{reason}. Mount the same storage on all machines. No member was changed");
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Reads the cluster, and then the machines, so that the locks are proved last.
@@ -153,13 +183,13 @@ impl Run<'_> {
             site.machine.mark_restart_due()?;
         }
         if let Some(update) = &site.update {
+            site.machine.add_user(backup_directory(&target.wanted))?;
             site.machine
-                .install_release(update.is_package, backup_directory(&target.wanted))
+                .install_release(update.is_package)
                 .with_context(|| format!("cannot install the release of {name}"))?;
         }
 
-        let of_data = data_directories(&target.wanted).filter(|_| !site.has_data);
-        for path in of_data.chain(backup_directory(&target.wanted).filter(|_| self.makes_backup_directory)) {
+        for path in data_directories(&target.wanted).filter(|_| !site.has_data) {
             site.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
         }
         for path in &site.unwritable {
@@ -250,7 +280,8 @@ impl Run<'_> {
             eprintln!("Warning: {open}.");
         }
         self.report_versions(&chosen)?;
-        self.report_warnings(!plan.steps.is_empty())
+        let backup = self.check_backup(!plan.steps.is_empty());
+        self.report_warnings().and(backup)
     }
 
     fn report_versions(&self, chosen: &[usize]) -> anyhow::Result<()> {
@@ -276,29 +307,47 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Passes on the cluster's warnings, and warns if its backup does not go where the configuration says.
-    fn report_warnings(&self, has_changed: bool) -> anyhow::Result<()> {
-        if let Some(url) = self.targets.iter().find_map(|target| target.wanted.string("quorate-backup-to")) {
-            let limit = if has_changed { BACKUP_START_TIMEOUT.min(self.options.wait) } else { Duration::ZERO };
-            let mut patience = Patience { limit, ..Patience::new(self.options) };
-            let reason = format!("the backup does not run to {url}");
-            loop {
-                let status = self.cluster.ctl(&self.survey, &["backup", "status"])?.stdout;
-                let is_running = |line: &str| line.contains(url.trim_end_matches('/')) && line.contains(": running");
-                if String::from_utf8_lossy(&status).lines().next().is_some_and(is_running) {
-                    break;
-                }
-                if !patience.pause(&reason) {
-                    eprintln!("Warning: {reason}. `quorate ctl backup start {url}` starts it, or says why it cannot.");
-                    break;
-                }
-            }
-        }
-
+    fn report_warnings(&self) -> anyhow::Result<()> {
         let health = self.cluster.ctl(&self.survey, &["health"])?;
         for warning in String::from_utf8_lossy(&health.stderr).lines().filter(|line| line.starts_with("Warning: ")) {
             eprintln!("{warning}");
         }
         Ok(())
     }
+
+    /// Fails if the backup is not where the configuration says, because empty members look for it only there.
+    fn check_backup(&self, has_changed: bool) -> anyhow::Result<()> {
+        let Some(url) = self.targets.iter().find_map(|target| target.wanted.string("quorate-backup-to")) else {
+            return Ok(());
+        };
+        let limit = if has_changed { BACKUP_START_TIMEOUT.min(self.options.wait) } else { Duration::ZERO };
+        let mut patience = Patience { limit, ..Patience::new(self.options) };
+        let reason = format!("the backup does not run to {url}");
+        loop {
+            let status = self.cluster.ctl(&self.survey, &["backup", "status"])?.stdout;
+            let status = String::from_utf8_lossy(&status);
+            let running_to =
+                status.strip_prefix("Backup to ").and_then(|rest| rest.lines().next()?.split_once(": running"));
+            if running_to.is_some_and(|(place, _)| is_same_place(place, url)) {
+                return Ok(());
+            }
+            if patience.pause(&reason) {
+                continue;
+            }
+
+            // The operator may have stopped the backup on purpose.
+            let advice = format!("`quorate ctl backup start {url}` starts it, or says why it cannot");
+            ensure!(
+                running_to.is_none() && !self.makes_backup_directory,
+                "{reason}, so members that lose all their data would bootstrap an empty cluster. {advice}"
+            );
+            eprintln!("Warning: {reason}. {advice}.");
+            return Ok(());
+        }
+    }
+}
+
+fn is_same_place(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|url| url.trim_start_matches("file://").trim_end_matches('/'));
+    one == other
 }
