@@ -80,10 +80,10 @@ fn start_flags(
                 flags_help(&[], program)
             );
             let fault = match Values::read(&[], arguments).map(|values| values.words.into_iter().next()) {
-                Ok(Some(word)) => {
+                Ok(Some(word)) if word != "help" => {
                     ParseError::Message(format!("unknown command {word:?} for \"{called_as} {program}\""))
                 }
-                Ok(None) => ParseError::Help,
+                Ok(_) => ParseError::Help,
                 Err(fault) => fault,
             };
             (format!("{program} related command"), usage, fault)

@@ -174,16 +174,22 @@ func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
 	}
 }
 
-// The three members behind a running API server change their program one at a time.
+// The three members behind a running API server change their program as the manual says: first one, and then the rest.
 func TestTheMembersBehindAnAPIServerChangeInPlace(t *testing.T) {
 	cluster := StartCluster(t, Programs(t).Peer, 3)
 	k := start(t, cluster.Members)
 	Eventually(t, startLimit, "the default namespace", func() error { return k.ask("GET", "/api/v1/namespaces/default", nil, nil) })
 	expect := k.watchAdditions(t, maps)
 
-	for _, s := range append(cluster.Followers(), cluster.Leader()) {
-		cluster.Change(s, syscall.SIGTERM, Programs(t).Server)
-		name := "after-" + s.Name
+	followers, leader := cluster.Followers(), cluster.Leader()
+	for _, group := range [][]*Server{{followers[0]}, {followers[1], leader}} {
+		for _, s := range group {
+			s.Kill()
+		}
+		for _, s := range group {
+			cluster.Change(s, syscall.SIGKILL, Programs(t).Server)
+		}
+		name := "after-" + group[0].Name
 		Eventually(t, startLimit, "a write through the API server", func() error {
 			// A write that has timed out may have been applied.
 			k.ask("POST", maps, configMap(name, 10), nil)

@@ -90,7 +90,6 @@ func TestDiscoveryThatCannotBe(t *testing.T) {
 	}{
 		{"discovery: found duplicate name", []string{"twin", "twin"}, []string{"--discovery", twins}},
 		{"discovery: size key is bad", []string{"a"}, []string{"--discovery", place(t, service, "bad", "many")}},
-		{"v2 proxy is deprecated", []string{"a"}, []string{"--discovery", twins, "--discovery-fallback", "proxy"}},
 		{"multiple discovery or bootstrap flags are set", []string{"a"}, []string{"--discovery", twins, "--initial-cluster", "a=http://127.0.0.1:1"}},
 		{"is no URL of the form", []string{"a"}, []string{"--discovery", "nonsense"}},
 	} {

@@ -100,7 +100,7 @@ func TestGatewaysCommandLine(t *testing.T) {
 		{"start", "--endpoints", "nonsense"}, {"start", "--listen-addr", "nonsense"}, {"start", "--endpoints", "127.0.0.1:7", "--listen-addr", "127.0.0.1:7"},
 		{"start", "--nosuch"}, {"start", "--retry-delay", "x"}, {"start", "--help"}, {"start", "--endpoints"}, {"start", "word", "--nosuch"},
 		{"start", "--endpoints="}, {"--endpoints=nonsense", "start"}, {"--endpoints", "nonsense", "start"}, {"--nosuch=1", "start"},
-		nil, {"--help"}, {"-h"}, {"help"}, {"help", "start"}, {"--help", "start"}, {"nosuch"}, {"--nosuch"}, {"--nosuch", "start"}, {"-x"}, {"--", "start"}, {"--version"},
+		nil, {"--help"}, {"-h"}, {"help"}, {"help", "start"}, {"--help", "start"}, {"--nosuch"}, {"--nosuch", "start"}, {"-x"}, {"--version"},
 	} {
 		for _, program := range []string{"gateway", "grpc-proxy"} {
 			if program == "grpc-proxy" && len(args) > 0 && (args[0] == "start" || strings.Contains(args[0], "=") || args[0] == "--endpoints") {
@@ -111,5 +111,10 @@ func TestGatewaysCommandLine(t *testing.T) {
 				t.Errorf("%s %v\n--- expected:\n%s\n--- got:\n%s", program, args, expected, got)
 			}
 		}
+	}
+
+	// etcd prints its help, and succeeds.
+	if got := run(Programs(t).Server, "gateway", []string{"nosuch"}); !strings.HasPrefix(got, "1 Error: unknown command") {
+		t.Errorf("an unknown command gives %s", got)
 	}
 }

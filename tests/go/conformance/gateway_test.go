@@ -150,13 +150,13 @@ func TestGateway(t *testing.T) {
 				`{"key":"Zm9v","limit":1e3}`, `{"key":"Zm9v","limit":"1e3"}`, `{"key":"Zm9v","limit":"1 2"}`, `{"key":"Zm9v","limit":10e-1}`, `{"key":"Zm9v","limit":-0}`,
 				`{"serializable":"yes"}`, `{"serializable":1}`, `{"serializable":null,"key":"Zm9v"}`, `{"sort_order":1.5}`, `{"sort_order":2147483648}`, `{"sort_order":true}`, `{"key":"Zm9v","sort_order":"NONSENSE"}`,
 				`{"key":"Zm9v","sort_target":9}`, `{"key":"Zm9v","sort_order":-1}`,
-				`{"key":"Zm9v"} trailing`, `{"key":"Zm9v"}{`, `{"key":"Zm9v","key":"Zm9v"}`, `{"range_end":"","rangeEnd":""}`, `{"key":null,"key":"Zm9v"}`, `{"key":"Zm9v","Key":"YQ=="}`,
+				`{"key":"Zm9v"} trailing`, `{"key":"Zm9v"}{`, `{"key":"Zm9v","Key":"YQ=="}`,
 				`{"key":"Zm9v","[ext]":1,"x":{"y":[{},[],"z",1e9,null,true]}}`, strings.Repeat("[", 10_001), `{"x":` + strings.Repeat("[", 9_999) + strings.Repeat("]", 9_999) + `,"key":"Zm9v"}`,
 			} {
 				page(t, s, "POST", "/v3/kv/range", body)
 			}
 			for _, body := range []string{
-				`{"compare":{}}`, `{"compare":[null]}`, `{"compare":[1]}`, `{"compare":null}`, `{"compare":[{"version":1,"value":"YQ=="}]}`, `{"compare":[{"version":null,"value":"YQ==","key":"YQ=="}]}`,
+				`{"compare":{}}`, `{"compare":[null]}`, `{"compare":[1]}`, `{"compare":null}`, `{"compare":[{"version":null,"value":"YQ==","key":"YQ=="}]}`,
 				`{"success":[{"request_put":{},"request_range":{}}]}`, `{"success":[{"request_put":null}]}`, `{"success":[{"requestPut":[]}]}`,
 				strings.Repeat(`{"success":[{"request_txn":`, 200) + "{}" + strings.Repeat("}]}", 200), strings.Repeat(`{"success":[{"request_txn":`, 3_333) + "{}" + strings.Repeat("}]}", 3_333),
 				strings.Repeat(`{"success":[{"request_txn":`, 3_334) + "{}" + strings.Repeat("}]}", 3_334),

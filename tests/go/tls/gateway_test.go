@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -105,7 +106,8 @@ func TestAClientsNameAtTheGateway(t *testing.T) {
 		token, _, _ := strings.Cut(rest, `"`)
 		askAll("with a token,", token)
 	}
-	ours := strings.Join(sorted(asked[programs.Server]), "\n")
+	// Only etcd 3.4 and 3.5 repeat the message in this field.
+	ours := regexp.MustCompile(`,"error":"[^"]*"`).ReplaceAllString(strings.Join(sorted(asked[programs.Server]), "\n"), "")
 	if expected := strings.Join(sorted(asked[programs.Peer]), "\n"); ours != expected {
 		t.Errorf("etcd:\n%s\nours:\n%s", expected, ours)
 	}
