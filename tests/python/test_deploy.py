@@ -232,7 +232,7 @@ class Prometheus:
         text = (DEPLOY / "prometheus/scrape.yaml").read_text()
         # The settings for TLS are there as comments.
         text = re.sub(r"^    # (scheme:|tls_config:|  \w+_file:)", r"    \1", text, flags=re.MULTILINE)
-        settings = yaml.safe_load(text.replace("/etc/quorate/pki", str(cluster.pki / "client")))
+        settings = yaml.safe_load(text.replace("/etc/prometheus/quorate", str(cluster.pki / "client")))
         settings["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
         settings["rule_files"] = [str(DEPLOY / "prometheus/rules.yaml")]
         settings["scrape_configs"][0]["static_configs"][0]["targets"] = list(cluster.clients.values())

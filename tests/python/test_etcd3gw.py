@@ -4,6 +4,7 @@ import base64
 import functools
 import json
 import queue
+import re
 import threading
 
 import etcd3gw
@@ -48,6 +49,8 @@ def refused(side, asked, call):
     except Etcd3Exception as error:
         # Go's library varies these blanks from build to build of etcd.
         text = error.detail_text.replace(', "', ',"').replace("\u00a0", " ")
+        # Quorate repeats the message as `error`, for clients of etcd 3.4 and 3.5. The peer, etcd 3.7, does not.
+        text = re.sub(r'("message":(".*")),"error":\2', r"\1", text)
         return side.note(asked, (type(error).__name__, error.args, text))
     raise AssertionError(f"{asked} was answered: {answer}")
 
