@@ -117,7 +117,7 @@ pub(super) async fn handle(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::Campaign => handle!(election::campaign),
         Method::Proclaim => handle!(election::proclaim),
         Method::Leader => handle!(election::leader),
-        Method::Observe => handle!(|call, message| Ok::<_, Status>(election::observe(call, message))),
+        Method::Observe => handle!(|call, message| election::observe(call, message)),
         Method::Resign => handle!(election::resign),
 
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => {

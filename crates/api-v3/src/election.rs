@@ -89,15 +89,17 @@ pub(super) async fn leader(call: &Authorized, request: LeaderRequest) -> Result<
 }
 
 /// Streams the current leader, and every later change of the leader or its value.
-pub(super) fn observe(call: &Authorized, request: LeaderRequest) -> Reply {
+pub(super) fn observe(call: &Authorized, request: LeaderRequest) -> Result<Reply, Status> {
+    let admitted = admit_waiter(call)?;
     let observer = Observer::new(LocalStore(call.clone()), Queue::new(&request.name));
-    let stream = futures::stream::try_unfold((observer, request.name), |(mut observer, name)| async move {
+    let state = (observer, request.name, admitted);
+    let stream = futures::stream::try_unfold(state, |(mut observer, name, admitted)| async move {
         let (header, kv) = observer.next().await?;
         // End the stream if the user has lost the read permission.
         observer.store().0.check(AuthAction::Observe(&name))?;
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
-        Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, (observer, name))))
+        Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, (observer, name, admitted))))
     });
-    AbortSignal::for_events(call.request())
-        .wrap(stream.map_err(|status| errors::adapt_error(Method::Observe, status)).boxed())
+    Ok(AbortSignal::for_events(call.request())
+        .wrap(stream.map_err(|status| errors::adapt_error(Method::Observe, status)).boxed()))
 }

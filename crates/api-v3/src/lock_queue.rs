@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_api_core::Authorized;
 use quorate_net::grpc::failure::{STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::memory::{MemoryPermit, Priority, Resource};
+use quorate_net::memory::MemoryPermit;
 use quorate_net::scheduler;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
@@ -35,12 +35,9 @@ const SESSION_TTL_S: i64 = 60;
 /// Maximum bytes of events that are queued for a waiting call, or read from the history at once.
 const WATCH_BYTES: usize = 64 << 10;
 
-/// The memory of a waiting call's watcher.
-const WAITER_BYTES: usize = 1 << 10;
-
-/// Admits a call that may wait. It counts as a watcher, so that waiting calls leave room for the one that releases the lock.
+/// Admits a call that may wait for a lock or a leader.
 pub(super) fn admit_waiter(call: &Authorized) -> Result<MemoryPermit, Status> {
-    call.connection().take(Resource::Watchers, WAITER_BYTES, || Priority::Ordinary).ok_or(TOO_MANY_REQUESTS)
+    call.connection().reserve_waiter().ok_or(TOO_MANY_REQUESTS)
 }
 
 /// Returns `lease`, or grants a new lease if it is 0.

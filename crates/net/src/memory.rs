@@ -39,6 +39,9 @@ const SMALL_BYTES: usize = 4 << 10;
 /// A part of a request up to this size needs no permit of its own.
 const SMALL_REQUEST_BYTES: usize = 1 << 10;
 
+/// The memory of a call that waits for a lock or a leader, beyond [`CALL_BYTES`].
+const WAITER_BYTES: usize = 1 << 10;
+
 /// The connection number for work that a process does on its own.
 pub const NO_CONNECTION: u32 = 0;
 
@@ -377,6 +380,12 @@ impl ConnectionHandle {
             return Some(self.empty_permit(Resource::Requests));
         }
         self.take(Resource::Requests, bytes, || Priority::Ordinary)
+    }
+
+    /// Returns a permit for a call that waits for other calls. It counts as a watcher, so that such calls leave room for the one
+    /// that releases their lock.
+    pub fn reserve_waiter(&self) -> Option<MemoryPermit> {
+        self.take(Resource::Watchers, WAITER_BYTES, || Priority::Ordinary)
     }
 
     /// Returns an empty permit, which can grow later.

@@ -1,38 +1,68 @@
 package budgets
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
 
 	. "quorate/tests/harness"
 )
 
-// The waiters share the holder's connection, as behind a proxy, and are added until the smallest budget refuses them.
+var lockName = []byte("lock")
+
+// A waiter makes a call that lasts as long as the lock is held.
+type waiter func(ctx context.Context, conn *grpc.ClientConn, lease int64) error
+
+var waiters = map[string]waiter{
+	"Lock": func(ctx context.Context, conn *grpc.ClientConn, lease int64) error {
+		_, err := v3lockpb.NewLockClient(conn).Lock(ctx, &v3lockpb.LockRequest{Name: lockName, Lease: lease})
+		return err
+	},
+	"Observe": func(ctx context.Context, conn *grpc.ClientConn, _ int64) error {
+		stream, err := v3electionpb.NewElectionClient(conn).Observe(ctx, &v3electionpb.LeaderRequest{Name: lockName})
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		return err
+	},
+}
+
 func TestWaitersLeaveRoomForTheUnlock(t *testing.T) {
 	t.Parallel()
-	s := OursAlone(t, budgetFlag(1), "--unsafe-no-fsync")
-	locks, name := v3lockpb.NewLockClient(s.Server.Conn()), []byte("lock")
-	other := Client(t, s.Server)
+	for name, wait := range waiters {
+		t.Run(name+" at a member", func(t *testing.T) {
+			s := OursAlone(t, budgetFlag(1), "--unsafe-no-fsync").Server
+			unlockBesideWaiters(t, s, s.Conn(), wait)
+		})
+		t.Run(name+" at a proxy", func(t *testing.T) {
+			s := OursAlone(t, "--unsafe-no-fsync").Server
+			unlockBesideWaiters(t, s, s.StartProxy(budgetFlag(1), "--max-send-bytes=100000").Conn(), wait)
+		})
+	}
+}
+
+// unlockBesideWaiters adds waiters to the holder's connection until the budget refuses them.
+func unlockBesideWaiters(t *testing.T, s *Server, conn *grpc.ClientConn, wait waiter) {
+	locks, other := v3lockpb.NewLockClient(conn), Client(t, s)
 	lease := func() int64 {
 		granted, err := pb.NewLeaseClient(other.ActiveConnection()).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 600})
 		Must(t, err)
 		return granted.ID
 	}
-	held, err := locks.Lock(t.Context(), &v3lockpb.LockRequest{Name: name, Lease: lease()})
+	held, err := locks.Lock(t.Context(), &v3lockpb.LockRequest{Name: lockName, Lease: lease()})
 	Must(t, err)
 
-	waiting, ended := &v3lockpb.LockRequest{Name: name, Lease: lease()}, make(chan error, 10_000)
+	waitersLease, ended := lease(), make(chan error, 10_000)
 	for started := 0; len(ended) < 100; started++ {
 		if started == cap(ended) {
 			t.Fatal("no waiter is refused")
 		}
-		go func() {
-			_, err := locks.Lock(t.Context(), waiting)
-			ended <- err
-		}()
+		go func() { ended <- wait(t.Context(), conn, waitersLease) }()
 		// A write keeps this loop from running far ahead of the server.
 		if started%10 == 0 {
 			lease()

@@ -80,6 +80,8 @@ pub(super) async fn respond(
             let copies = connection
                 .reserve_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
                 .ok_or(MEMORY_EXHAUSTED)?;
+            let waits = matches!(method, Method::Lock | Method::Campaign | Method::Observe);
+            let waiter = waits.then(|| connection.reserve_waiter().ok_or(MEMORY_EXHAUSTED)).transpose()?;
 
             let message = apply_namespace(proxy, method, message)?;
             if message.len() > bytes_max {
@@ -92,7 +94,7 @@ pub(super) async fn respond(
                 // The member holds the request of a stream until the stream ends.
                 Reply::Stream(chunks) if method.kind() != Kind::Unary => {
                     Reply::Stream(Box::pin(chunks.inspect(move |_| {
-                        let _ = (&decoded, &copies);
+                        let _ = (&decoded, &copies, &waiter);
                     })))
                 }
                 reply => reply,
