@@ -13,7 +13,6 @@
 //! - A member that has accepted a snapshot does not campaign until the snapshot is durably installed.
 
 mod acks;
-mod append_throttle;
 mod convert;
 mod election;
 mod flow_control;
@@ -22,7 +21,6 @@ mod membership;
 
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
 use acks::LatestAck;
-use append_throttle::AppendThrottle;
 use bytes::Bytes;
 pub(crate) use convert::{ConfChangeStep, check_entries};
 use convert::{
@@ -39,7 +37,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
@@ -140,7 +138,8 @@ pub(crate) enum LogFault {
 pub(crate) struct RaftAdapter {
     raw: RawNode<MemoryLog>,
     election: Election,
-    append_throttle: AppendThrottle,
+    /// The followers that were sent an empty append since the last tick, to find out about a loss.
+    checked_for_loss: BTreeSet<u64>,
     latest_ack: LatestAck,
     /// A counter that `step` appends to the id of each read-index request from a follower, to make the id unique.
     reads_forwarded: u64,
@@ -198,7 +197,7 @@ impl RaftAdapter {
                 StdRng::seed_from_u64(start.seed ^ start.id.rotate_left(32)),
                 start.hard_state.term,
             ),
-            append_throttle: AppendThrottle::default(),
+            checked_for_loss: BTreeSet::new(),
             latest_ack: LatestAck::default(),
             reads_forwarded: 0,
             id: start.id,
@@ -255,10 +254,6 @@ impl RaftAdapter {
             // example, suppose that this member was the leader, sent entries, and crashed before its own fsync. It
             // restarts as a follower without those entries, and then receives a late acknowledgement for them.
             return self.is_leader().then_some(LogFault::SenderAhead);
-        }
-
-        if message.msg_type == MessageType::MsgAppendResponse && message.reject {
-            self.append_throttle.forget(from);
         }
 
         // Append a counter to the id (Raft's "context") of a follower's read-index request, so that the id is unique
@@ -336,7 +331,6 @@ impl RaftAdapter {
     }
 
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
-        self.append_throttle.forget(peer);
         self.raw.report_unreachable(peer);
     }
 
@@ -410,12 +404,9 @@ impl RaftAdapter {
                 let context = &mut message.entries[0].data;
                 context.truncate(context.len() - size_of_val(&self.reads_forwarded));
             }
+            self.shorten_probe(&mut message);
             message_from_raft(message, &mut batch.messages);
         }
-        let pause_ticks = self.raw.raft.election_timeout();
-        batch
-            .messages
-            .retain(|sent| classify(sent) != MessageClass::Append || self.append_throttle.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
             if self.latest_ack.is_repeated_by(&message) {
                 continue;

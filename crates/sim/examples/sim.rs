@@ -134,6 +134,7 @@ fn add(sum: &mut Counts, counts: &Counts) {
     sum.records_repaired += counts.records_repaired;
     sum.restores += counts.restores;
     sum.backup_gaps += counts.backup_gaps;
+    sum.narrow_links += counts.narrow_links;
     sum.renewals += counts.renewals;
     sum.shock_us = sum.shock_us.max(counts.shock_us);
     sum.recovery_us = sum.recovery_us.max(counts.recovery_us);

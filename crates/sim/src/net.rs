@@ -36,6 +36,17 @@ impl NetFaults {
     }
 }
 
+/// A link of limited bandwidth, which carries all that is sent to one member.
+#[derive(Clone, Copy, Debug)]
+pub struct NarrowLink {
+    /// The member behind the link.
+    pub to: usize,
+    /// The bandwidth.
+    pub bytes_per_s: u64,
+    /// When all that was given to the link has passed it, us.
+    pub free_us: u64,
+}
+
 /// The network.
 pub struct Net {
     random: Random,
@@ -44,6 +55,8 @@ pub struct Net {
     /// For each member, the delay that its network link adds to every message, us. The slower of the two ends counts. May be
     /// empty.
     pub link_delays_us: Vec<u64>,
+    /// The one link whose bandwidth is limited.
+    pub narrow_link: Option<NarrowLink>,
     /// Directions that carry nothing: (from, to).
     cut: BTreeSet<(usize, usize)>,
     last_arrival_us: BTreeMap<(usize, usize), u64>,
@@ -52,7 +65,8 @@ pub struct Net {
 impl Net {
     /// A network where everybody reaches everybody.
     pub fn new(random: Random, faults: NetFaults) -> Self {
-        Self { random, faults, link_delays_us: Vec::new(), cut: BTreeSet::new(), last_arrival_us: BTreeMap::new() }
+        let (cut, last_arrival_us) = Default::default();
+        Self { random, faults, link_delays_us: Vec::new(), narrow_link: None, cut, last_arrival_us }
     }
 
     /// Stops messages of one direction.
@@ -83,8 +97,7 @@ impl Net {
             if self.random.permille(faults.straggler_permille) {
                 delay_us *= 100;
             }
-            let link_us = self.link_delays_us.get(from).max(self.link_delays_us.get(to)).unwrap_or(&0);
-            *arrival_us = now_us + link_us + delay_us;
+            *arrival_us = now_us + self.link_delay_us(from, to) + delay_us;
             if faults.in_order {
                 let last_us = self.last_arrival_us.entry((from, to)).or_insert(0);
                 *arrival_us = (*arrival_us).max(*last_us + 1);
@@ -92,6 +105,18 @@ impl Net {
             }
         }
         (arrivals, count)
+    }
+
+    /// Returns the delay that the slower of two members' links adds, us.
+    pub fn link_delay_us(&self, from: usize, to: usize) -> u64 {
+        *self.link_delays_us.get(from).max(self.link_delays_us.get(to)).unwrap_or(&0)
+    }
+
+    /// Gives bytes to the narrow link, if `to` is behind it. Returns how long it takes until they have passed it, us.
+    pub fn occupy(&mut self, to: usize, bytes: usize, now_us: u64) -> Option<u64> {
+        let link = self.narrow_link.as_mut().filter(|link| link.to == to)?;
+        link.free_us = link.free_us.max(now_us) + (bytes as u64 * 1_000_000).div_ceil(link.bytes_per_s);
+        Some(link.free_us - now_us)
     }
 
     /// When the last message on its way in this direction arrives, us.

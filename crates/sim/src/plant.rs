@@ -53,11 +53,13 @@ pub enum Plant {
     UploadUncommitted,
     /// A member acknowledges a renewal without telling any other.
     RenewLocally,
+    /// Each append takes a narrow link three times.
+    RepeatAppends,
 }
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::AcknowledgeBeforeSync,
         Self::LogWithoutSync,
         Self::SkipEntry,
@@ -83,6 +85,7 @@ impl Plant {
         Self::Overtake,
         Self::UploadUncommitted,
         Self::RenewLocally,
+        Self::RepeatAppends,
     ];
 
     /// Its name on the command line.
@@ -113,6 +116,7 @@ impl Plant {
             Self::CleanUpHolder => "clean-up-holder",
             Self::UploadUncommitted => "upload-uncommitted",
             Self::RenewLocally => "renew-locally",
+            Self::RepeatAppends => "repeat-appends",
         }
     }
 

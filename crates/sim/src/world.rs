@@ -19,6 +19,7 @@ mod limits;
 mod locks;
 mod lost_directories;
 mod member;
+mod narrow_link;
 mod operator;
 mod record_repair;
 mod snapshots;
@@ -187,6 +188,8 @@ pub struct Counts {
     pub recovery_us: u64,
     /// How long the slowest member took to serve during a lasting fault, us.
     pub shock_us: u64,
+    /// Members that caught up behind a narrow link.
+    pub narrow_links: u64,
     /// Renewals that were acknowledged without the log.
     pub renewals: u64,
 }

@@ -90,6 +90,11 @@ fn a_member_that_never_serves_again_is_found() {
 }
 
 #[test]
+fn a_member_that_never_catches_up_is_found() {
+    found_with(Options { plant: Some(Plant::RepeatAppends), slow: true, ..Options::default() }, 20, &["progress"]);
+}
+
+#[test]
 fn a_member_that_forgot_what_it_promised_is_found() {
     found_within(Plant::EmptyDisk, 100, &["log", "durability", "linearizability"]);
 }

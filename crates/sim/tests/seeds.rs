@@ -161,25 +161,27 @@ fn single_threads_may_stand_still() {
 }
 
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
-/// the same, while a member stays dead or hung.
+/// the same, while a member stays dead or hung. A member catches up over a narrow link.
 ///
 /// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a stalled
 /// leader transfers leadership to a member whose store is not known to move.
 #[test]
 fn slow_clusters_make_progress() {
-    let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
+    let (mut leases_expired, mut renewals, mut leader_changes, mut narrow_links) = (0, 0, 0, 0);
     for seed in seeds(0..300) {
         let locks = seed % 3 == 0;
         let report = run(seed, Options { slow: true, locks, ..Options::default() });
         green(&report, if locks { " --locks --slow" } else { " --slow" });
         leases_expired += report.counts.leases_expired;
         renewals += report.counts.renewals;
+        narrow_links += report.counts.narrow_links;
         leader_changes += report.counts.leader_changes;
     }
     assert!(
         leases_expired > enough(900) && renewals > enough(1_000) && leader_changes > enough(900),
         "{leases_expired} {renewals} {leader_changes}"
     );
+    assert!(narrow_links > enough(80), "{narrow_links}");
 }
 
 /// Users and roles, a quota and downgrades bind the clients, while an administrator changes all of it.

@@ -3,19 +3,35 @@
 //! Raft counts the appends that a follower has not acknowledged, and pauses at a limit. But the `raft` crate also frees one of
 //! those slots for each heartbeat reply, in case the appends were lost, and each round of reads causes such a reply. On a slow
 //! link, the leader would send without a bound. Here, an empty append finds out about a loss instead: it travels behind the
-//! others, and the follower rejects it if one of them is missing. One such probe in a tick is enough.
+//! others, and the follower rejects it if one of them is missing. One such check in a tick is enough.
+//!
+//! In its probe state, Raft searches for the last entry that a follower has, and repeats the same append after each heartbeat
+//! reply. The copies would fill a slow link, so a large probe travels without its entries.
 
 use super::RaftAdapter;
 use super::convert::APPEND_BYTES_MAX;
-use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, ProgressState};
 
 /// The most appends in flight to one follower.
 pub(super) const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// The bytes that they may hold together. The send queue has 64 MiB.
 const INFLIGHT_BYTES_MAX: usize = INFLIGHT_MESSAGES_MAX * APPEND_BYTES_MAX;
+/// A probe keeps up to this many bytes of entries, which saves a round trip after an election.
+const PROBE_BYTES_MAX: usize = 16 << 10;
 
 impl RaftAdapter {
+    /// Removes the entries from a large probe. Raft does not count on them before the follower has answered.
+    pub(super) fn shorten_probe(&self, message: &mut Message) {
+        let is_probed = |progress: &Progress| progress.state == ProgressState::Probe;
+        if message.msg_type == MessageType::MsgAppend
+            && self.raw.raft.prs().get(message.to).is_some_and(is_probed)
+            && message.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > PROBE_BYTES_MAX
+        {
+            message.entries.clear();
+        }
+    }
+
     /// Passes a message to Raft, and keeps the bound for its sender.
     pub(super) fn step_within_window(&mut self, message: Message) {
         let raft = &mut self.raw.raft;
@@ -25,6 +41,13 @@ impl RaftAdapter {
         let sent = progress.next_idx - 1;
         let is_all_in_flight = progress.matched < sent && sent == raft.raft_log.last_index();
         let awaits_acks = progress.state == ProgressState::Replicate && (progress.ins.full() || is_all_in_flight);
+
+        // Raft ignores the answer to an empty probe if it acknowledges nothing new, and would probe forever.
+        let is_ack = message.msg_type == MessageType::MsgAppendResponse && !message.reject;
+        if is_ack && progress.state == ProgressState::Probe && message.index == sent && sent == progress.matched {
+            self.step_raft(message);
+            return self.replicate_to(from);
+        }
 
         if message.msg_type == MessageType::MsgAppendResponse {
             // An entry that is larger than a message travels alone, so fewer such messages may be in flight.
@@ -43,9 +66,9 @@ impl RaftAdapter {
         self.step_raft(message);
         self.set_state(from, ProgressState::Replicate);
 
-        if self.append_throttle.allows_probe(from) {
+        if self.checked_for_loss.insert(from) {
             let (msg_type, commit) = (MessageType::MsgAppend, self.commit());
-            let probe = Message {
+            let empty = Message {
                 msg_type,
                 to: from,
                 from: self.id,
@@ -55,7 +78,17 @@ impl RaftAdapter {
                 commit,
                 ..Message::default()
             };
-            self.raw.raft.msgs.push(probe);
+            self.raw.raft.msgs.push(empty);
+        }
+    }
+
+    fn replicate_to(&mut self, follower: u64) {
+        let raft = &mut self.raw.raft;
+        let last_index = raft.raft_log.last_index();
+        let Some(progress) = raft.mut_prs().get_mut(follower) else { return };
+        progress.become_replicate();
+        if progress.matched < last_index {
+            raft.send_append(follower);
         }
     }
 

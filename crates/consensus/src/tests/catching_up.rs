@@ -62,6 +62,35 @@ fn a_slow_link_carries_each_entry_once_from_a_bounded_queue() {
     }
 }
 
+/// The follower answers heartbeats while appends take half a second, and it lacks nothing but one large entry.
+#[test]
+fn a_probe_does_not_repeat_a_large_entry() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(1, Input::PeerLost { peer: 3, refused: false });
+    cluster.input(1, Input::Propose(vec![put(1, 500_000)]));
+
+    let (mut link, mut carried) = (Vec::new(), 0);
+    for tick in 1..=20 {
+        cluster.now_ms += 100;
+        cluster.input(1, Input::Tick);
+        while !cluster.wire.is_empty() {
+            match cluster.wire.remove(0) {
+                (1, 3, Packet::Peer(message)) if is_append(&message) => link.push(message),
+                (from, to, packet) => cluster.hand_over(from, to, packet),
+            }
+        }
+
+        for message in link.extract_if(.., |_| tick % 5 == 0) {
+            carried += message.encoded_len();
+            cluster.hand_over(1, 3, Packet::Peer(message));
+        }
+        while (1..=3).any(|id| cluster.persist_one(id) | cluster.apply_one(id)) {}
+    }
+    assert_eq!(cluster.members[&3].store.ids, [1]);
+    assert!(carried < 510_000, "the link has carried {carried} bytes");
+}
+
 #[test]
 fn a_full_window_of_lost_appends_is_sent_again() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});

@@ -268,31 +268,6 @@ fn forwards_of_a_process_with_an_old_incarnation_are_taken() {
     assert_eq!(cluster.members[&1].store.ids, [1, 2, 3]);
 }
 
-/// A follower that the leader is probing answers heartbeats while a large append is still in transit.
-#[test]
-fn a_large_append_is_not_repeated_for_each_heartbeat() {
-    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
-    cluster.elect(1);
-    cluster.input(1, Input::PeerLost { peer: 3, refused: false });
-    cluster.input(1, Input::Propose(vec![put(1, 500_000)]));
-    let mut copies = 0;
-    for _ in 0..40 {
-        cluster.now_ms += 100;
-        cluster.input(1, Input::Tick);
-        while !cluster.wire.is_empty() {
-            let before = appends(&cluster, 3).len();
-            let packet = cluster.wire.remove(0);
-            if appends(&cluster, 3).len() < before {
-                copies += 1;
-            } else {
-                cluster.hand_over(packet.0, packet.1, packet.2);
-            }
-        }
-        while cluster.persist_one(1) | cluster.persist_one(2) | cluster.apply_one(1) {}
-    }
-    assert_eq!(copies, 3, "at once, after one election timeout, and after two more");
-}
-
 /// When the store falls behind, the node refuses new commands, except for lease renewals and revocations.
 #[test]
 fn a_backlog_refuses_all_but_renewals() {

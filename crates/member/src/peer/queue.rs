@@ -1,8 +1,9 @@
 //! The bounded queue of outgoing messages for one connection to a peer. The connection itself is in `writer`.
 //!
 //! Messages leave in order. When the queue is full, it drops its newest appends, because the follower can use none
-//! without those before it. Then it drops the oldest other messages that will be repeated. It never drops forwarded commands to make room for another message. A partly written frame is either
-//! completed before all others, or discarded with its connection.
+//! without those before it. Then it drops the oldest other messages that will be repeated. It never drops forwarded
+//! commands to make room for another message. A partly written frame is either completed before all others, or discarded
+//! with its connection.
 
 use super::frame;
 use bytes::{Buf, Bytes, BytesMut};

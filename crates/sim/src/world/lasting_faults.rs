@@ -6,6 +6,7 @@
 //! lease must expire, within a bound that grows with the seed's sync times and round trips.
 
 use super::member::StopReason;
+use super::narrow_link::CatchUp;
 use super::operator::OPERATOR;
 use super::{Event, Pause, Thread, World};
 use crate::history::{Observed, Outcome, Request, Violation};
@@ -33,6 +34,8 @@ enum LastingFault {
     HangStores,
     /// Every disk hangs for longer than the lease's TTL, while a client renews it.
     HangAllDisks,
+    /// A follower is down under steady writes, and returns behind a link that is a little faster than they are.
+    NarrowLink,
     /// The last member stops, its directory is copied, and it starts again.
     CopyDirectory,
     RestartLast,
@@ -59,6 +62,7 @@ pub(super) struct LastingFaults {
     planned: Vec<LastingFault>,
     stage: Stage,
     copy: Option<MemoryDisk>,
+    pub(super) catch_up: Option<CatchUp>,
     /// The member that runs from an older copy of its directory. It may exit with an error instead of serving.
     pub(super) restored: Option<usize>,
 }
@@ -82,6 +86,9 @@ impl LastingFaults {
         if planned.contains(&HangStores) && random.coin() {
             planned.insert(0, Lead(0));
             planned.insert(1, HangStores);
+        }
+        if scenario.seed % 3 == 2 {
+            planned.push(NarrowLink);
         }
         if random.permille(250) {
             // A leader knows how much each follower had, and sends one with less away. A new term makes it forget.
@@ -110,6 +117,11 @@ impl World {
             },
             Stage::Active { since_us, first_call } if fault == LastingFault::HangAllDisks => {
                 self.renew_without_disks(since_us, first_call);
+            }
+            Stage::Active { .. } if fault == LastingFault::NarrowLink => {
+                if self.advance_catch_up() {
+                    self.end_lasting_fault();
+                }
             }
             Stage::Active { since_us, .. } => self.await_progress(fault, since_us),
         }
@@ -157,6 +169,12 @@ impl World {
                 return self.hang(Thread::Apply, [leader].into_iter().chain(others).take(count / 2).collect());
             }
             LastingFault::HangAllDisks => drop(self.hang(Thread::Disk, (0..count).collect())),
+            LastingFault::NarrowLink => {
+                let follower = (leader + 1) % count;
+                self.stop_without_restart(follower, StopReason::Stopped);
+                self.begin_catch_up(follower);
+                return vec![follower];
+            }
             LastingFault::CopyDirectory | LastingFault::RestartLast | LastingFault::RestoreDirectory => {
                 self.restart_last(fault, leader, last)
             }

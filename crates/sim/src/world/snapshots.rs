@@ -94,9 +94,9 @@ impl World {
             return self.finish_transfer(&transfer, false);
         }
         match self.receive_chunk(number, &mut transfer) {
-            Ok(Progress::More) => {
+            Ok(Progress::More { bytes }) => {
                 self.transfers.insert(number, transfer);
-                let delay_us = self.net.stream_delay_us();
+                let delay_us = self.net.occupy(to, bytes, self.now_us).unwrap_or_else(|| self.net.stream_delay_us());
                 self.schedule_after(delay_us, Event::SnapshotChunk { transfer: number });
             }
             Ok(Progress::Delivered) => self.finish_transfer(&transfer, true),
@@ -146,11 +146,12 @@ impl World {
             }
             let mut sink = receiver.apply_loop.store.receive().map_err(|error| (to, error))?;
             // Only every second transfer skips the records that the receiver has. The others act as if one member lacked that
-            // feature.
-            if self.options.integrity && number.is_multiple_of(2) {
+            // feature. A narrow link needs it, if the log does not last for a whole transfer.
+            let is_narrow = self.net.narrow_link.is_some();
+            if is_narrow || self.options.integrity && number.is_multiple_of(2) {
                 let mut known = ReceiverInventory::default();
                 // Half of these act as if the sender had offered no segments.
-                let offer = if number.is_multiple_of(4) { &transfer.offer[..] } else { &[] };
+                let offer = if is_narrow || number.is_multiple_of(4) { &transfer.offer[..] } else { &[] };
                 sink.send_inventory(offer, &mut |chunk| known.add_chunk(&chunk).is_ok());
                 transfer.source = transfer.source.take().map(|source| source.without(known.finish()));
             }
@@ -189,7 +190,7 @@ impl World {
             transfer.damaged = true;
         }
         sink.write(&chunk).map_err(|error| (to, error))?;
-        Ok(Progress::More)
+        Ok(Progress::More { bytes: chunk.len() })
     }
 
     pub(super) fn snapshot_sent(&mut self, member: usize, to: u64, delivered: bool) {
@@ -198,7 +199,7 @@ impl World {
 }
 
 enum Progress {
-    More,
+    More { bytes: usize },
     Delivered,
     Refused,
 }

@@ -211,6 +211,15 @@ impl World {
         if !self.knows_address(from, to) {
             return;
         }
+
+        // Small messages have their own connection, so they take their share of a narrow link without waiting for it.
+        let copies = if self.options.plant == Some(Plant::RepeatAppends) && wire::is_append(message) { 3 } else { 1 };
+        let wait_us = self.net.occupy(to, copies * bytes.len(), self.now_us);
+        if let Some(wait_us) = wait_us.filter(|_| wire::is_bulk(message)) {
+            let delay_us = wait_us + self.net.link_delay_us(from, to);
+            return self.schedule_after(delay_us, Event::Peer { from, to, message: bytes });
+        }
+
         let (arrivals, count) = self.net.arrivals(from, to, self.now_us);
         for arrival_us in &arrivals[..count] {
             self.schedule_at(*arrival_us, Event::Peer { from, to, message: bytes.clone() });
