@@ -5,7 +5,7 @@
 use super::certificate::{Certificate, CertificateAndKey, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_go_compat::{hex, io_text, user_file};
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -290,7 +290,7 @@ impl Directory {
 
 /// Returns the SHA-256 of a file, as `sha256sum` prints it.
 pub(crate) fn checksum(contents: &[u8]) -> String {
-    hex(&Sha256::digest(contents)[..])
+    hex(digest(&SHA256, contents).as_ref())
 }
 
 fn write_atomically(path: &Path, contents: &[u8]) -> io::Result<()> {

@@ -9,8 +9,8 @@ use super::document::{Document, Entry};
 use super::member::{Member, MemberEntry, ensure_distinct, update_member_lists};
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
+use ring::digest::{SHA256, digest};
 use serde_yaml_ng::Value;
-use sha2::{Digest, Sha256};
 
 pub(crate) const SHARED_FILE: &str = "cluster.yaml";
 pub(crate) const OWN_FILE: &str = "member.yaml";
@@ -306,7 +306,7 @@ pub(crate) fn is_generated(text: &str) -> bool {
 }
 
 fn checksum(text: &str) -> String {
-    hex(&Sha256::digest(text)[..8])
+    hex(&digest(&SHA256, text.as_ref()).as_ref()[..8])
 }
 
 /// Returns each word once, in the order of its first appearance.

@@ -5,7 +5,7 @@
 
 use prost::Message;
 use quorate_proto::quoratepb::Checkpoint;
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 
 /// The fingerprint of a store, never 0. The checkpoint's digest stands for keys and history.
 pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
@@ -35,8 +35,9 @@ pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
 
 /// The first 8 bytes of the SHA-256 of the parts.
 pub(crate) fn hash_of(parts: &[&[u8]]) -> u64 {
-    let sum = parts.iter().fold(Sha256::new(), Digest::chain_update).finalize();
-    u64::from_be_bytes(*sum.first_chunk().expect("a SHA-256 has 32 bytes"))
+    let mut sum = digest::Context::new(&SHA256);
+    parts.iter().for_each(|part| sum.update(part));
+    u64::from_be_bytes(*sum.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes"))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use std::path::Path;
 
 /// The length of a file with a checksum is a multiple of this, plus the length of the checksum.
@@ -42,7 +42,7 @@ fn check_sum(file: &dyn DiskFile) -> anyhow::Result<()> {
     let end = length - SUM_BYTES as u64;
     let mut expected = [0; SUM_BYTES];
     file.read_at(&mut expected, end)?;
-    let mut sum = Sha256::new();
+    let mut sum = digest::Context::new(&SHA256);
     let mut block = vec![0; BLOCK_BYTES];
     let mut offset = 0;
     while offset < end {
@@ -54,9 +54,9 @@ fn check_sum(file: &dyn DiskFile) -> anyhow::Result<()> {
         sum.update(&block[..count]);
         offset += count as u64;
     }
-    let found: [u8; SUM_BYTES] = sum.finalize().into();
-    if found != expected {
-        bail!("expected sha256 {}, got {}", numbers(&expected), numbers(&found));
+    let found = sum.finish();
+    if found.as_ref() != expected {
+        bail!("expected sha256 {}, got {}", numbers(&expected), numbers(found.as_ref()));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::revlog::{Record, Records};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 /// The length of the checksum that follows the file.
 pub const SUM_BYTES: usize = 32;
@@ -85,7 +85,7 @@ impl BucketPairs for Source {
 pub struct Export {
     layout: Layout,
     writer: Writer<Source>,
-    sum: Sha256,
+    sum: Context,
     produced_bytes: u64,
 }
 
@@ -127,7 +127,7 @@ impl Export {
             sources.push((name, source));
         }
         let layout = measure.finish();
-        Ok(Self { layout, writer: Writer::new(layout, sources), sum: Sha256::new(), produced_bytes: 0 })
+        Ok(Self { layout, writer: Writer::new(layout, sources), sum: Context::new(&SHA256), produced_bytes: 0 })
     }
 
     /// Length of the file, without the checksum, bytes.
@@ -152,6 +152,6 @@ impl Export {
 
     /// Returns the SHA-256 of all chunks, which the caller appends to the file.
     pub fn sum(self) -> [u8; SUM_BYTES] {
-        self.sum.finalize().into()
+        *self.sum.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
     }
 }

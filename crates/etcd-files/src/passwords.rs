@@ -7,7 +7,7 @@
 use crate::messages::RequestHeader;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 /// etcd's default bcrypt cost.
 const COST: u32 = 10;
@@ -20,8 +20,8 @@ pub(crate) fn hashed(hashed_password: String, password: &str, name: &str, header
     }
     // etcd generated the request's id, so no other request of any cluster is likely to have the same one.
     let id = header.map_or(0, |header| header.id);
-    let source = Sha256::new().chain_update(id.to_le_bytes()).chain_update(name);
-    let salt: [u8; SALT_BYTES] = *source.finalize().first_chunk().expect("a SHA-256 is longer than a salt");
+    let source = digest(&SHA256, &[&id.to_le_bytes(), name.as_bytes()].concat());
+    let salt: [u8; SALT_BYTES] = *source.as_ref().first_chunk().expect("a SHA-256 is longer than a salt");
     // A password that cannot be hashed cannot be used to log in either.
     let hash = bcrypt::hash_with_salt(password, COST, salt);
     hash.map_or_else(|_| String::new(), |hash| STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA)))

@@ -14,7 +14,7 @@ use quorate_datadir::reading_disk::ReadingFile;
 use quorate_etcd_files::bbolt::{self, FileError, Reader};
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
 use quorate_go_compat::{hex, is_printable, quote, word};
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::ops::RangeBounds;
@@ -129,7 +129,7 @@ fn format(name: &str) -> Result<Format, Failure> {
         "ascii-encoded" => quote,
         "hex" => hex,
         "bytes" => word::from_bytes,
-        "redacted" => |bytes| format!("<redacted len:{} sha256:{}>", bytes.len(), hex(&Sha256::digest(bytes))),
+        "redacted" => |bytes| format!("<redacted len:{} sha256:{}>", bytes.len(), hex(digest(&SHA256, bytes).as_ref())),
         _ => return Err(Failure::failed(format!("unsupported format: {}", quote(&word::bytes(name))))),
     })
 }

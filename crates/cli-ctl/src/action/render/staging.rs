@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{hex, io_text};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256, digest};
 
 /// The beginning of the names of these directories.
 pub(super) const STAGING_PREFIX: &str = ".quorate-render-";
@@ -28,7 +28,7 @@ pub(super) struct Staging {
 impl Staging {
     /// Opens the hidden directory in `parent` for one job. Jobs with different names can share a parent.
     pub(super) fn open(parent: &Path, job: &[u8]) -> Result<Self, String> {
-        let path = parent.join(format!("{STAGING_PREFIX}{}", hex(&Sha256::digest(job)[..6])));
+        let path = parent.join(format!("{STAGING_PREFIX}{}", hex(&digest(&SHA256, job).as_ref()[..6])));
 
         // New files may hold secrets, and have their final permissions only when they are whole.
         match DirBuilder::new().mode(0o700).create(&path) {
@@ -117,17 +117,17 @@ impl Staging {
 
 /// Returns the hash that identifies some content in a state file.
 pub(super) fn hash_of(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes)[..HASH_BYTES])
+    hex(&digest(&SHA256, bytes).as_ref()[..HASH_BYTES])
 }
 
 /// Returns [`hash_of`] a file's content, which may be larger than the memory.
 pub(super) fn hash_of_file(path: &Path) -> io::Result<String> {
-    let (mut file, mut hash) = (BufReader::new(File::open(path)?), Sha256::new());
+    let (mut file, mut hash) = (BufReader::new(File::open(path)?), Context::new(&SHA256));
     while !file.fill_buf()?.is_empty() {
         hash.update(file.buffer());
         file.consume(file.buffer().len());
     }
-    Ok(hex(&hash.finalize()[..HASH_BYTES]))
+    Ok(hex(&hash.finish().as_ref()[..HASH_BYTES]))
 }
 
 /// Returns whether a regular file has this content.
