@@ -81,6 +81,8 @@ type kubeLoad struct {
 	// revision is that of a recent write, and unseen counts the events that watchers have yet to get.
 	revision, unseen atomic.Int64
 	outcome          atomic.Pointer[outcome]
+	// compactedTo returns the revision of a compaction, given the newest revision of one period earlier.
+	compactedTo func(int64) int64
 }
 
 // An outcome holds what the calls have met. Writes and events count from the time at which the write was due.
@@ -101,7 +103,7 @@ const (
 
 // kubeLoad connects each API server to one member, as kubeadm does.
 func (r *run) kubeLoad(members []*harness.Server) *kubeLoad {
-	k := &kubeLoad{run: r, maker: r.pods(), connections: r.pool(members)}
+	k := &kubeLoad{run: r, maker: r.pods(), connections: r.pool(members), compactedTo: func(revision int64) int64 { return revision }}
 	for _, member := range members {
 		k.servers = append(k.servers, r.clients(1, member)...)
 	}
@@ -154,15 +156,6 @@ func (k *kubeLoad) addNodes(count int) {
 			k.encode(&updates[caller].put, kind, first+i, 0)
 			return k.persist(func() error { return k.commit(i%len(k.servers), updates[caller], &k.objects[kind][first+i]) })
 		})
-	}
-}
-
-// persist repeats a call that is not measured, because a stall of the disk can cost a cluster its leader.
-func (k *kubeLoad) persist(call func() error) error {
-	for inTime := lasting(time.Minute); ; time.Sleep(retryPause) {
-		if err := call(); err == nil || k.ctx.Err() != nil || !inTime(0) {
-			return err
-		}
 	}
 }
 
@@ -233,7 +226,7 @@ func (k *kubeLoad) compactEvery(period time.Duration) (stop func()) {
 	var earlier atomic.Int64
 	return k.paced(1/period.Seconds(), func(_ int, _ time.Time) {
 		// The store refuses to compact to the same revision twice, so a period without writes has no compaction.
-		now := k.revision.Load()
+		now := k.compactedTo(k.revision.Load())
 		if revision := earlier.Swap(now); 0 < revision && revision < now {
 			k.attempt(func(ctx context.Context) error {
 				_, err := k.servers[2].Compact(ctx, revision)

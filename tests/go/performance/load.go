@@ -71,6 +71,15 @@ func (r *run) paced(rate float64, call func(i int, due time.Time)) (stop func())
 	return func() { cancel(); group.Wait() }
 }
 
+// persist repeats a call that is not measured, because a stall of the disk can cost a cluster its leader.
+func (r *run) persist(call func() error) error {
+	for inTime := lasting(time.Minute); ; time.Sleep(retryPause) {
+		if err := call(); err == nil || r.ctx.Err() != nil || !inTime(0) {
+			return err
+		}
+	}
+}
+
 // A writer sets the key and the value of put number i. It may reuse their memory.
 type writer func(i int, put *pb.PutRequest)
 
@@ -91,8 +100,10 @@ func (r *run) fill(member *harness.Server, count int, write writer) {
 		for i, operation := range puts {
 			write(first+i, operation.GetRequestPut())
 		}
-		_, err := kv.Txn(r.ctx, &pb.TxnRequest{Success: puts})
-		return err
+		return r.persist(func() error {
+			_, err := kv.Txn(r.ctx, &pb.TxnRequest{Success: puts})
+			return err
+		})
 	})
 }
 

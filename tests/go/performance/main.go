@@ -22,7 +22,7 @@ import (
 var (
 	scale       = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
 	gigabytes   = flag.Float64("gigabytes", 30, "size of the store in the part pods")
-	fillTime    = flag.Duration("fill", 10*time.Minute, "how long the part rolling fills the store of each program")
+	fillTime    = flag.Duration("fill", 10*time.Minute, "how long the part rolling may add pods to the store of each program")
 	quorateLoad = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
 	etcdLoad    = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
 	budget      = flag.Duration("budget", 90*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")

@@ -128,14 +128,19 @@ func awaitUpload(r *run, member *harness.Server) {
 }
 
 func restore(r *run) {
-	count, place, target := scaled(200_000), r.TempDir(), "--data-dir="+r.TempDir()+"/restored"
+	count, place := scaled(200_000), r.TempDir()
+	restored := harness.NewServer(r, r.binary, "restored")
+	r.configure(restored)
+	target := []string{"--data-dir=" + restored.DataDir, "--name=restored", "--initial-cluster=restored=" + restored.PeerURL,
+		"--initial-advertise-peer-urls=" + restored.PeerURL}
+
 	var line []string
 	if r.subject == quorate {
 		member := r.start(1, "--quorate-backup-to="+place).Members[0]
 		awaitUpload(r, member)
 		r.fill(member, count, smallPuts(count))
 		r.output(tools, "ctl", "--endpoints="+member.ClientURL, "backup", "stop")
-		line = []string{tools, "backup", "restore", place, target}
+		line = []string{tools, "backup", "restore", place}
 	} else {
 		member := r.start(1).Members[0]
 		r.fill(member, count, smallPuts(count))
@@ -143,7 +148,13 @@ func restore(r *run) {
 		r.must(err)
 		saveSnapshot(r, r.clients(1, member)[0], file)
 		r.must(file.Close())
-		line = []string{harness.Programs(r).PeerUtility, "snapshot", "restore", file.Name(), target}
+		line = []string{harness.Programs(r).PeerUtility, "snapshot", "restore", file.Name()}
 	}
-	r.addSeconds(grouped(count)+" keys into a data directory", timed(func() { r.output(line...) }))
+
+	took := timed(func() { r.output(append(line, target...)...) })
+	r.addSeconds(grouped(count)+" keys into a data directory", took)
+	r.addSeconds("the same, and the first start until it is healthy", took+timed(func() {
+		restored.Start("", "new")
+		r.awaitHealth(restored)
+	}))
 }

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"quorate/tests/harness"
@@ -20,6 +21,9 @@ import (
 // A member that has not caught up after this time ends the column, so that the other program still gets its turn.
 const catchUpLimit = 8 * time.Minute
 
+// The store of 100,000 nodes has a million pods, and ten million versions before a compaction.
+const rollingNodes, versionsPerNode = 100_000, 100
+
 func downtime() time.Duration { return seconds(5) }
 
 func rolling(ctx context.Context) {
@@ -27,7 +31,7 @@ func rolling(ctx context.Context) {
 		largestLoad(ctx)
 	}
 	fill := time.Duration(*scale * float64(*fillTime))
-	title := fmt.Sprintf("Restarts with %s of downtime and a replacement, at half of the largest load, on a store filled for up to %s", downtime(), fill)
+	title := fmt.Sprintf("Restarts with %s of downtime and a replacement, at half of the largest load", downtime())
 	table(ctx, title, func(r *run) { restartAndReplace(r, fill) }, quorate, etcd)
 }
 
@@ -52,6 +56,7 @@ func restartAndReplace(r *run, fill time.Duration) {
 	c := r.start(3, flags...)
 	o := &rollout{r.kubeLoad(c.Members), c, flags}
 	o.fillFor(fill)
+	o.addHistory()
 	r.add("writes/s", math.Round(rate), perSecond)
 
 	// This step also leaves a store that was compacted under writes, as any store in production is.
@@ -77,30 +82,55 @@ func (o *rollout) othersThan(members ...*harness.Server) []*harness.Server {
 	return slices.DeleteFunc(slices.Clone(o.cluster.Members), func(m *harness.Server) bool { return slices.Contains(members, m) })
 }
 
-// fillFor adds nodes with their pods until the time is over, or until the machine or etcd has no room for more.
+// fillFor adds nodes with their pods. It ends early when the time is over, or when the machine or etcd has no room for more.
 func (o *rollout) fillFor(length time.Duration) {
 	members := o.cluster.Members
 	// The rest of the disk is for the writes of the load, for snapshots and for the fourth member.
 	freeMin, storedMax := o.freeDisk()/2, math.MaxInt
 	if o.subject == etcd {
 		// etcd maps its database into memory, and needs room below its quota for the history between two compactions.
-		storedMax = min(int(number(o.read("/proc/meminfo"), "MemTotal"))<<10/5, quotaBytes*2/3)
+		// The pods get two thirds of that, and their history the rest.
+		storedMax = min(int(number(o.read("/proc/meminfo"), "MemTotal"))<<10/5, quotaBytes*2/3) * 2 / 3
 	}
 
 	stored, inTime := 0, lasting(length)
 	took := timed(func() {
-		for o.nodes == 0 || inTime(0) && o.freeDisk() > freeMin && stored < storedMax && o.hasMemory() {
+		for o.nodes == 0 || o.nodes < scaled(rollingNodes) && inTime(0) && o.freeDisk() > freeMin && stored < storedMax && o.hasMemory() {
 			o.addNodes(scaled(500))
 			if status, err := members[0].Status(); err == nil {
 				stored = int(status.DbSizeInUse)
 			}
 		}
 	})
-	o.awaitCompression(members...)
 
-	o.add("time to fill", took.Seconds(), secs.unranked())
+	o.add("time to add the pods", took.Seconds(), secs.unranked())
 	o.add("pods", float64(podsPerNode*o.nodes), perSecond)
-	o.add("stored, as the quota counts", float64(stored)/1e6, megabytes.unranked())
+}
+
+// addHistory adds versions of the size of a node's lease. Each later compaction removes as many of them as the load has written.
+func (o *rollout) addHistory() {
+	member, objects := o.cluster.Leader(), 0
+	for _, kind := range o.objects {
+		objects += len(kind)
+	}
+	o.awaitBacklog()
+	first := o.revision.Load()
+
+	// The load knows the revision of each of its own keys, so these have a prefix of their own.
+	keys := max(o.nodes, putsPerTransaction)
+	o.fill(member, versionsPerNode*o.nodes-objects, func(i int, put *pb.PutRequest) {
+		o.encode(put, 0, i%keys, i)
+		put.Key[1] = 'h'
+	})
+	o.awaitCompression(o.cluster.Members...)
+	o.awaitBacklog()
+	last := o.revision.Load()
+	o.compactedTo = func(revision int64) int64 { return first + (revision-last)/putsPerTransaction }
+
+	status, err := member.Status()
+	o.must(err)
+	o.add("versions", float64(versionsPerNode*o.nodes), perSecond)
+	o.add("stored, as the quota counts", float64(status.DbSizeInUse)/1e6, megabytes.unranked())
 }
 
 // hasMemory keeps a third of the machine's memory for the load and for a member that receives a snapshot.

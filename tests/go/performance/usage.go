@@ -166,11 +166,15 @@ func (r *run) restart(c *harness.Cluster, signal syscall.Signal) {
 func (r *run) startAgain(c *harness.Cluster, member *harness.Server) time.Duration {
 	return timed(func() {
 		c.Start(member)
-		r.await(func() bool {
-			if member.Ended() {
-				r.Fatalf("%s ended during its start", member.Name)
-			}
-			return member.Healthy() == nil
-		})
+		r.awaitHealth(member)
+	})
+}
+
+func (r *run) awaitHealth(member *harness.Server) {
+	r.await(func() bool {
+		if member.Ended() {
+			r.Fatalf("%s ended during its start", member.Name)
+		}
+		return member.Healthy() == nil
 	})
 }
