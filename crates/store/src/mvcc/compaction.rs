@@ -2,7 +2,7 @@
 //!
 //! Applying a compaction command only makes the store refuse reads below its revision. A *sweep* does the rest:
 //! 1. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
-//! 2. It hashes the history up to that revision, if HashKV is in use. The files still hold the dead records.
+//! 2. It hashes the history up to that revision, if the store is small. The files still hold the dead records.
 //! 3. It rewrites segments to free the space of dead records.
 //!
 //! All compactions that come during a sweep merge into the next one, which prunes only after the disk space and the memory
@@ -26,7 +26,8 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
 /// keys would not bound a step's work, because one key may have millions of records.
 const MARK_DEAD_COST_BYTES: usize = 128;
-/// A hash reads the whole store. So one that is larger than this is hashed only once a client has asked this process for a hash.
+/// A hash reads the whole store, so a larger one is hashed only on request. The rule must not depend on what a process was asked
+/// earlier, or healthy members would return different hashes for one revision.
 const HASHED_BYTES_MAX: u64 = 16 << 20;
 
 /// The pending work of one sweep.
@@ -193,8 +194,7 @@ impl Compaction {
 }
 
 fn begin_hashing(core: &Core, log: &RevLog, job: &Job) -> Option<Box<HashJob>> {
-    let is_worthwhile = log.live_bytes() <= HASHED_BYTES_MAX || core.compaction_hashes.lock().are_wanted;
-    (job.hash && is_worthwhile)
+    (job.hash && log.live_bytes() <= HASHED_BYTES_MAX)
         .then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
 }
 

@@ -16,27 +16,19 @@ pub struct HashKv {
     pub revision: i64,
 }
 
+/// The hashes of the newest compactions, ordered by revision.
 #[derive(Debug, Default)]
-pub(crate) struct CompactionHashes {
-    /// The hashes of the newest compactions, ordered by revision.
-    kept: Vec<HashKv>,
-    /// Whether anybody has asked for a hash.
-    pub(crate) are_wanted: bool,
-}
+pub(crate) struct CompactionHashes(Vec<HashKv>);
 
 impl CompactionHashes {
     pub(crate) fn keep(&mut self, hash: HashKv) {
-        self.kept.push(hash);
-        self.kept.sort_by_key(|kept| kept.hash_revision);
-        let surplus = self.kept.len().saturating_sub(KEPT_MAX);
-        self.kept.drain(..surplus);
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.kept.clear();
+        self.0.push(hash);
+        self.0.sort_by_key(|kept| kept.hash_revision);
+        let surplus = self.0.len().saturating_sub(KEPT_MAX);
+        self.0.drain(..surplus);
     }
 
     pub(crate) fn at(&self, revision: i64) -> Option<HashKv> {
-        self.kept.iter().find(|kept| kept.hash_revision == revision).copied()
+        self.0.iter().find(|kept| kept.hash_revision == revision).copied()
     }
 }

@@ -210,7 +210,6 @@ impl HashJob {
 /// Serves HashKV for the history up to revision `asked`, where 0 means the newest revision. If `asked` is negative, no
 /// record is hashed, as in etcd. A concurrent compaction restarts the computation.
 pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
-    core.compaction_hashes.lock().are_wanted = true;
     for _ in 0..ATTEMPTS_MAX {
         if let Some(answer) = hash_once(core, asked)? {
             return Ok(answer);

@@ -193,7 +193,7 @@ impl Store {
         self.unfinished = None;
         self.compaction = Compaction::resume(state.compact_revision);
         self.core.pruned_revision.store(state.compact_revision, Release);
-        self.core.compaction_hashes.lock().clear();
+        *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
         (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
         {

@@ -364,7 +364,7 @@ fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
 }
 
 #[test]
-fn a_compaction_reads_a_large_store_only_once_somebody_uses_its_hashes() {
+fn a_compaction_does_not_read_a_large_store_even_after_a_hash() {
     let mut log = puts(70, || vec![7; 256 << 10]);
     let mut member = Member::with(&log, 4 << 20);
     let mut bytes_read_for = |revision| {
@@ -377,6 +377,5 @@ fn a_compaction_reads_a_large_store_only_once_somebody_uses_its_hashes() {
     };
 
     assert_eq!(bytes_read_for(69), (0, 69));
-    let (bytes, compact_revision) = bytes_read_for(70);
-    assert!(bytes > 16 << 20 && compact_revision == 69, "{bytes} {compact_revision}");
+    assert_eq!(bytes_read_for(70), (0, 70));
 }
