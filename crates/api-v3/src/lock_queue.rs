@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_api_core::Authorized;
 use quorate_net::grpc::failure::{STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::memory::MemoryPermit;
+use quorate_net::memory::WaiterPermit;
 use quorate_net::scheduler;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
@@ -36,7 +36,7 @@ const SESSION_TTL_S: i64 = 60;
 const WATCH_BYTES: usize = 64 << 10;
 
 /// Admits a call that may wait for a lock or a leader.
-pub(super) fn admit_waiter(call: &Authorized) -> Result<MemoryPermit, Status> {
+pub(super) fn admit_waiter(call: &Authorized) -> Result<WaiterPermit, Status> {
     call.connection().reserve_waiter().ok_or(TOO_MANY_REQUESTS)
 }
 

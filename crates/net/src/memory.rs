@@ -28,7 +28,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
@@ -58,15 +58,17 @@ pub enum Resource {
     Buffers,
     /// Watchers and their keys.
     Watchers,
+    /// Calls that wait for a lock or a leader.
+    Waiters,
 }
 
 impl Resource {
-    const ALL: [Self; 5] = [Self::Calls, Self::Requests, Self::Responses, Self::Buffers, Self::Watchers];
+    const ALL: [Self; 6] = [Self::Calls, Self::Requests, Self::Responses, Self::Buffers, Self::Watchers, Self::Waiters];
 
     /// Returns the reason for closing a connection that holds mostly this.
     fn eviction_reason(self) -> &'static str {
         match self {
-            Self::Calls => "its calls leave no room for those of others",
+            Self::Calls | Self::Waiters => "its calls leave no room for those of others",
             Self::Requests => "requests that it began and did not finish leave no room for others",
             Self::Watchers => "its watchers leave no room for those of others",
             Self::Responses | Self::Buffers => "its client does not take its answers",
@@ -103,6 +105,11 @@ impl Usage {
         self.of(Resource::Responses) + self.of(Resource::Buffers)
     }
 
+    /// Returns the memory that stays until the client makes another call: that of watchers, and of waiters with their calls.
+    fn lasting(&self) -> usize {
+        self.of(Resource::Watchers) + self.of(Resource::Waiters) / WAITER_BYTES * (WAITER_BYTES + CALL_BYTES)
+    }
+
     fn total(&self) -> usize {
         self.0.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
@@ -120,6 +127,8 @@ pub struct MemoryPool {
     /// Until this time, no scan for stalled connections runs, because the last one did not free enough memory.
     next_scan_ms: AtomicU64,
     began: Instant,
+    /// One permit for each connection that may have waiters.
+    waiting_connections: Arc<Semaphore>,
     connections: Mutex<Connections>,
 }
 
@@ -140,6 +149,8 @@ struct Account {
     remote: Option<Arc<String>>,
     own: Usage,
     exempt: AtomicUsize,
+    /// The connection's permit of `waiting_connections`, which its waiters share.
+    waiting_place: Mutex<Weak<OwnedSemaphorePermit>>,
     reader: ReadProgress,
     /// One for each [`Direction`].
     stalls: [StallClock; 2],
@@ -169,8 +180,15 @@ impl MemoryPool {
             heaviest_bytes: AtomicUsize::new(0),
             next_scan_ms: AtomicU64::new(0),
             began: Instant::now(),
+            waiting_connections: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             connections: Mutex::default(),
         })
+    }
+
+    /// Keeps a quarter of the `connections_max` client connections free of waiters. It is called once, before clients connect.
+    pub fn limit_waiters(&self, connections_max: u32) {
+        let places = connections_max - connections_max / 4;
+        self.waiting_connections.forget_permits(Semaphore::MAX_PERMITS - places as usize);
     }
 
     /// Registers a new connection from the address `remote`.
@@ -191,6 +209,7 @@ impl MemoryPool {
             remote,
             own: Usage::default(),
             exempt: AtomicUsize::new(0),
+            waiting_place: Mutex::default(),
             reader: ReadProgress::default(),
             stalls: Default::default(),
             close_reason: OnceLock::new(),
@@ -258,8 +277,13 @@ impl Account {
     /// Takes `amount` more, and returns whether that was allowed. `priority` is called only beyond the ordinary share.
     fn take(&self, resource: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
         let ((own, taken), budget) = (self.add(resource, amount), self.memory_pool.budget);
-        // Watchers are long-lived, so they must leave their connection enough memory for its calls and events.
-        let spare = if resource == Resource::Watchers { budget / 4 } else { 0 };
+        // Watchers and waiters are long-lived. They must leave room for calls and events, and do not count against their own
+        // connection's next call, which may be the one that ends them.
+        let (own, spare) = match resource {
+            Resource::Watchers | Resource::Waiters => (own, budget / 4),
+            Resource::Calls => (own.saturating_sub(self.own.lasting()), 0),
+            Resource::Requests | Resource::Responses | Resource::Buffers => (own, 0),
+        };
 
         // Until the closed connections are gone, this one borrows from the reserve.
         let may = may_hold(own + spare, taken, budget, Priority::Ordinary)
@@ -382,10 +406,18 @@ impl ConnectionHandle {
         self.take(Resource::Requests, bytes, || Priority::Ordinary)
     }
 
-    /// Returns a permit for a call that waits for other calls. It counts as a watcher, so that such calls leave room for the one
-    /// that releases their lock.
-    pub fn reserve_waiter(&self) -> Option<MemoryPermit> {
-        self.take(Resource::Watchers, WAITER_BYTES, || Priority::Ordinary)
+    /// Returns a permit for a call that waits for other calls, or `None` if it would leave no room for them. Over HTTP/1, each such
+    /// call also holds a connection.
+    pub fn reserve_waiter(&self) -> Option<WaiterPermit> {
+        let memory = self.take(Resource::Waiters, WAITER_BYTES, || Priority::Ordinary)?;
+        let places = &self.0.memory_pool.waiting_connections;
+        let mut shared = self.0.waiting_place.lock();
+        let place = match shared.upgrade() {
+            Some(place) => place,
+            None => Arc::new(places.clone().try_acquire_owned().ok()?),
+        };
+        *shared = Arc::downgrade(&place);
+        Some(WaiterPermit { _memory: memory, _place: place })
     }
 
     /// Returns an empty permit, which can grow later.
@@ -444,6 +476,13 @@ impl ConnectionHandle {
             MemoryPermit { connection: self.clone(), resource, amount: bytes }
         })
     }
+}
+
+/// The permit of a call that waits for a lock or a leader.
+#[derive(Debug)]
+pub struct WaiterPermit {
+    _memory: MemoryPermit,
+    _place: Arc<OwnedSemaphorePermit>,
 }
 
 /// A permit for a part of the budget. Dropping it releases that part.

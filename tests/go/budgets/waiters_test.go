@@ -2,6 +2,11 @@ package budgets
 
 import (
 	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -74,4 +79,37 @@ func unlockBesideWaiters(t *testing.T, s *Server, conn *grpc.ClientConn, wait wa
 
 	_, err = locks.Unlock(t.Context(), &v3lockpb.UnlockRequest{Key: held.Key})
 	Must(t, err)
+}
+
+// Over HTTP/1, each waiter has a connection, which its client also keeps after a refusal.
+func TestWaitersLeaveAConnectionForTheUnlock(t *testing.T) {
+	t.Parallel()
+	const connections = 20
+	s := OursAlone(t, fmt.Sprint("--quorate-max-connections=", connections)).Server
+	held, err := v3lockpb.NewLockClient(s.Conn()).Lock(t.Context(), &v3lockpb.LockRequest{Name: lockName})
+	Must(t, err)
+	post := func(method, field string, value []byte) error {
+		body := fmt.Sprintf(`{%q: %q}`, field, base64.StdEncoding.EncodeToString(value))
+		client := http.Client{Transport: &http.Transport{}, Timeout: ReadyLimit}
+		reply, err := client.Post(s.ClientURL+"/v3/lock/"+method, "application/json", strings.NewReader(body))
+		if err != nil {
+			return err
+		}
+		defer reply.Body.Close()
+		if text, _ := io.ReadAll(reply.Body); reply.StatusCode != http.StatusOK {
+			return errors.New(string(text))
+		}
+		return nil
+	}
+
+	ended := make(chan error, 2*connections)
+	for range cap(ended) {
+		go func() { ended <- post("lock", "name", lockName) }()
+	}
+	for range connections + connections/4 {
+		if err := <-ended; err == nil || !strings.Contains(err.Error(), "too many requests") {
+			t.Fatalf("a waiter ends with %v", err)
+		}
+	}
+	Must(t, post("unlock", "key", held.Key))
 }

@@ -52,11 +52,18 @@ where
         let ends = |value: &HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
         let closes = may_detach && request.headers().get(CONNECTION).is_some_and(ends);
         // A client that has disconnected must not get the lock or the leadership that it waited for.
-        shared.is_response_due.store(!waits_for_others(request.uri().path()), Ordering::Relaxed);
+        let waits = waits_for_others(request.uri().path());
+        shared.is_response_due.store(!waits, Ordering::Relaxed);
         let (response_future, shared, call) = (handler(request), shared.clone(), counted.uncounted());
         async move {
-            let response = response_future.await;
+            let mut response = response_future.await;
             shared.is_response_due.store(false, Ordering::Relaxed);
+
+            // A refused waiter must not keep the connection that the holder needs for its unlock.
+            if waits && response.status().is_server_error() {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+
             if may_detach
                 && matches!(response.body(), ReplyBody::Text(_) | ReplyBody::Events(_) | ReplyBody::Upgraded(_))
             {

@@ -381,3 +381,31 @@ fn an_answer_above_the_budget_is_served() {
     let _answer = open.connection().charge_response(100 << 20);
     assert!(call(&open).is_some() && !is_cut(&open));
 }
+
+#[tokio::test]
+async fn waiters_leave_room_for_a_call_of_every_connection() {
+    let memory_pool = MemoryPool::with_budget(32 << 20);
+    let connections = [(); 8].map(|()| memory_pool.open(None));
+    let call = |open: &Registration| open.connection().take(Resource::Calls, CALL_BYTES, || Priority::Ordinary);
+    let waiter = |open: &Registration| Some((call(open)?, open.connection().reserve_waiter()?));
+
+    // The later connections are too small to have the first one closed.
+    let waiting: Vec<_> = connections[..3].iter().flat_map(|open| std::iter::from_fn(|| waiter(open))).collect();
+    assert!(waiting.len() > 3_000 && !connections.iter().any(is_cut));
+    assert!(connections.iter().all(|open| call(open).is_some()));
+}
+
+#[tokio::test]
+async fn waiters_leave_a_quarter_of_the_connections() {
+    let memory_pool = MemoryPool::new();
+    memory_pool.limit_waiters(4);
+    let connections = [(); 4].map(|()| memory_pool.open(None));
+    let mut waiting = connections.each_ref().map(|open| open.connection().reserve_waiter());
+    assert_eq!(waiting.each_ref().map(Option::is_some), [true, true, true, false]);
+
+    let second = connections[0].connection().reserve_waiter().expect("it shares the place of the first");
+    waiting[0] = None;
+    assert!(connections[3].connection().reserve_waiter().is_none());
+    drop(second);
+    assert!(connections[3].connection().reserve_waiter().is_some());
+}

@@ -219,6 +219,7 @@ impl Listeners {
         let connections_max =
             client_connections_max(config.clients.connections_max, store_files_max(config.limits.quota_bytes));
         let permits = Arc::new(Semaphore::new(connections_max as usize));
+        server.memory_pool.limit_waiters(connections_max);
         let split = if self.http.is_empty() { Traffic::All } else { Traffic::Grpc };
         let of_grpc = self.clients.into_iter().map(|listener| (listener, split));
         let of_http = self.http.into_iter().map(|listener| (listener, Traffic::Http));

@@ -16,7 +16,7 @@ pub fn client_memory(out: &mut Exposition, memory_pool: &MemoryPool) {
     let kinds = [
         ("calls", memory_pool.taken(Resource::Calls)),
         ("requests", memory_pool.taken(Resource::Requests)),
-        ("watchers", memory_pool.taken(Resource::Watchers)),
+        ("watchers", memory_pool.taken(Resource::Watchers) + memory_pool.taken(Resource::Waiters)),
         ("answers", memory_pool.taken(Resource::Responses) + memory_pool.taken(Resource::Buffers)),
     ];
     out.gauge("quorate_client_memory_bytes", "Memory that is held for clients and counts against a limit.")
