@@ -47,6 +47,9 @@ const KUBERNETES: &str = "kubernetes";
 /// have this flag, or it compiles them again.
 pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
 
+/// Kubernetes' model of its storage needs this Go, which the `go` command fetches. No other suite shares its compiled packages.
+const NEXT_GO: &str = "go1.27.3";
+
 /// Where a suite is.
 fn directory(suite: &str) -> PathBuf {
     let tests = run::root().join("tests");
@@ -83,6 +86,15 @@ pub(crate) fn suite(name: &str) -> Command {
             command.env(release.variable, release.program());
         }
     }
+    command
+}
+
+/// Returns `go SUBCOMMAND` for the module with Kubernetes' model of its storage.
+pub(crate) fn kubernetes_model(subcommand: &str) -> Command {
+    let mut command = Command::new("go");
+    command.args([subcommand, QUICK_COMPILATION]).current_dir(directory(KUBERNETES).join("next"));
+    command.env("GOTOOLCHAIN", NEXT_GO).env("QUORATE_BIN", test_bin().join("etcd"));
+    command.env("PEER_BIN", test_bin().join("etcd-peer"));
     command
 }
 

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::run::{Show, Total, check, root, tests};
 use crate::tools::LeftOut;
-use crate::{crates, go, steps};
+use crate::{crates, go, releases, steps};
 
 /// The simulator's flags for each kind of world.
 const WORLDS: [&str; 10] =
@@ -22,6 +22,9 @@ pub(crate) fn soak(minutes: u64) -> Result<Total> {
     let seed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     println!("soak with the seed {seed}");
     crates::build_program()?;
+    if releases::is_there() {
+        releases::build()?;
+    }
     let simulator = crates::build_simulator()?;
 
     // The simulator counts its seeds upwards, so the next run begins far enough above.
@@ -38,6 +41,7 @@ pub(crate) fn soak(minutes: u64) -> Result<Total> {
     let suites = [
         ("random", "TestRandom", [("RANDOM_SEED", seed), ("RANDOM_COUNT", minutes * RANDOM_REQUESTS)]),
         ("faults", "TestFaults", [("FAULTS_SEED", seed), ("FAULTS_SECONDS", minutes * FAULT_SECONDS)]),
+        ("faults", "TestRobustness", [("FAULTS_SEED", seed), ("ROBUSTNESS_MINUTES", minutes.div_ceil(4))]),
     ];
     let has_go = left_out.allows_processes();
     for (name, test, settings) in suites {
@@ -46,7 +50,7 @@ pub(crate) fn soak(minutes: u64) -> Result<Total> {
             let mut suite = go::suite(name);
             suite.args([&format!("-test.run=^{test}$"), "-test.timeout=0"]);
             suite.envs(settings.map(|(variable, number)| (variable, number.to_string())));
-            total = total.and(tests(&format!("go/{name}"), &mut suite, Show::Failures)?);
+            total = total.and(tests(&format!("go/{name} {test}"), &mut suite, Show::Failures)?);
         }
     }
 

@@ -8,9 +8,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -51,6 +53,7 @@ var nemeses = []nemesis{
 	{name: "RollingRestart", strike: rollingRestart},
 	{name: "SlowFollower", flags: []string{"--snapshot-count=10", "--snapshot-catchup-entries=5"}, strike: slowFollower},
 	{name: "MovedLeader", strike: moveLeader},
+	{name: "Defragmentation", strike: defragment},
 	{name: "HaltedThreads", ours: true, flags: []string{"--quorate-client-threads=3"}, strike: haltThreads},
 	{name: "SteppedClocks", ours: true, clocks: true, strike: stepClocks},
 }
@@ -373,4 +376,31 @@ func moveLeader(f *field) {
 	defer cancel()
 	client.MoveLeader(ctx, status.Header.MemberId)
 	f.traffic.goesOn("a move of the leader", enough)
+}
+
+// defragment lets every member rewrite its files, and kills one of them while it does so again.
+func defragment(f *field) {
+	for _, s := range f.Members {
+		client := connect(f.t, f.observer, s)
+		Eventually(f.t, ReadyLimit, "the defragmentation of "+s.Name, func() error {
+			ctx, cancel := context.WithTimeout(f.t.Context(), 5*callLimit)
+			defer cancel()
+			_, err := pb.NewMaintenanceClient(client.ActiveConnection()).Defragment(ctx, &pb.DefragmentRequest{})
+			return err
+		})
+		client.Close()
+		f.traffic.goesOn("a defragmentation", enough)
+	}
+
+	victim := f.any()
+	maintenance := pb.NewMaintenanceClient(victim.Conn())
+	var repeating sync.WaitGroup
+	repeating.Go(func() {
+		for err := error(nil); err == nil; {
+			_, err = maintenance.Defragment(f.t.Context(), &pb.DefragmentRequest{})
+		}
+	})
+	f.traffic.goesOn("the start of defragmentations", enough)
+	f.kill(victim)
+	repeating.Wait()
 }

@@ -357,6 +357,12 @@ func (tr *traffic) abandon(member *Server) {
 	}
 }
 
+func (tr *traffic) countWrite() {
+	tr.lock.Lock()
+	defer tr.lock.Unlock()
+	tr.writes++
+}
+
 func (tr *traffic) count() int {
 	tr.lock.Lock()
 	defer tr.lock.Unlock()
