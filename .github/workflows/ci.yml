@@ -39,7 +39,7 @@ jobs:
             /usr/local/cargo/registry
           key: builds-${{ env.RELEASE_CHECK }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '**/go.sum', 'xtask/src/releases.rs') }}
           restore-keys: builds-${{ env.RELEASE_CHECK }}-
-      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt llvm-tools
       - run: .ci/run
 
   advisories:
@@ -55,7 +55,7 @@ jobs:
     needs: [test, advisories]
     # Its glibc is as old as the packages allow.
     runs-on: ubuntu-22.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     permissions:
       contents: write
     steps:
@@ -63,6 +63,7 @@ jobs:
       - run: |
           sudo apt-get update
           sudo apt-get install --yes debhelper fakeroot buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          rustup component add llvm-tools
       - run: packaging/release
       - run: gh release create --draft "$GITHUB_REF_NAME" target/packages/*
         env:

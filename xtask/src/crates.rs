@@ -21,31 +21,26 @@ pub(crate) fn exists(name: &str) -> bool {
 /// The profile of the program that the suites drive, and of the simulator's long runs. It is optimized, and has every assertion.
 pub(crate) const CHECKED: &str = "checked";
 
-/// The profile that packages ship.
-pub(crate) const DIST: &str = "dist";
-
-fn profile() -> &'static str {
-    if is_release_check() { DIST } else { CHECKED }
-}
+/// Where `packaging/build-program` puts the program that packages ship.
+const SHIPPED: &str = "target/pgo/quorate";
 
 /// Returns the program that the suites drive.
 pub(crate) fn program() -> PathBuf {
-    target_dir().join(profile()).join("quorate")
+    if is_release_check() { root().join(SHIPPED) } else { target_dir().join(CHECKED).join("quorate") }
 }
 
 /// Builds that program.
 pub(crate) fn build_program() -> Result<()> {
-    timed("build the program", || build_with(profile()).map(drop))
+    timed("build the program", || match is_release_check() {
+        true => build_shipped().map(drop),
+        false => required(cargo().args(["build", "--locked", "--profile", CHECKED])),
+    })
 }
 
-/// Builds the program as `packaging/build` does, and returns it.
-pub(crate) fn build_dist() -> Result<PathBuf> {
-    build_with(DIST)
-}
-
-fn build_with(profile: &str) -> Result<PathBuf> {
-    required(cargo().args(["build", "--locked", "--profile", profile]))?;
-    Ok(target_dir().join(profile).join("quorate"))
+/// Builds the program that packages ship, and returns it.
+pub(crate) fn build_shipped() -> Result<PathBuf> {
+    required(&mut Command::new(root().join("packaging/build-program")))?;
+    Ok(root().join(SHIPPED))
 }
 
 /// Returns `cargo SUBCOMMAND` for the optimized simulator.

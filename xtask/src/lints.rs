@@ -16,7 +16,7 @@ use crate::tools::LeftOut;
 const FUZZ: &str = "fuzz/.targets/Cargo.toml";
 
 /// The shell scripts that shellcheck reads.
-const SCRIPTS: &str = "packaging/build packaging/check* packaging/release packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*.sh crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* .ci/run lint/run";
+const SCRIPTS: &str = "packaging/build* packaging/check* packaging/release packaging/train packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*.sh crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* .ci/run lint/run";
 
 /// The modules of our own Go code.
 const GO_MODULES: &str = "tests/go tests/kubernetes examples/go";

@@ -41,7 +41,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   drill [DURATION]
                  runs the cluster of the production checklist through an operator's days, for 10m or so long (90s, 1h)
   performance [PART...]
-                 measures the dist build beside etcd and prints the tables of docs/performance.md
+                 measures the shipped program beside etcd and prints the tables of docs/performance.md
   performance costs
                  counts the system calls, wake-ups, messages, syncs, allocations and instructions of calls, beside the last release
   generate       rewrites the code that is generated from the .proto files
@@ -52,7 +52,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   missing        Debian's packages that the tests need and this machine lacks
   test-programs  builds the binary and the test programs into target/test-bin and runs nothing
 
-With RELEASE_CHECK=1, test --rest also runs the repeats, all seeds and the upgrades from every release, on the dist build.";
+With RELEASE_CHECK=1, test --rest also runs the repeats, all seeds and the upgrades from every release, on the shipped program.";
 
 /// The last lines of `cargo xtask test`.
 const NOT_RUN: &str = "

@@ -28,7 +28,7 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
         command.env(variable, path);
         Ok(())
     };
-    provide("QUORATE_BIN", &crates::build_dist)?;
+    provide("QUORATE_BIN", &crates::build_shipped)?;
     provide("PEER_BIN", &|| peer("etcd-peer"))?;
     provide("PEER_UTL", &|| peer("etcdutl-peer"))?;
     provide("OLD_ETCD", &go::old_etcd)?;

@@ -78,7 +78,7 @@ fn forget_other_checkouts() -> Result<()> {
         return Ok(());
     }
 
-    let cleaning = ["dev", crates::CHECKED, crates::DIST].map(|profile| {
+    let cleaning = ["dev", crates::CHECKED].map(|profile| {
         let mut command = cargo();
         command.args(["clean", "--profile", profile]);
         command
