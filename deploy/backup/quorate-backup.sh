@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Saves a snapshot of a running cluster, verifies it, and keeps the newest snapshots.
+# Saves a snapshot of a running cluster, checks its structure, and keeps the newest snapshots.
 #
 #   quorate-backup.sh DIRECTORY [KEEP]
 #
