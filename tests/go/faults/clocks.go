@@ -56,13 +56,17 @@ func stepClocks(f *field) {
 	f.Start(follower)
 	follower.AwaitReady()
 	f.livesThrough(follower)
+	stepRunningClocks(f)
+	f.livesThrough(follower)
+}
+
+func stepRunningClocks(f *field) {
 	for _, s := range f.Members {
 		for _, ahead := range []time.Duration{3 * time.Hour, -3 * time.Hour} {
 			f.clocks[s].set(ahead)
 			f.traffic.goesOn("a step of the clock of "+s.Name, enough)
 		}
 	}
-	f.livesThrough(follower)
 }
 
 // livesThrough writes through one member only, and keeps a lease alive through it for longer than that lasts.

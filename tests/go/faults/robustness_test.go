@@ -44,10 +44,14 @@ func trials() []trial {
 		{nemesis{name: "Takeover", ours: true}, func(t *testing.T) string { return Programs(t).Peer }, changeEachMember},
 	}
 	for _, n := range nemeses {
-		// This one makes writes that nobody records. The trial Snapshot takes its place.
-		if n.name != "SlowFollower" {
-			all = append(all, trial{n, present, func(r *recorder) { n.strike(r.field) }})
+		// Two nemeses make writes of their own, which the model would not know. The trial Snapshot takes the place of the first.
+		switch n.name {
+		case "SlowFollower":
+			continue
+		case "SteppedClocks":
+			n.strike = stepRunningClocks
 		}
+		all = append(all, trial{n, present, func(r *recorder) { n.strike(r.field) }})
 	}
 	return all
 }
