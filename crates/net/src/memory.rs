@@ -280,7 +280,9 @@ impl Account {
         // Watchers and waiters are long-lived. They must leave room for calls and events, and do not count against their own
         // connection's next call, which may be the one that ends them.
         let (own, spare) = match resource {
-            Resource::Watchers | Resource::Waiters => (own, budget / 4),
+            Resource::Watchers => (own, budget / 4),
+            // The largest request takes nearly all of a connection's share of a small budget, and must still be able to wait.
+            Resource::Waiters => (own, (budget / 4).saturating_sub(self.own.of(Resource::Requests)).max(budget / 16)),
             Resource::Calls => (own.saturating_sub(self.own.lasting()), 0),
             Resource::Requests | Resource::Responses | Resource::Buffers => (own, 0),
         };

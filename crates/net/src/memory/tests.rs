@@ -409,3 +409,14 @@ async fn waiters_leave_a_quarter_of_the_connections() {
     drop(second);
     assert!(connections[3].connection().reserve_waiter().is_some());
 }
+
+#[tokio::test]
+async fn the_largest_campaign_may_wait_in_a_small_budget() {
+    // A member charges nine times the request, and a proxy twice that.
+    for (budget, copies) in [(32 << 20, 9), (64 << 20, 18)] {
+        let open = MemoryPool::with_budget(budget).open(None);
+        let _request = open.connection().reserve_request(copies * (3 << 19)).expect("it fits the share");
+        let _waiter = open.connection().reserve_waiter().expect("nothing else is held");
+        assert!(open.connection().reserve_request(64 << 10).is_some(), "there is no room to resign");
+    }
+}
