@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/tests/v3/robustness/model"
+	"go.etcd.io/etcd/tests/v3/robustness/report"
 	etcdtraffic "go.etcd.io/etcd/tests/v3/robustness/traffic"
 	"go.uber.org/zap"
 
@@ -76,6 +77,11 @@ func TestEveryPlantedErrorIsFound(t *testing.T) {
 
 	finds("a stale read", "linearization: Failure", seen.withEmptyRead(t, false))
 	finds("a wrong read of the past", "serializable: Failure", seen.withEmptyRead(t, true))
+
+	late := seen.withLateDeletions(t)
+	if err := late.judge(zap.NewNop(), searchLimit); err != nil {
+		t.Errorf("deletions that took effect long after they had failed give %v", err)
+	}
 	if err := seen.judge(zap.NewNop(), time.Nanosecond); !errors.Is(err, errUndecided) {
 		t.Errorf("a search without time gives %v", err)
 	}
@@ -107,7 +113,12 @@ func (h recording) withEmptyRead(t *testing.T, isOfThePast bool) recording {
 	for i, client := range h.reports {
 		for at, op := range client.KeyValue {
 			request, reply := op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse)
-			if request.Type == model.Range && (request.Range.Revision != 0) == isOfThePast && reply.Range != nil && reply.Range.Count > 0 {
+			if request.Type != model.Range || reply.Range == nil || reply.Range.Count == 0 {
+				continue
+			}
+
+			// A read that names the present revision would be found by the other check.
+			if revision := request.Range.Revision; (revision != 0) == isOfThePast && revision != reply.Revision {
 				reply.Range = &model.RangeResponse{KVs: []model.KeyValue{}}
 				h.reports[i].KeyValue = slices.Clone(client.KeyValue)
 				h.reports[i].KeyValue[at].Output = reply
@@ -116,5 +127,29 @@ func (h recording) withEmptyRead(t *testing.T, isOfThePast bool) recording {
 		}
 	}
 	t.Fatal("the traffic has no such read")
+	return h
+}
+
+// withLateDeletions returns a copy in which every deletion of one key began at the start, and failed. A search for their places among all
+// other calls would not end.
+func (h recording) withLateDeletions(t *testing.T) recording {
+	h.reports = slices.Clone(h.reports)
+	var late report.ClientReport
+	for i, client := range h.reports {
+		h.reports[i].KeyValue = nil
+		for _, op := range client.KeyValue {
+			if request := callOf(op).request; request.Type != model.Txn || len(request.Txn.AllOperations()) != 1 || !hasNoUniqueEffect(request) {
+				h.reports[i].KeyValue = append(h.reports[i].KeyValue, op)
+				continue
+			}
+			op.ClientId, op.Call, op.Output = 1_000+len(late.KeyValue), 1, model.MaybeEtcdResponse{Error: "the reply is lost"}
+			late.KeyValue = append(late.KeyValue, op)
+		}
+	}
+
+	if len(late.KeyValue) == 0 {
+		t.Fatal("the traffic has no deletion")
+	}
+	h.reports = append(h.reports, late)
 	return h
 }

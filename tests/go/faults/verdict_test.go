@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/anishathalye/porcupine"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
@@ -27,13 +28,18 @@ type recordedCall struct {
 	request model.EtcdRequest
 	reply   model.MaybeEtcdResponse
 	began   time.Duration
+	ended   time.Duration
+}
+
+func callOf(op porcupine.Operation) recordedCall {
+	return recordedCall{op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse), time.Duration(op.Call), time.Duration(op.Return)}
 }
 
 func (h *recording) calls() iter.Seq[recordedCall] {
 	return func(yield func(recordedCall) bool) {
 		for _, client := range h.reports {
 			for _, op := range client.KeyValue {
-				if !yield(recordedCall{op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse), time.Duration(op.Call)}) {
+				if !yield(callOf(op)) {
 					return
 				}
 			}
@@ -78,7 +84,11 @@ func (h *recording) judge(logger *zap.Logger, searchLimit time.Duration) error {
 	}
 	oneSearch.Lock()
 	defer oneSearch.Unlock()
-	result := validate.ValidateAndReturnVisualize(logger, validate.Config{}, reports, h.log(), searchLimit)
+	result := validate.ValidateAndReturnVisualize(logger, validate.Config{}, h.settled(reports), h.log(), searchLimit)
+	if result.Linearization.Status == validate.Failure {
+		logger.Error("the history is not linearizable with the chosen outcomes of failed calls, so all outcomes are tried")
+		result = validate.ValidateAndReturnVisualize(logger, validate.Config{}, reports, h.log(), searchLimit)
+	}
 
 	switch {
 	case result.Linearization.Status == validate.Timeout || result.Linearization.Status == validate.DeadlineExceeded:

@@ -102,7 +102,6 @@ func (h *recording) mayBeTransaction(events []*clientv3.Event) bool {
 
 		// A failed transaction counts if it deletes all these keys, and has no put, which would have left an event.
 		operations := call.request.Txn.OperationsOnSuccess
-		isPut := func(operation model.EtcdOperation) bool { return operation.Type == model.PutOperation }
 		isForeign := func(event *clientv3.Event) bool { return !slices.Contains(operations, operationOf(event)) }
 		if call.reply.Error != "" && !slices.ContainsFunc(operations, isPut) && !slices.ContainsFunc(events, isForeign) {
 			return true
@@ -110,6 +109,8 @@ func (h *recording) mayBeTransaction(events []*clientv3.Event) bool {
 	}
 	return false
 }
+
+func isPut(operation model.EtcdOperation) bool { return operation.Type == model.PutOperation }
 
 func operationOf(event *clientv3.Event) model.EtcdOperation {
 	key := string(event.Kv.Key)
