@@ -2,16 +2,19 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/tests/v3/robustness/client"
 	"go.etcd.io/etcd/tests/v3/robustness/identity"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
+	"go.etcd.io/etcd/tests/v3/robustness/report"
 	etcdtraffic "go.etcd.io/etcd/tests/v3/robustness/traffic"
 	"go.uber.org/zap"
 	"golang.org/x/time/rate"
@@ -31,9 +34,10 @@ type recorder struct {
 	clients *client.ClientSet
 	relays  []*relay
 	// The proxy is the last.
-	endpoints []string
-	witness   witness
-	followers []*follower
+	endpoints   []string
+	witness     witness
+	followers   []*follower
+	compactions *model.AppendableHistory
 
 	finish            chan struct{}
 	calling, watching sync.WaitGroup
@@ -53,6 +57,7 @@ type follower struct {
 func (f *field) record(load etcdtraffic.Traffic) *recorder {
 	t := f.t
 	r := &recorder{field: f, clients: client.NewSet(identity.NewIDProvider(), time.Now()), finish: make(chan struct{})}
+	r.compactions = model.NewAppendableHistory(r.clients.IdentityProvider())
 	hosts := []*host{f.net.host(firstClient), f.net.host(firstClient + 1)}
 	for _, s := range f.Members {
 		relay := f.relay(s, hosts...)
@@ -99,9 +104,16 @@ func (r *recorder) client(endpoints ...string) *client.RecordingClient {
 	return c
 }
 
+func (r *recorder) unrecorded(endpoints ...string) *clientv3.Client {
+	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+	Must(r.t, err)
+	r.t.Cleanup(func() { c.Close() })
+	return c
+}
+
 // compactOften replaces etcd's own compactions, which could remove a revision before the witness has it.
 func (r *recorder) compactOften() {
-	c := r.client(r.endpoints...)
+	c := r.unrecorded(r.endpoints...)
 	r.calling.Go(func() {
 		compacted := int64(1)
 		for ticks := time.Tick(compactionPeriod); ; {
@@ -115,22 +127,39 @@ func (r *recorder) compactOften() {
 
 			// Every other compaction leaves no history at all.
 			if revision := r.witness.head() - 30*(compacted%2); revision > compacted {
-				ctx, cancel := context.WithTimeout(r.t.Context(), 5*callLimit)
-				c.Compact(ctx, revision)
-				cancel()
+				r.compact(c, revision)
 				compacted = revision
 			}
 		}
 	})
 }
 
+// compact repeats a compaction until its outcome is known, and records all attempts as one call. No event shows when a failed
+// compaction took effect, so the search for a linearization would have to try every later moment.
+func (r *recorder) compact(c *clientv3.Client, revision int64) {
+	began := time.Since(r.clients.BaseTime())
+	for isFirst, ticks := true, time.Tick(compactionPeriod); r.t.Context().Err() == nil; isFirst = false {
+		ctx, cancel := context.WithTimeout(r.t.Context(), 5*callLimit)
+		reply, err := c.Compact(ctx, revision)
+		cancel()
+
+		// Nobody else compacts, so only an earlier attempt can have done it.
+		if errors.Is(err, rpctypes.ErrCompacted) && !isFirst {
+			err = nil
+		}
+		if err == nil || errors.Is(err, rpctypes.ErrCompacted) || errors.Is(err, rpctypes.ErrFutureRev) {
+			r.compactions.AppendCompact(revision, began, time.Since(r.clients.BaseTime()), reply, err)
+			return
+		}
+		<-ticks
+	}
+}
+
 func (r *recorder) startFollowers() {
 	var ctx context.Context
 	ctx, r.unwatch = context.WithCancel(r.t.Context())
 	for _, endpoint := range r.endpoints {
-		c, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
-		Must(r.t, err)
-		r.t.Cleanup(func() { c.Close() })
+		c := r.unrecorded(endpoint)
 
 		// The three share a stream, so a progress notification must hold for all of them.
 		for _, omitted := range []model.OperationType{"", model.PutOperation, model.DeleteOperation} {
@@ -236,5 +265,6 @@ func (r *recorder) stop() *recording {
 
 	r.witness.lock.Lock()
 	defer r.witness.lock.Unlock()
-	return &recording{reports: r.clients.Reports(), followers: r.followers, revisions: r.witness.revisions}
+	reports := append(r.clients.Reports(), report.ClientReport{KeyValue: r.compactions.Operations()})
+	return &recording{reports: reports, followers: r.followers, revisions: r.witness.revisions}
 }

@@ -76,13 +76,6 @@ func (h *recording) log() (log []model.EtcdRequest) {
 			leaseOf[string(event.Kv.Key)] = event.Kv.Lease
 		}
 	}
-
-	// A compaction leaves no event, so any that failed may have taken effect.
-	for call := range h.calls() {
-		if call.request.Type == model.Compact && call.reply.Error != "" {
-			log = append(log, call.request)
-		}
-	}
 	return log
 }
 
