@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 )
 
-// settled returns a copy of the reports in which each failed deletion has an outcome: a witnessed revision that no reply explains, or no
-// effect. etcd's validators do this only for puts, whose values are unique, and each other failed call multiplies the time of the search.
+// settled returns a copy of the reports in which each failed write has an outcome: a witnessed revision that no reply explains, or no
+// effect. etcd's validators leave most writes with a deletion open, and each of those multiplies the time of the search.
 //
 // The choice can be wrong. But if the copy is linearizable, then so is the original.
 func (h *recording) settled(reports []report.ClientReport) []report.ClientReport {
@@ -23,7 +24,7 @@ func (h *recording) settled(reports []report.ClientReport) []report.ClientReport
 		reports[i].KeyValue = nil
 		for _, op := range client.KeyValue {
 			call := callOf(op)
-			if call.reply.Error != "" && hasNoUniqueEffect(call.request) {
+			if call.reply.Error != "" && !call.request.IsRead() {
 				open = append(open, op)
 				continue
 			}
@@ -42,7 +43,7 @@ func (h *recording) settled(reports []report.ClientReport) []report.ClientReport
 			continue
 		}
 
-		explains := func(op porcupine.Operation) bool { return leadsTo(replay, callOf(op).request, revision) }
+		explains := func(op porcupine.Operation) bool { return h.canHaveMade(replay, callOf(op).request, revision) }
 		if at := slices.IndexFunc(open, explains); at >= 0 {
 			op := open[at]
 			op.Output, op.Return = model.MaybeEtcdResponse{Persisted: true, PersistedRevision: revision}, math.MaxInt64
@@ -53,12 +54,23 @@ func (h *recording) settled(reports []report.ClientReport) []report.ClientReport
 	return reports
 }
 
-// hasNoUniqueEffect tells whether a request concerns a lease, or is a transaction without a put.
-func hasNoUniqueEffect(request model.EtcdRequest) bool {
-	if request.Type == model.Txn {
-		return !slices.ContainsFunc(request.Txn.AllOperations(), isPut)
+// canHaveMade tells whether the changes of a revision can be those of a request.
+func (h *recording) canHaveMade(replay *model.EtcdReplay, request model.EtcdRequest, revision int64) bool {
+	// Each put has its own value.
+	if request.Type == model.Txn && slices.ContainsFunc(request.Txn.AllOperations(), isPut) {
+		return slices.ContainsFunc(h.revisions[revision-2], func(event *clientv3.Event) bool {
+			return isPut(operationOf(event)) && slices.Contains(request.Txn.AllOperations(), operationOf(event))
+		})
 	}
-	return request.Type == model.LeaseGrant || request.Type == model.LeaseRevoke
+
+	before, _ := replay.StateForRevision(revision - 1)
+	wanted, err := replay.StateForRevision(revision)
+	if err != nil {
+		return false
+	}
+	after, _ := before.Step(request)
+	isSame := func(a, b *model.ValueRevision) bool { return a == b || a != nil && b != nil && *a == *b }
+	return after.Revision == revision && slices.EqualFunc(after.KeyValues, wanted.KeyValues, isSame)
 }
 
 // hasRevocation tells whether an acknowledged revocation of a lease can have made this revision. Its reply does not say so.
@@ -72,22 +84,9 @@ func (h *recording) hasRevocation(replay *model.EtcdReplay, revision int64) bool
 
 	for call := range h.calls() {
 		isInTime := call.reply.Revision == revision && call.began < firstSeen
-		if call.reply.LeaseRevoke != nil && isInTime && leadsTo(replay, call.request, revision) {
+		if call.reply.LeaseRevoke != nil && isInTime && h.canHaveMade(replay, call.request, revision) {
 			return true
 		}
 	}
 	return false
-}
-
-// leadsTo tells whether a request turns the keys of the revision before into those of this one.
-func leadsTo(replay *model.EtcdReplay, request model.EtcdRequest, revision int64) bool {
-	before, _ := replay.StateForRevision(revision - 1)
-	wanted, err := replay.StateForRevision(revision)
-	if err != nil {
-		return false
-	}
-
-	after, _ := before.Step(request)
-	isSame := func(a, b *model.ValueRevision) bool { return a == b || a != nil && b != nil && *a == *b }
-	return after.Revision == revision && slices.EqualFunc(after.KeyValues, wanted.KeyValues, isSame)
 }

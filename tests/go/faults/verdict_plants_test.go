@@ -2,6 +2,7 @@ package faults
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -130,19 +131,25 @@ func (h recording) withEmptyRead(t *testing.T, isOfThePast bool) recording {
 	return h
 }
 
-// withLateDeletions returns a copy in which every deletion of one key began at the start, and failed. A search for their places among all
-// other calls would not end.
+// withLateDeletions returns a copy in which every deletion of one key began at the start and failed, beside a transaction with the same
+// deletion that never took effect. A search for their places among all other calls would not end.
 func (h recording) withLateDeletions(t *testing.T) recording {
 	h.reports = slices.Clone(h.reports)
 	var late report.ClientReport
 	for i, client := range h.reports {
 		h.reports[i].KeyValue = nil
 		for _, op := range client.KeyValue {
-			if request := callOf(op).request; request.Type != model.Txn || len(request.Txn.AllOperations()) != 1 || !hasNoUniqueEffect(request) {
+			txn := callOf(op).request.Txn
+			if txn == nil || len(txn.AllOperations()) != 1 || txn.AllOperations()[0].Type != model.DeleteOperation {
 				h.reports[i].KeyValue = append(h.reports[i].KeyValue, op)
 				continue
 			}
 			op.ClientId, op.Call, op.Output = 1_000+len(late.KeyValue), 1, model.MaybeEtcdResponse{Error: "the reply is lost"}
+			late.KeyValue = append(late.KeyValue, op)
+
+			put := model.EtcdOperation{Type: model.PutOperation, Put: model.PutOptions{Key: "lost", Value: model.ToValueOrHash(fmt.Sprint(op.ClientId))}}
+			op.ClientId++
+			op.Input = model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: append(txn.AllOperations(), put)}}
 			late.KeyValue = append(late.KeyValue, op)
 		}
 	}
