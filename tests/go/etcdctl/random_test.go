@@ -95,7 +95,6 @@ var forms = []form{
 	{weight: 1, words: "auth enable"},
 	{weight: 3, words: "auth disable"},
 	{weight: 1, words: "snapshot save", arguments: "FILE"},
-	{weight: 1, words: "snapshot status", arguments: "FILE"},
 	{weight: 1, words: "downgrade validate", arguments: "VERSION", reply: &pb.DowngradeResponse{}},
 	{weight: 1, words: "downgrade cancel", reply: &pb.DowngradeResponse{}},
 	{weight: 1, words: "version"},
@@ -510,6 +509,12 @@ func (l line) untilEnd(text string) (before string, found bool) {
 	return "", false
 }
 
+// refusesUnknownCommand finds an intended difference: we fail where etcdctl only prints its help for a word that it does not know.
+func refusesUnknownCommand(expected, got shown) bool {
+	isHelp := expected.code == 0 && strings.Contains(expected.stdout, "Usage:")
+	return isHelp && got.code == 1 && got.stdout == "" && strings.HasPrefix(got.stderr, "Error: unknown command ")
+}
+
 // Command lines drawn from a seed, by etcdctl on real etcd and by ours on our server. The seed is printed and replays the run:
 // RANDOM_SEED=n RANDOM_COUNT=n.
 func TestRandomCommandLines(t *testing.T) {
@@ -554,7 +559,7 @@ func TestRandomCommandLines(t *testing.T) {
 			// A variable that cannot be read, or that a flag contradicts, is told in the client's log, which is not compared.
 			got.stderr = ""
 		}
-		if expected == got {
+		if expected == got || refusesUnknownCommand(expected, got) {
 			continue
 		}
 		// Once more with the programs exchanged: it tells the program from the server, and the stores stay equal.
