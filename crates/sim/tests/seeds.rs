@@ -250,7 +250,7 @@ fn a_member_with_a_broken_file_refuses_to_start_or_serves_nothing_wrong() {
 #[test]
 fn a_broken_member_among_changing_ones_costs_nothing_while_there_is_a_quorum() {
     let (mut noticed, mut changes) = (0, 0);
-    for seed in seeds(20_500..20_750) {
+    for seed in seeds(20_500..20_850) {
         let report = run(seed, Options { rot: true, members: true, ..Options::default() });
         green(&report, " --rot --members");
         noticed += report.counts.refused_starts + report.counts.files_done_without;
