@@ -43,7 +43,8 @@ pub enum Task<W> {
     BuildSnapshot,
     /// Replace the store with the snapshot that has arrived.
     Install(SnapshotPoint),
-    /// A reader found damage that cannot be repaired record by record. The string describes the damage.
+    /// A reader found damage that cannot be repaired record by record. The string describes the damage. The loop ignores this
+    /// task if the store has been repaired or replaced while the task was on its way.
     FoundCorruption(String),
     /// No other member can supply a replacement for this member's damaged store. If the store is in quarantine, the
     /// loop reports [`ApplyEvent::NoRepairSource`], which stops the process. Otherwise it ignores this task.
@@ -269,6 +270,7 @@ impl<W> ApplyLoop<W> {
             // A quarantined store must not be sent. The node requests a snapshot again after the store is replaced.
             Task::BuildSnapshot => self.notify_node(Input::SnapshotBuilt(None)),
             Task::Install(point) => return Some(Step::Install(point)),
+            Task::FoundCorruption(_) if self.store.reader().health().corrupt_reason().is_none() => {}
             Task::FoundCorruption(reason) => self.handle_corruption(reason),
             Task::GiveUpRepair if is_trusted => {}
             Task::GiveUpRepair => self.events.push(ApplyEvent::NoRepairSource),
@@ -379,9 +381,9 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Quarantines the store after a reader found damage. If this is the cluster's only member, no replacement store
+    /// Quarantines the store after damage was found. If this is the cluster's only member, no replacement store
     /// exists, so the member only reports the damage and keeps serving the intact records.
-    fn handle_corruption(&mut self, reason: String) {
+    pub fn handle_corruption(&mut self, reason: String) {
         if self.is_quarantined() {
             return;
         }

@@ -70,8 +70,8 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
                 }
             }
             // A single-node cluster has no member that could supply the records.
-            _ if !reader.repair().awaits_repair() => {
-                is_reported = apply.try_send(ApplyTask::FoundCorruption(reason)).is_ok()
+            DamageReport::Damaged(_) if reader.cluster().members().len() <= 1 => {
+                let _ = apply.try_send(ApplyTask::RecordsLost);
             }
             DamageReport::Damaged(records) => {
                 if next_examination.is_none() {

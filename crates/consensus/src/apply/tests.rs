@@ -55,7 +55,7 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
     assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
     assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
 
-    assert!(apply_loop.admit(Task::FoundCorruption("a bit turned over".to_owned())).is_none());
+    apply_loop.handle_corruption("a bit turned over".to_owned());
     assert!(apply_loop.is_quarantined() && !apply_loop.can_modify_store());
     assert_eq!(reported(&mut apply_loop), ["Quarantined(\"a bit turned over\")", "Node(StoreQuarantined)"]);
     assert!(apply_loop.admit(Task::Entries(vec![put(3), put(4)])).is_none(), "it waits for the other store");
@@ -81,10 +81,27 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
 #[test]
 fn a_single_node_keeps_serving_a_damaged_store() {
     let mut apply_loop = apply_loop(1);
-    assert!(apply_loop.admit(Task::FoundCorruption("a bit turned over".to_owned())).is_none());
+    apply_loop.handle_corruption("a bit turned over".to_owned());
     assert_eq!(reported(&mut apply_loop), ["Unrepaired(\"a bit turned over\")", "Node(StoreDamaged)"]);
     assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
     assert_eq!(apply_all(&mut apply_loop), Some(1));
+}
+
+#[test]
+fn a_report_of_damage_counts_only_while_the_store_is_damaged() {
+    for members in [1, 3] {
+        let mut apply_loop = apply_loop(members);
+        for overtaken in [Task::FoundCorruption("a bit turned over".to_owned()), Task::RecordsLost] {
+            assert!(apply_loop.admit(overtaken).is_none());
+            assert_eq!(reported(&mut apply_loop), [""; 0]);
+            assert!(apply_loop.can_modify_store());
+        }
+    }
+
+    let mut apply_loop = apply_loop(3);
+    apply_loop.store.quarantine("a bit turned over");
+    apply_loop.admit(Task::FoundCorruption("a bit turned over".to_owned()));
+    assert_eq!(reported(&mut apply_loop), ["Quarantined(\"a bit turned over\")", "Node(StoreQuarantined)"]);
 }
 
 #[test]

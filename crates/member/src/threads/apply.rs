@@ -27,7 +27,7 @@ use crate::threads::forecast::Forecast;
 use crate::threads::pacer::Pacer;
 use crate::waiting::Waiting;
 use quorate_consensus::api::{Input, Payload, SnapshotPoint};
-use quorate_consensus::apply::{ApplyLoop, Step, Task};
+use quorate_consensus::apply::{ApplyLoop, Step};
 use quorate_go_compat::duration_text;
 use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::Member;
@@ -251,7 +251,7 @@ impl ApplyThread {
             Ok(true) => Maintenance::Pending,
             Ok(false) => Maintenance::Idle,
             Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_other_members() => {
-                self.apply_loop.admit(Task::FoundCorruption(error.to_string()));
+                self.apply_loop.handle_corruption(error.to_string());
                 self.report_events();
                 Maintenance::Idle
             }

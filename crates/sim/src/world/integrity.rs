@@ -5,7 +5,6 @@
 use super::{Phase, World};
 use bytes::Bytes;
 use quorate_consensus::api::{CommittedEntry, Payload};
-use quorate_consensus::apply::Task;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, V2Change};
@@ -88,7 +87,7 @@ impl World {
     pub(super) fn report_corrupt_store(&mut self, member: usize, reason: &str) {
         let process = self.machines[member].process.as_mut().expect("it runs");
         if process.apply_loop.has_other_members() {
-            process.apply_loop.admit(Task::FoundCorruption(reason.to_owned()));
+            process.apply_loop.handle_corruption(reason.to_owned());
             self.deliver_apply_events(member);
         }
     }
