@@ -105,9 +105,12 @@ impl Usage {
         self.of(Resource::Responses) + self.of(Resource::Buffers)
     }
 
-    /// Returns the memory that stays until the client makes another call: that of watchers, and of waiters with their calls.
+    /// Returns the memory that stays until the client makes another call: that of watchers, and of waiters with their calls and
+    /// requests. Where a call waits, all requests count as lasting, because the others end by themselves.
     fn lasting(&self) -> usize {
-        self.of(Resource::Watchers) + self.of(Resource::Waiters) / WAITER_BYTES * (WAITER_BYTES + CALL_BYTES)
+        let waiters = self.of(Resource::Waiters) / WAITER_BYTES;
+        let requests = if waiters > 0 { self.of(Resource::Requests) } else { 0 };
+        self.of(Resource::Watchers) + waiters * (WAITER_BYTES + CALL_BYTES) + requests
     }
 
     fn total(&self) -> usize {

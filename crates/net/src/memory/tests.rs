@@ -420,3 +420,20 @@ async fn the_largest_campaign_may_wait_in_a_small_budget() {
         assert!(open.connection().reserve_request(64 << 10).is_some(), "there is no room to resign");
     }
 }
+
+#[tokio::test]
+async fn waiters_with_large_requests_leave_room_for_a_call_of_every_connection() {
+    for request_bytes in [9 << 10, 90 << 10, 900 << 10, 5 << 20] {
+        let memory_pool = MemoryPool::with_budget(32 << 20);
+        let connections = [(); 3].map(|()| memory_pool.open(None));
+        let call = |open: &Registration| open.connection().take(Resource::Calls, CALL_BYTES, || Priority::Ordinary);
+        let waiter = |open: &Registration| {
+            let connection = open.connection();
+            Some((call(open)?, connection.reserve_request(request_bytes)?, connection.reserve_waiter()?))
+        };
+
+        let waiting: Vec<_> = connections[..2].iter().flat_map(|open| std::iter::from_fn(|| waiter(open))).collect();
+        assert!(waiting.len() > 2 && !connections.iter().any(is_cut), "{request_bytes}");
+        assert!(connections.iter().all(|open| call(open).is_some()), "{request_bytes}");
+    }
+}
