@@ -68,6 +68,10 @@ func Address(t testing.TB) string {
 	number := addresses.Add(1)
 	pid := uint32(os.Getpid())
 	host := fmt.Sprintf("127.%d.%d.%d", 1+pid>>8%200, pid%256, 1+number%250)
+
+	// A child of another test would inherit the socket, and keep the port until it has executed its program.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	listener, err := net.Listen("tcp", host+":0")
 	if err != nil {
 		t.Fatalf("no free address on %s: %v", host, err)
