@@ -69,6 +69,11 @@ func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	upgradeWithABackup(t, Earlier(t, LastRelease), "5")
 }
 
+func TestRollingUpgradeFromRelease05(t *testing.T) {
+	t.Parallel()
+	upgradeWithABackup(t, Earlier(t, Release05), "5")
+}
+
 func TestRollingUpgradeFromLevel4(t *testing.T) {
 	t.Parallel()
 	upgradeWithABackup(t, Earlier(t, Release04), "4")
