@@ -93,6 +93,15 @@ pub(super) fn is_user_not_found(error: &CallError) -> bool {
     error.message.ends_with("user name not found")
 }
 
+pub(super) fn is_role_not_found(error: &CallError) -> bool {
+    error.message.ends_with("role name not found")
+}
+
+/// Returns whether the server cannot encode its reply, because a name in it is not UTF-8.
+pub(super) fn is_invalid_text(error: &CallError) -> bool {
+    error.message.contains("invalid UTF-8")
+}
+
 pub(super) fn is_root_without_role(error: &CallError) -> bool {
     error.message == "etcdserver: root user does not have root role"
 }
