@@ -10,6 +10,7 @@
 //! - No file of etcd is lost.
 
 mod checks;
+mod summary;
 
 pub use checks::{check_unlocked, space_needed};
 
@@ -23,16 +24,18 @@ use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
 use checks::{data_bytes, ensure_free_space, ensure_usable, lock_out};
 use prost::Message;
+use quorate_etcd_files::history::History;
 use quorate_etcd_files::import::take_records;
 use quorate_etcd_files::members::{self, MemberTable};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::{AlarmType, Member};
-use quorate_proto::quoratepb::TakeoverCandidate;
+use quorate_proto::quoratepb::{TakeoverCandidate, TakeoverSummary};
 use quorate_recovery_rules::takeover::EtcdMember;
 use quorate_store::meta::timeline::TimelineStart;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use summary::Recorder;
 
 /// The work directory, in the data directory and in the log's.
 const WORK: &str = "etcd-import";
@@ -77,6 +80,8 @@ pub struct Adoption {
     file: PathBuf,
     /// The import uses these up.
     source: Option<EtcdFiles>,
+    /// The states that a successful import has passed through.
+    recorder: Option<Recorder>,
     member: EtcdMember,
     /// The version that etcd's cluster has agreed on, or an empty text.
     pub cluster_version: String,
@@ -138,6 +143,7 @@ impl Adoption {
             directories,
             file,
             source: Some(source),
+            recorder: None,
             member,
             cluster_version,
             has_auth,
@@ -176,11 +182,17 @@ impl Adoption {
         let timeline_start =
             TimelineStart { parent_term: source.tail.term.saturating_add(bump), ..TimelineStart::default() };
 
+        let mut recorder = Recorder::new(&source);
         let import = || {
             ensure_free_space(&self.directories, self.data_bytes)?;
             self.link()?;
-            let imported =
-                source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)?;
+            let imported = source.import(
+                &staged(&self.directories),
+                &self.cluster(members),
+                timeline_start,
+                progress,
+                &mut |store| recorder.observe(store),
+            )?;
             ensure!(
                 imported.disputed == 0,
                 "its log ends with {} transactions that some releases of etcd permit and others refuse, so their outcome is unknown. \
@@ -190,7 +202,13 @@ impl Adoption {
             );
             Ok(imported)
         };
-        import().inspect_err(|_| drop(self.discard()))
+        import().inspect_err(|_| drop(self.discard())).inspect(|_| self.recorder = Some(recorder))
+    }
+
+    /// Describes the imported data for the comparison with other members. After a failed import, it describes the data file.
+    pub fn summarize(&mut self) -> anyhow::Result<(TakeoverSummary, History)> {
+        let open = || EtcdFiles::open(&self.file, &self.directories.snapshots(), &self.directories.wal_directory());
+        self.recorder.take().map_or_else(|| summary::of_data_file(&open()?), Recorder::finish)
     }
 
     /// Builds the files of a member that gets its data from the leader, in the place of an import.

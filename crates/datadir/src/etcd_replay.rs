@@ -24,10 +24,15 @@ pub(crate) struct Denials {
     pub(crate) disputed: Cell<u64>,
 }
 
-/// Returns a step that applies `entries`.
-pub(crate) fn replay(entries: Vec<WalEntry>, denials: &Denials) -> ReplayStep<'_> {
+/// Returns a step that applies `entries`. `observe` sees the store before each entry, and after the last one.
+pub(crate) fn replay<'a>(
+    entries: Vec<WalEntry>,
+    denials: &'a Denials,
+    observe: &'a mut dyn FnMut(&Store),
+) -> ReplayStep<'a> {
     Box::new(move |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {
+            observe(store);
             let Some(batch) = batch else {
                 store.apply_empty(index, term);
                 continue;
@@ -39,6 +44,7 @@ pub(crate) fn replay(entries: Vec<WalEntry>, denials: &Denials) -> ReplayStep<'_
                 denials.disputed.set(denials.disputed.get() + u64::from(is_permitted_by_older_rules(store, batch)));
             }
         }
+        observe(store);
         Ok(())
     })
 }

@@ -18,6 +18,7 @@ use quorate_etcd_files::v2::{Snapshot, SnapshotError};
 use quorate_etcd_files::wal::{WalFile, WalTail, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::meta::timeline::TimelineStart;
+use quorate_store::store::Store;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
@@ -106,7 +107,13 @@ pub fn import(
     ensure_stopped(&file)?;
     let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
     let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
-    EtcdFiles::open(&file, &source.snapshots(), &wal_directory)?.import(directories, cluster, timeline_start, progress)
+    EtcdFiles::open(&file, &source.snapshots(), &wal_directory)?.import(
+        directories,
+        cluster,
+        timeline_start,
+        progress,
+        &mut |_| {},
+    )
 }
 
 /// The files of a stopped etcd, checked and read except for the records.
@@ -137,6 +144,7 @@ impl EtcdFiles {
         cluster: &NewCluster,
         timeline_start: TimelineStart,
         progress: &mut dyn FnMut(u64),
+        observe: &mut dyn FnMut(&Store),
     ) -> anyhow::Result<Imported> {
         let Self { reader, content, v2, tail } = self;
         // The only voter's log is all committed: it alone decides.
@@ -164,7 +172,11 @@ impl EtcdFiles {
             checkpoint.v2 = v2.or(checkpoint.v2);
             Ok((
                 checkpoint,
-                BuildPlan { replay_step: Some(replay(tail.entries, &denials)), timeline_start, ..BuildPlan::default() },
+                BuildPlan {
+                    replay_step: Some(replay(tail.entries, &denials, observe)),
+                    timeline_start,
+                    ..BuildPlan::default()
+                },
             ))
         })?;
         let (denied, disputed) = (denials.all.get(), if may_be_lenient { denials.disputed.get() } else { 0 });

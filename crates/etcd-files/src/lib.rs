@@ -4,10 +4,12 @@
 //! The caller opens the files. Invariant: no file's content makes this crate panic, loop forever, or take memory beyond
 //! a named bound.
 
+mod auth_index;
 pub mod bbolt;
 pub mod content;
 pub mod export;
 pub mod hash;
+pub mod history;
 pub mod import;
 pub mod members;
 mod membership_change;

@@ -3,6 +3,7 @@
 //! The log consists of length-prefixed records with a running CRC-32C. Only bytes that a checksum covers are used. As
 //! in etcd, a sector of zeros distinguishes a torn last write from damage.
 
+use crate::auth_index::auth_index_after;
 use crate::membership_change::MembershipChange;
 use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot, is_known_request};
 use crate::passwords::hashed;
@@ -122,6 +123,8 @@ pub struct WalTail {
     pub term: u64,
     /// The term and the index of the last entry or snapshot.
     pub end: (u64, u64),
+    /// No entry after this index changes users or roles.
+    pub auth_index: u64,
     /// The membership changes after the v2 snapshot or the data file, whichever is older.
     pub(crate) membership_changes: Vec<MembershipChange>,
     /// The id of the member that wrote the log; 0: the log does not say.
@@ -138,6 +141,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         applied,
         entries: Vec::new(),
         last_entry: (0, 0),
+        auth_index: 0,
         snapshots: Vec::new(),
         state: HardState::default(),
         ids: WalMetadata::default(),
@@ -159,6 +163,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         }
         // The snapshot has replaced all entries.
         log.entries.clear();
+        log.auth_index = end.1;
     }
     if let Some(first) = log.entries.first()
         && first.index > applied + 1
@@ -185,7 +190,18 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
 
     let v2_steps = is_whole.then_some(v2_steps);
     let (HardState { commit, term, .. }, WalMetadata { member_id, cluster_id }) = (log.state, log.ids);
-    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit, term, end, membership_changes, member_id, cluster_id })
+    Ok(WalTail {
+        entries,
+        v2_steps,
+        lease_remainders_s,
+        commit,
+        term,
+        end,
+        auth_index: log.auth_index,
+        membership_changes,
+        member_id,
+        cluster_id,
+    })
 }
 
 /// Returns the lease ids and remaining TTLs from an entry with a lease checkpoint.
@@ -213,6 +229,7 @@ struct Log {
     entries: Vec<RetainedEntry>,
     /// The term and the index of the latest entry.
     last_entry: (u64, u64),
+    auth_index: u64,
     /// The term and the index of each snapshot.
     snapshots: Vec<(u64, u64)>,
     state: HardState,
@@ -297,6 +314,7 @@ impl Log {
     }
 
     fn take_entry(&mut self, entry: Entry) -> Result<(), &'static str> {
+        self.auth_index = auth_index_after(self.auth_index, self.last_entry.1, &entry);
         self.last_entry = (entry.term, entry.index);
         if entry.index <= self.start {
             self.entries.clear();

@@ -3,8 +3,9 @@
 //! Each member starts with etcd's files and polls the others. Together they choose one log, the **source**. Its member imports it,
 //! and all others start empty under their old ids and receive a snapshot. The choice is an election with these steps:
 //!
-//! 1. Each member *prefers* the newest log that it sees. That changes nothing, so a minority can return to etcd at any time.
-//! 2. A member that a majority of its voters prefers imports its log beside etcd's files. If that works, it votes for itself.
+//! 1. Once a majority runs Quorate, each voter imports its log beside etcd's files, and compares its data with the others'. Until
+//!    its vote, a member can return to etcd at any time.
+//! 2. Each member *prefers* the newest log whose data a majority *confirms*. A member that a majority prefers votes for itself.
 //! 3. The others vote for their preference once it has voted for itself. A vote is durable, and closes the directory to etcd.
 //! 4. With the votes of a majority, the member takes over. The others follow when they see it running.
 //!
@@ -13,18 +14,28 @@
 //! includes membership changes, so only the source's own member table matters, and it must have no change in flight. The voters'
 //! directories are closed, so etcd never has a quorum again.
 //!
+//! **The data of a minority is not the source.** Equal logs do not prove equal data, since etcd's members can diverge without an
+//! alarm. The first vote for a log is its member's own, and needs the confirmation that `comparison` defines. Passing over a diverged
+//! member loses no entry, because the argument above holds for any majority.
+//!
 //! **There is one source.** Votes only move to newer logs. A member that has voted for another one has therefore given up for good,
 //! and only that frees the votes that it had received. So the votes of a source stay, and two majorities cannot both exist. The
 //! price is that a member which has received votes must come back before those members go on.
 
+mod comparison;
 mod reason;
 #[cfg(test)]
 mod tests;
 
+pub use comparison::{EtcdHash, Span};
+
 use crate::peer_error::PeerError;
+use comparison::{Comparison, Finding};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::takeover_report::State;
-use quorate_proto::quoratepb::{TakeoverCandidate as Candidate, TakeoverReport, TakeoverRunning, TakeoverWaiting};
+use quorate_proto::quoratepb::{
+    TakeoverCandidate as Candidate, TakeoverReport, TakeoverRunning, TakeoverSummary, TakeoverWaiting,
+};
 use quorate_store::meta::members::share_url;
 
 /// The maximum number of peers that are polled.
@@ -46,12 +57,16 @@ pub struct EtcdMember {
     pub has_corrupt_alarm: bool,
 }
 
-/// The next step of a member. The caller reports `Import` and `Vote` back when they are done.
+/// The next step of a member. The caller reports `Import`, `Hash` and `Vote` back when they are done.
 #[derive(Debug, PartialEq)]
 pub enum Step {
     Wait,
     /// Build a store from etcd's files, and leave those as they are.
     Import,
+    /// Hash this part of the member's history.
+    Hash(Span),
+    /// Exit with the error of the import, since the others need this member's log.
+    Fail,
     /// Record this vote and close the directory to etcd, both durably.
     Vote(Candidate),
     /// Start with the imported store.
@@ -86,7 +101,8 @@ pub enum Objection {
     HasRun,
     #[error(
         "it has revision {own}, but the Quorate member {other:x} began with revision {first}, so etcd has taken writes that Quorate \
-         lacks. Find out which cluster has the right data. \"Return to etcd\" in docs/migration.md leads back to this one's"
+         lacks, or this member's data had diverged. If the Quorate cluster has the right data, replace this member (`quorate ctl \
+         member replace`). Otherwise \"Return to etcd\" in docs/migration.md leads back to this member's data"
     )]
     Diverged { own: i64, other: u64, first: i64 },
 }
@@ -97,11 +113,28 @@ struct Peer {
     reply: Option<Result<TakeoverReport, PeerError>>,
 }
 
+impl Peer {
+    fn runs_etcd(&self) -> bool {
+        matches!(&self.reply, Some(Err(PeerError::UnexpectedStatus(status))) if status.starts_with("404"))
+    }
+}
+
+/// The outcome of [`Step::Import`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Import {
+    Done,
+    /// The member cannot be the source, but its data file can confirm another member's data.
+    Failed,
+}
+
 /// One process's part in the takeover.
 pub struct Takeover {
     own: EtcdMember,
     vote: Option<Candidate>,
-    is_imported: bool,
+    import: Option<Import>,
+    comparison: Comparison,
+    /// Whether a voter that does not answer may be about to start.
+    awaits_silent_voters: bool,
     peers: Vec<Peer>,
 }
 
@@ -109,7 +142,14 @@ impl Takeover {
     /// `vote` is the one that an earlier process has recorded.
     pub fn new(own: EtcdMember, vote: Option<Candidate>) -> Self {
         let members = own.members.clone();
-        let mut takeover = Self { own, vote, is_imported: false, peers: Vec::new() };
+        let mut takeover = Self {
+            own,
+            vote,
+            import: None,
+            comparison: Comparison::default(),
+            awaits_silent_voters: true,
+            peers: Vec::new(),
+        };
         takeover.add_peers(members);
         takeover
     }
@@ -128,13 +168,47 @@ impl Takeover {
         // etcd's cluster may have changed its members since this one stopped.
         if let Some(report) = reply.as_ref().ok().filter(|report| self.is_of_cluster(report)) {
             self.add_peers(report.members.clone());
+            if let Some(State::Waiting(TakeoverWaiting { comparison: Some(other), .. })) = &report.state {
+                self.comparison.receive(report.member_id, other);
+            }
         }
         self.peers[index].reply = Some(reply);
     }
 
-    /// Records that [`Step::Import`] is done.
-    pub fn imported(&mut self) {
-        self.is_imported = true;
+    /// Returns the revision at which to ask a peer for etcd's hash, if that is of use now. 0 is its newest revision.
+    pub fn etcd_question(&self, index: usize) -> Option<i64> {
+        let peer = &self.peers[index];
+        let is_wanted = peer.runs_etcd() && is_voter(&self.own.members, peer.member.id) && self.is_comparing();
+        self.comparison.etcd_question(peer.member.id).filter(|_| is_wanted)
+    }
+
+    /// Records etcd's answer to [`Self::etcd_question`], or why there is none.
+    pub fn receive_etcd_hash(&mut self, index: usize, asked: i64, answer: Result<EtcdHash, String>) {
+        self.comparison.receive_etcd_hash(self.peers[index].member.id, asked, answer);
+    }
+
+    /// Records that [`Step::Import`] is over.
+    pub fn imported(&mut self, import: Import, summary: TakeoverSummary) {
+        self.import = Some(import);
+        self.comparison.begin(summary);
+    }
+
+    /// Records the result of [`Step::Hash`].
+    pub fn hashed(&mut self, span: Span, hash: u32) {
+        self.comparison.hashed(span, hash);
+    }
+
+    /// Says whether to wait for the data of voters that do not answer. They get a short time after a majority has come together.
+    pub fn await_silent_voters(&mut self, awaits: bool) {
+        self.awaits_silent_voters = awaits;
+    }
+
+    /// Returns whether this member's data is needed, because a majority runs Quorate. Its own member table may be outdated.
+    pub fn is_comparing(&self) -> bool {
+        let id = self.own.log.member_id;
+        let has_begun = |state: &TakeoverWaiting| state.comparison.as_ref().is_some_and(|it| it.summary.is_some());
+        is_voter(&self.own.members, id) && self.has_majority(|_| true)
+            || self.waiting().any(|(report, state)| is_voter(&report.members, id) && has_begun(state))
     }
 
     /// Records that [`Step::Vote`] is done.
@@ -144,7 +218,9 @@ impl Takeover {
 
     /// This member's answer to a poll.
     pub fn report(&self) -> TakeoverReport {
-        let waiting = TakeoverWaiting { own: Some(self.own.log), preference: self.preference(), vote: self.vote };
+        let comparison = Some(self.comparison.report(self.is_confirmed()));
+        let waiting =
+            TakeoverWaiting { own: Some(self.own.log), preference: self.preference(), vote: self.vote, comparison };
         TakeoverReport {
             cluster_id: self.own.cluster_id,
             member_id: self.own.log.member_id,
@@ -167,11 +243,48 @@ impl Takeover {
         let is_elected = self.vote == own && self.has_majority(|other| other.vote == own);
         let is_preferred = self.preference() == own && self.has_majority(|other| other.preference == own);
         match self.preference() {
-            _ if (is_elected || is_preferred) && !self.is_imported => Step::Import,
-            _ if is_elected => Step::TakeOver,
-            Some(best) if self.vote == Some(best) || self.bound_to().is_some() => Step::Wait,
+            _ if is_elected => match self.import {
+                None => Step::Import,
+                Some(Import::Done) => Step::TakeOver,
+                Some(Import::Failed) => Step::Fail,
+            },
+            Some(best) if self.vote == Some(best) || self.bound_to().is_some() => self.compare(),
             Some(best) if is_preferred || self.vote_of(best.member_id) == Some(best) => Step::Vote(best),
-            _ => Step::Wait,
+            _ => self.compare(),
+        }
+    }
+
+    /// Returns the next step of the comparison.
+    fn compare(&self) -> Step {
+        let newest = self.candidates(|_| true).max_by_key(rank);
+        match self.import {
+            // An import would only delay a member that is about to follow.
+            None if self.is_comparing() && (self.bound_to().is_none() || self.bound_to() != newest) => Step::Import,
+            Some(Import::Failed) if newest == Some(self.own.log) && self.has_majority(|_| true) => Step::Fail,
+            _ => self.comparison.missing_hash().map_or(Step::Wait, Step::Hash),
+        }
+    }
+
+    fn is_confirmed(&self) -> bool {
+        let others = self.voters().filter(|voter| voter.id != self.own.log.member_id);
+        let findings: Vec<_> = others.map(|voter| (voter.id, self.finding(voter.id))).collect();
+        self.import == Some(Import::Done) && self.comparison.is_confirmed(&findings)
+    }
+
+    /// Returns how a voter's data relates to this member's. A finding outlasts that voter's process.
+    fn finding(&self, id: u64) -> Finding {
+        let state = self.waiting().find(|(report, _)| report.member_id == id).map(|(_, state)| state);
+        let runs_etcd = self.peers.iter().any(|peer| peer.member.id == id && peer.runs_etcd());
+        match (self.comparison.finding(id), state) {
+            (Finding::Pending, Some(TakeoverWaiting { comparison: None, .. })) => Finding::OldRelease,
+            (Finding::Pending | Finding::NoHash(_), None) if !runs_etcd => {
+                if self.awaits_silent_voters {
+                    Finding::Pending
+                } else {
+                    Finding::Silent
+                }
+            }
+            (finding, _) => finding,
         }
     }
 
@@ -184,7 +297,12 @@ impl Takeover {
         }
 
         let with_data = || self.running().filter(|(_, state)| state.first_revision > 0);
-        if let Some((report, state)) = with_data().find(|(_, state)| state.first_revision < self.own.revision) {
+        // The source has every entry of a member that voted for it, so further revisions of that member are no writes of the cluster.
+        let has_elected =
+            with_data().any(|(report, _)| self.vote.is_some_and(|vote| vote.member_id == report.member_id));
+        if !has_elected
+            && let Some((report, state)) = with_data().find(|(_, state)| state.first_revision < self.own.revision)
+        {
             let (own, other, first) = (self.own.revision, report.member_id, state.first_revision);
             return Step::Refuse(Objection::Diverged { own, other, first });
         }
@@ -208,20 +326,32 @@ impl Takeover {
         objections.into_iter().find_map(|(holds, objection)| holds.then_some(objection))
     }
 
-    /// Returns the newest log for which this member could vote. Its member must be a voter that has not given up.
+    /// Returns the newest log for which this member could vote. A member's vote for itself shows that its data was confirmed.
     fn preference(&self) -> Option<Candidate> {
         let is_silent = |bound: &Candidate| self.waiting().all(|(report, _)| report.member_id != bound.member_id);
         if let Some(bound) = self.bound_to().filter(is_silent) {
             return Some(bound);
         }
 
+        let is_confirmed = |state: &TakeoverWaiting| {
+            state.vote.is_some() || state.comparison.as_ref().is_some_and(|it| it.is_confirmed)
+        };
+        let confirmed = self
+            .candidates(is_confirmed)
+            .filter(|log| *log != self.own.log || self.vote.is_some() || self.is_confirmed());
+        confirmed.max_by_key(rank).filter(|newest| rank(newest) >= rank(&self.vote.unwrap_or(self.own.log)))
+    }
+
+    /// Returns the logs of the voters that have not given up: this member's, and those of the others that meet a condition.
+    fn candidates(&self, condition: impl Fn(&TakeoverWaiting) -> bool) -> impl Iterator<Item = Candidate> {
         let id = self.own.log.member_id;
-        let others = self.waiting().filter_map(|(report, state)| Some((state.own?, state.vote, &report.members)));
-        let candidates = others.chain([(self.own.log, self.vote, &self.own.members)]).filter(|(log, vote, members)| {
-            is_voter(members, log.member_id) && is_voter(members, id) && vote.is_none_or(|vote| vote == *log)
-        });
-        let newest = candidates.map(|(log, ..)| log).max_by_key(rank);
-        newest.filter(|newest| rank(newest) >= rank(&self.vote.unwrap_or(self.own.log)))
+        let others = self.waiting().filter(move |(_, state)| condition(state));
+        let others = others.filter_map(|(report, state)| Some((state.own?, state.vote, &report.members)));
+        let candidates =
+            others.chain([(self.own.log, self.vote, &self.own.members)]).filter(move |(log, vote, members)| {
+                is_voter(members, log.member_id) && is_voter(members, id) && vote.is_none_or(|vote| vote == *log)
+            });
+        candidates.map(|(log, ..)| log)
     }
 
     /// Returns this member's vote, if another member may still count it.

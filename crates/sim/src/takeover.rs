@@ -4,10 +4,12 @@
 //! for elections, logs and membership changes (`etcd`). A member that has taken over or follows only answers polls, since
 //! [`crate::world`] tests what it does next.
 
+mod data;
 mod etcd;
 mod quorate;
 
 use crate::random::Random;
+use data::{Divergence, Fault};
 use etcd::Entry;
 use quorate::Process;
 use quorate_proto::etcdserverpb::Member;
@@ -35,6 +37,12 @@ pub enum Plant {
     IgnoreChanges,
     /// A running member does not tell who has run with it.
     ForgetFollowers,
+    /// Members compare their revisions, but not their keys.
+    IgnoreValues,
+    /// Members do not compare their users.
+    IgnoreUsers,
+    /// A member that lags confirms the data before the other voters have started.
+    Hurry,
 }
 
 /// How often the things happened that the checkers judge.
@@ -51,6 +59,8 @@ pub struct Counts {
     pub moved_votes: u64,
     pub refusals: u64,
     pub membership_changes: u64,
+    /// Takeovers beside a diverged member whose log ranks above the source's.
+    pub passed_over: u64,
 }
 
 /// The outcome of a seed.
@@ -70,6 +80,9 @@ struct Disk {
     log: Vec<Entry>,
     /// The number of entries that the member knows to be committed.
     commit: usize,
+    /// The number of entries that its data file holds.
+    applied: usize,
+    fault: Option<Fault>,
     vote: Option<TakeoverCandidate>,
     is_closed: bool,
     /// Whether the member has taken over or follows.
@@ -92,6 +105,9 @@ struct Machine {
 struct World {
     random: Random,
     plant: Option<Plant>,
+    divergence: Divergence,
+    /// The number of entries between two compactions.
+    compaction_interval: usize,
     /// A machine's member id is its index plus one.
     machines: Vec<Machine>,
     /// The longest log that etcd has committed.
@@ -113,9 +129,12 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
     };
 
     let first = Entry { term: 1, members: Some((1..=voters + learners).map(member).collect()) };
-    let disk = Disk { term: 1, log: vec![first], commit: 1, ..Disk::default() };
+    let disk = Disk { term: 1, log: vec![first], commit: 1, applied: 1, ..Disk::default() };
     let machine = |_| Machine { disk: disk.clone(), program: Program::Etcd { is_leader: false }, was_changed: false };
+    let divergence = *random.pick(&[Divergence::Never, Divergence::Never, Divergence::AtStart, Divergence::AtEnd]);
     let mut world = World {
+        divergence: if voters < 3 { Divergence::Never } else { divergence },
+        compaction_interval: *random.pick(&[2, 10, usize::MAX]),
         random,
         plant,
         machines: (0..voters + learners).map(machine).collect(),
@@ -123,6 +142,10 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
         source: None,
         report: Report { violation: None, counts: Counts::default(), trace: Vec::new() },
     };
+
+    if world.divergence == Divergence::AtStart {
+        world.diverge();
+    }
 
     let (quiet_events, operator_permille) = (world.random.below(300), *world.random.pick(&[20, 60, 150]));
     for event in 0..EVENTS {
@@ -159,6 +182,7 @@ impl World {
             1 => self.restore_kept_files(index),
             0..8 => self.machines[index].program = Program::Stopped,
             8..18 => self.start_etcd(index),
+            _ if self.divergence == Divergence::AtEnd => {}
             _ => self.start_quorate(index),
         }
     }
@@ -198,8 +222,17 @@ impl World {
 
     /// Ends the faults, and checks that every member then gets into the new cluster.
     fn finish(&mut self) {
-        // The remedy for a membership change in flight is to let etcd finish it.
-        if self.source.is_none() && self.machines.iter().any(|machine| etcd::is_changing_members(&machine.disk)) {
+        if self.divergence == Divergence::AtEnd {
+            self.machines.iter_mut().for_each(|machine| machine.program = Program::Stopped);
+            self.diverge();
+        }
+        if self.divergence != Divergence::Never {
+            self.change_all();
+        }
+
+        // The remedy for a membership change in flight, and for a dispute that lagging members cannot settle, is to let etcd run.
+        let needs_etcd = |machine: &Machine| etcd::is_changing_members(&machine.disk) || machine.disk.fault.is_some();
+        if self.source.is_none() && self.machines.iter().any(needs_etcd) {
             self.return_to_etcd();
             for _ in 0..CALM_EVENTS {
                 let index = self.any();
@@ -212,18 +245,21 @@ impl World {
             }
         }
 
+        self.change_all();
+        let members = etcd::members_at(&self.committed).to_vec();
+        let is_outside = |member: &&Member| !self.machines[member.id as usize - 1].disk.is_converted;
+        if let Some(member) = members.iter().find(is_outside) {
+            self.violate("progress", format!("m{} never gets into the new cluster", member.id));
+        }
+    }
+
+    fn change_all(&mut self) {
         for _ in 0..CALM_EVENTS {
             let index = self.any();
             if !matches!(self.machines[index].program, Program::Quorate(_)) {
                 self.start_quorate(index);
             }
             self.run_machine(index, false);
-        }
-
-        let members = etcd::members_at(&self.committed).to_vec();
-        let is_outside = |member: &&Member| !self.machines[member.id as usize - 1].disk.is_converted;
-        if let Some(member) = members.iter().find(is_outside) {
-            self.violate("progress", format!("m{} never gets into the new cluster", member.id));
         }
     }
 

@@ -1535,7 +1535,7 @@ pub struct TakeoverReport {
 /// Nested message and enum types in `TakeoverReport`.
 pub mod takeover_report {
     /// Absent if the member takes no part in the takeover.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum State {
         #[prost(message, tag = "4")]
         Waiting(super::TakeoverWaiting),
@@ -1554,7 +1554,7 @@ pub struct TakeoverCandidate {
     pub member_id: u64,
 }
 /// The state of a member that has only etcd's files.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TakeoverWaiting {
     #[prost(message, optional, tag = "1")]
     pub own: ::core::option::Option<TakeoverCandidate>,
@@ -1564,6 +1564,70 @@ pub struct TakeoverWaiting {
     /// The log that it has durably voted for. With a vote, its directory is closed to etcd.
     #[prost(message, optional, tag = "3")]
     pub vote: ::core::option::Option<TakeoverCandidate>,
+    /// Absent in release 0.6.0.
+    #[prost(message, optional, tag = "4")]
+    pub comparison: ::core::option::Option<TakeoverComparison>,
+}
+/// A waiting member's part in the comparison of the voters' data.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeoverComparison {
+    /// Absent until the member has read its data.
+    #[prost(message, optional, tag = "1")]
+    pub summary: ::core::option::Option<TakeoverSummary>,
+    /// Its hashes at the points that it shares with other members.
+    #[prost(message, repeated, tag = "2")]
+    pub hashes: ::prost::alloc::vec::Vec<TakeoverHash>,
+    /// The members whose data differs from its own.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub differing: ::prost::alloc::vec::Vec<u64>,
+    /// Whether it has imported its data, and a majority of the voters confirms that data.
+    #[prost(bool, tag = "4")]
+    pub is_confirmed: bool,
+}
+/// The data of an etcd member, from its data file to the end of its log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeoverSummary {
+    /// In ascending order: the data file, the commit index, and the last entries.
+    #[prost(message, repeated, tag = "1")]
+    pub points: ::prost::alloc::vec::Vec<TakeoverPoint>,
+    /// The highest index that is known to be committed.
+    #[prost(uint64, tag = "2")]
+    pub commit: u64,
+    /// The history below this revision is gone.
+    #[prost(int64, tag = "3")]
+    pub compact_revision: i64,
+    /// No entry after this index changes users or roles.
+    #[prost(uint64, tag = "4")]
+    pub auth_index: u64,
+    #[prost(uint64, tag = "5")]
+    pub auth_revision: u64,
+    /// A hash of the users and roles at the last point, without passwords.
+    #[prost(fixed64, tag = "6")]
+    pub auth_hash: u64,
+    /// A hash of the lease ids at the last point; 0 if they are unknown.
+    #[prost(fixed64, tag = "7")]
+    pub lease_hash: u64,
+}
+/// The revision of an etcd member after an entry of its log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverPoint {
+    /// 0 if it is unknown.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+}
+/// The result of HashKV at a revision, as it would be after a given compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverHash {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(int64, tag = "2")]
+    pub compact_revision: i64,
+    #[prost(uint32, tag = "3")]
+    pub hash: u32,
 }
 /// The state of a member that has a log of its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -547,7 +547,19 @@ pub static QUORATEPB_TAKEOVERCANDIDATE: MessageShape = MessageShape {
 full_name: "quoratepb.TakeoverCandidate", holds: &[] };
 /// `quoratepb.TakeoverWaiting`.
 pub static QUORATEPB_TAKEOVERWAITING: MessageShape = MessageShape {
-full_name: "quoratepb.TakeoverWaiting", holds: &[None, Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE)] };
+full_name: "quoratepb.TakeoverWaiting", holds: &[None, Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCANDIDATE), Some(&QUORATEPB_TAKEOVERCOMPARISON)] };
+/// `quoratepb.TakeoverComparison`.
+pub static QUORATEPB_TAKEOVERCOMPARISON: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverComparison", holds: &[None, Some(&QUORATEPB_TAKEOVERSUMMARY), Some(&QUORATEPB_TAKEOVERHASH)] };
+/// `quoratepb.TakeoverSummary`.
+pub static QUORATEPB_TAKEOVERSUMMARY: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverSummary", holds: &[None, Some(&QUORATEPB_TAKEOVERPOINT)] };
+/// `quoratepb.TakeoverPoint`.
+pub static QUORATEPB_TAKEOVERPOINT: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverPoint", holds: &[] };
+/// `quoratepb.TakeoverHash`.
+pub static QUORATEPB_TAKEOVERHASH: MessageShape = MessageShape {
+full_name: "quoratepb.TakeoverHash", holds: &[] };
 /// `quoratepb.TakeoverRunning`.
 pub static QUORATEPB_TAKEOVERRUNNING: MessageShape = MessageShape {
 full_name: "quoratepb.TakeoverRunning", holds: &[] };

@@ -1,7 +1,7 @@
 //! Tells the operator what a member waits for in a takeover, and how to go on or back.
 
+use super::comparison::{Difference, Finding};
 use super::{Peer, Takeover, is_voter};
-use crate::peer_error::PeerError;
 use quorate_proto::quoratepb::takeover_report::State;
 
 const UNCHANGED: &str = "etcd's files are unchanged, so etcd can run here again";
@@ -9,6 +9,8 @@ const CLOSED: &str =
     "This directory is closed to etcd. To go back instead, follow \"Return to etcd\" in docs/migration.md";
 const NO_SOURCE: &str = "a member runs without data, and none with the data answers. If it has set etcd's files aside, start the \
      member that has imported them. If it was started on an empty directory, stop it";
+const REMEDY: &str = "Start Quorate on the remaining voters. If that is impossible or does not help, start etcd again on all \
+     members, follow `quorate ctl check migration`, and then change all members together";
 
 impl Takeover {
     /// The reason for this member's wait, for the log and `/readyz`.
@@ -22,6 +24,12 @@ impl Takeover {
         };
         let peers: String = self.peers.iter().map(|peer| format!("; {}", self.state_of(peer))).collect();
         format!("{}. {directory}{peers}", self.goal())
+    }
+
+    /// The results of the comparison with each peer, for the log.
+    pub fn findings(&self) -> String {
+        let line = |peer: &Peer| Some(format!("{}: {}", label(peer), describe(self.finding(peer.member.id))?));
+        self.peers.iter().filter_map(line).collect::<Vec<_>>().join("; ")
     }
 
     fn goal(&self) -> String {
@@ -41,8 +49,25 @@ impl Takeover {
                 "Quorate runs on {changed} of {voters} voters, and takes over with {needed}: change the next member"
             )
         } else {
+            format!("Quorate runs on {changed} of {voters} voters, {}", self.election_state())
+        }
+    }
+
+    /// Says why a majority has not taken over yet.
+    fn election_state(&self) -> String {
+        let others =
+            || self.voters().filter(|voter| voter.id != self.own.log.member_id).map(|voter| self.finding(voter.id));
+        let mut comparisons = self.waiting().filter_map(|(_, state)| state.comparison.as_ref());
+        let is_disputed = comparisons.any(|other| !other.differing.is_empty())
+            || others().any(|finding| matches!(finding, Finding::Differs(_)));
+
+        if self.vote.is_some() || self.import.is_none() || others().any(|finding| finding == Finding::Pending) {
+            "which compare their data and choose the newest log. They must all reach each other".to_owned()
+        } else if is_disputed {
+            format!("but the members' data differs, and no majority confirms that of the newest log. {REMEDY}")
+        } else {
             format!(
-                "Quorate runs on {changed} of {voters} voters, which choose the newest log. They must all reach each other"
+                "but no majority has confirmed the data of the newest log yet. They must all reach each other. {REMEDY}"
             )
         }
     }
@@ -50,7 +75,7 @@ impl Takeover {
     fn state_of(&self, peer: &Peer) -> String {
         let state = match &peer.reply {
             None => "no answer yet".to_owned(),
-            Some(Err(PeerError::UnexpectedStatus(status))) if status.starts_with("404") => "it runs etcd".to_owned(),
+            Some(_) if peer.runs_etcd() => "it runs etcd".to_owned(),
             Some(Err(error)) => error.to_string(),
             Some(Ok(report)) if !self.is_of_cluster(report) => "it is no other member of this cluster".to_owned(),
             Some(Ok(report)) => match &report.state {
@@ -60,8 +85,26 @@ impl Takeover {
                 None => "it refuses its directory".to_owned(),
             },
         };
-        format!("{}: {state}", label(peer))
+        let finding = describe(self.finding(peer.member.id)).map(|text| format!(", and {text}")).unwrap_or_default();
+        format!("{}: {state}{finding}", label(peer))
     }
+}
+
+fn describe(finding: Finding) -> Option<String> {
+    let text = match finding {
+        Finding::Pending | Finding::Silent => return None,
+        Finding::Equal => "its data equals this member's",
+        Finding::PartlyEqual => "its data equals this member's as far as they can be compared",
+        Finding::Differs(Difference::Revision) => "its revision differs from this member's at the same log entry",
+        Finding::Differs(Difference::Keys) => "its keys differ from this member's",
+        Finding::Differs(Difference::Auth) => "its users or roles differ from this member's",
+        Finding::Differs(Difference::Leases) => "its leases differ from this member's",
+        Finding::Ahead => "it has writes that this member lacks",
+        Finding::Compacted => "a compaction has left no revision at which to compare its data",
+        Finding::OldRelease => "it must be upgraded from Quorate 0.6.0 to compare its data",
+        Finding::NoHash(error) => return Some(format!("it gives no hash of its data ({error})")),
+    };
+    Some(text.to_owned())
 }
 
 fn label(peer: &Peer) -> String {

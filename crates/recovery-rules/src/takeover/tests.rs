@@ -1,8 +1,11 @@
 //! Examples of the takeover's steps. The simulator draws the orders (`quorate_sim::takeover`).
 
 use super::*;
+use quorate_proto::quoratepb::TakeoverPoint;
 
 const CLUSTER: u64 = 77;
+/// The revision of the fault of a member that has none.
+const SOUND: i64 = i64::MAX;
 
 fn table(voters: u64) -> Vec<Member> {
     let member =
@@ -30,6 +33,47 @@ fn exchange(one: &mut Takeover, other: &mut Takeover) {
     }
 }
 
+/// Returns the summary of a data file that holds the whole log.
+fn data(index: u64, revision: i64) -> TakeoverSummary {
+    TakeoverSummary {
+        points: vec![TakeoverPoint { term: 1, index, revision }],
+        commit: index,
+        lease_hash: 1,
+        ..TakeoverSummary::default()
+    }
+}
+
+/// Computes the hashes of a member whose keys are wrong from the revision `fault` on.
+fn hash(member: &mut Takeover, fault: i64) {
+    while let Step::Hash(span) = member.step() {
+        member.hashed(span, u32::from(span.revision >= fault));
+    }
+}
+
+/// Lets the first members of three compare their data.
+fn compared(all: &[(TakeoverSummary, i64)]) -> Vec<Takeover> {
+    let start = |(id, (summary, _)): (u64, &(TakeoverSummary, i64))| {
+        let mut member = Takeover::new(etcd(log(id, 1, summary.commit), 3), None);
+        member.imported(Import::Done, summary.clone());
+        member
+    };
+    let mut members: Vec<Takeover> = (1..).zip(all).map(start).collect();
+    for _ in 0..5 {
+        for (to, (_, fault)) in all.iter().enumerate() {
+            for from in (0..all.len()).filter(|&from| from != to) {
+                let report = members[from].report();
+                tell(&mut members[to], report);
+            }
+            hash(&mut members[to], *fault);
+        }
+    }
+    members
+}
+
+fn source(members: &[Takeover]) -> Option<u64> {
+    members.iter().find(|member| member.step() != Step::Wait).map(|member| member.own.log.member_id)
+}
+
 fn running(members: Vec<Member>, first_revision: i64, heard: &[u64]) -> TakeoverReport {
     let state = Some(State::Running(TakeoverRunning { first_revision, heard: heard.to_vec() }));
     TakeoverReport { cluster_id: CLUSTER, member_id: 1, members, state }
@@ -52,9 +96,16 @@ fn the_highest_term_wins_and_nothing_is_closed_before_its_import() {
     let newest = log(1, 3, 5);
     let (mut one, mut two) = (Takeover::new(etcd(newest, 3), None), Takeover::new(etcd(log(2, 2, 9), 3), None));
     exchange(&mut one, &mut two);
-    assert_eq!((one.step(), two.step()), (Step::Import, Step::Wait));
+    assert_eq!((one.step(), two.step()), (Step::Import, Step::Import));
 
-    one.imported();
+    one.imported(Import::Done, data(4, 10));
+    two.imported(Import::Done, data(4, 10));
+    for _ in 0..2 {
+        exchange(&mut one, &mut two);
+        hash(&mut one, SOUND);
+        hash(&mut two, SOUND);
+    }
+    assert_eq!(two.step(), Step::Wait);
     assert_eq!(one.step(), Step::Vote(newest));
     one.voted(newest);
     exchange(&mut one, &mut two);
@@ -69,6 +120,7 @@ fn the_highest_term_wins_and_nothing_is_closed_before_its_import() {
 fn a_member_that_the_other_cannot_reach_closes_nothing() {
     let (mut one, two) = (Takeover::new(etcd(log(1, 1, 9), 3), None), Takeover::new(etcd(log(2, 1, 8), 3), None));
     tell(&mut one, two.report());
+    one.imported(Import::Done, data(9, 10));
     assert_eq!(one.step(), Step::Wait);
 }
 
@@ -76,6 +128,7 @@ fn a_member_that_the_other_cannot_reach_closes_nothing() {
 fn a_vote_stays_until_its_candidate_gives_up() {
     let (first, newer) = (log(1, 1, 5), log(3, 1, 6));
     let mut two = Takeover::new(etcd(log(2, 1, 4), 5), Some(first));
+    two.imported(Import::Done, data(4, 10));
     tell(&mut two, Takeover::new(etcd(newer, 5), Some(newer)).report());
     assert_eq!(two.step(), Step::Wait);
     assert!(two.reason().contains("the log of m1=http://m1"), "{}", two.reason());
@@ -120,4 +173,64 @@ fn an_objection_ends_the_start_unless_the_others_have_taken_over() {
     assert_eq!(member.step(), Step::Refuse(Objection::ChangingMembers));
     tell(&mut member, running(table(2), 10, &[]));
     assert_eq!(member.step(), Step::Follow(table(2)));
+}
+
+#[test]
+fn a_diverged_member_is_passed_over() {
+    for (diverged, text) in [
+        ((data(9, 9), SOUND), "its revision differs"),
+        ((data(12, 9), SOUND), "its revision differs"),
+        ((data(12, 13), 3), "its keys differ"),
+        ((TakeoverSummary { auth_hash: 1, ..data(9, 10) }, SOUND), "its users or roles differ"),
+        ((TakeoverSummary { auth_revision: 1, ..data(12, 13) }, SOUND), "its users or roles differ"),
+        ((TakeoverSummary { lease_hash: 2, ..data(9, 10) }, SOUND), "its leases differ"),
+    ] {
+        let members = compared(&[(data(9, 10), SOUND), (data(9, 10), SOUND), diverged]);
+        assert_eq!(source(&members), Some(2), "{text}");
+        assert!(members[1].findings().contains(text), "{}", members[1].findings());
+    }
+}
+
+#[test]
+fn a_lagging_member_decides_only_a_difference_that_it_can_see() {
+    for (fault, wanted) in [(4, Some(2)), (8, None)] {
+        let members = compared(&[(data(4, 5), SOUND), (data(9, 10), SOUND), (data(9, 10), fault)]);
+        assert_eq!(source(&members), wanted);
+        assert!(members[0].reason().contains("data differs"), "{}", members[0].reason());
+    }
+}
+
+#[test]
+fn a_lagging_member_confirms_once_the_others_had_time_to_start() {
+    let later = TakeoverSummary { auth_index: 7, auth_revision: 2, ..data(9, 10) };
+    let newest = &mut compared(&[(data(4, 5), SOUND), (later, SOUND)])[1];
+    assert!(!newest.is_confirmed());
+    newest.await_silent_voters(false);
+    assert!(newest.is_confirmed());
+}
+
+#[test]
+fn a_running_etcd_confirms_or_contradicts() {
+    for (compact_revision, revision, theirs, is_confirmed) in
+        [(8, 10, 0, true), (8, 10, 1, false), (0, 10, 1, false), (0, 11, 0, false)]
+    {
+        let later = TakeoverSummary { compact_revision, ..data(9, 10) };
+        let newest = &mut compared(&[(data(4, 5), SOUND), (later, SOUND)])[1];
+        newest.await_silent_voters(false);
+        newest.receive(1, Err(PeerError::UnexpectedStatus("404 Not Found".to_owned())));
+        assert_eq!((newest.is_confirmed(), newest.etcd_question(1)), (false, Some(0)));
+
+        newest.receive_etcd_hash(1, 0, Ok(EtcdHash { span: Span { revision, compact_revision }, hash: theirs }));
+        hash(newest, SOUND);
+        assert_eq!(newest.is_confirmed(), is_confirmed);
+        newest.receive(1, Err(PeerError::NoUrl));
+        assert_eq!(newest.is_confirmed(), is_confirmed, "the answer outlasts etcd");
+    }
+}
+
+#[test]
+fn a_failed_import_ends_only_the_member_with_the_newest_log() {
+    let mut members = compared(&[(data(9, 10), SOUND), (data(9, 10), SOUND)]);
+    members.iter_mut().for_each(|member| member.imported(Import::Failed, data(9, 10)));
+    assert_eq!((members[0].step(), members[1].step()), (Step::Wait, Step::Fail));
 }

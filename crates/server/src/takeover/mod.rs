@@ -3,6 +3,7 @@
 //! The member polls the others, and meanwhile answers their polls (`ports`). [`Takeover`] decides each step, and
 //! [`Adoption`] carries it out. A step counts, and is reported to others, only when it is durable.
 
+mod etcd_hash;
 mod import;
 mod ports;
 
@@ -18,18 +19,20 @@ use quorate_member::peer::{TAKEOVER_PATH, post};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::quoratepb::TakeoverReport;
 use quorate_recovery_rules::peer_error::PeerError;
-use quorate_recovery_rules::takeover::{Step, Takeover};
+use quorate_recovery_rules::takeover::{Import, Step, Takeover};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-/// The pause between two polls of the same member. A takeover needs about five rounds, and no write succeeds meanwhile.
+/// The pause between two polls of the same member. A takeover needs about seven rounds, and no write succeeds meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after etcd has answered.
 const ETCD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that voters get to start, once a majority has. It delays only a takeover that could not compare all of its data.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WAITING: &str = "this member waits for the other members of its etcd cluster to change to Quorate";
 
@@ -51,9 +54,12 @@ pub(crate) async fn run(adoption: Adoption, ports: Ports, dialer: &TlsDialer) ->
     quorate_daemon::notify_ready();
 
     let polled = Notify::new();
+    let cluster_id = adoption.member().cluster_id;
     let role = tokio::select! {
         role = carry_out(adoption, &takeover, &polled) => role,
         never = poll_peers(&takeover, dialer, &polled) => never,
+        never = etcd_hash::ask_peers(&takeover, cluster_id, dialer, &polled) => never,
+        never = time_silent_voters(&takeover) => never,
         never = log_wait(WAITING, Duration::ZERO, || takeover.lock().reason()) => never,
     };
     server.stop().await;
@@ -62,6 +68,7 @@ pub(crate) async fn run(adoption: Adoption, ports: Ports, dialer: &TlsDialer) ->
 }
 
 async fn carry_out(mut adoption: Adoption, takeover: &Mutex<Takeover>, polled: &Notify) -> anyhow::Result<Role> {
+    let (mut history, mut import_error) = (Arc::default(), None);
     loop {
         let step = takeover.lock().step();
         match step {
@@ -70,9 +77,26 @@ async fn carry_out(mut adoption: Adoption, takeover: &Mutex<Takeover>, polled: &
             Step::Import => {
                 // The member goes on answering polls and probes.
                 let members = adoption.member().members.clone();
-                adoption = spawn_blocking(move || import(&mut adoption, members).map(|()| adoption)).await??;
-                takeover.lock().imported();
+                let work = move || (import(&mut adoption, members).err(), adoption.summarize(), adoption);
+                let summarized;
+                (import_error, summarized, adoption) = spawn_blocking(work).await?;
+                if let Some(error) = &import_error {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "the import has failed, so this member cannot be the source"
+                    );
+                }
+
+                let (summary, records) = summarized?;
+                history = Arc::new(records);
+                takeover.lock().imported(if import_error.is_some() { Import::Failed } else { Import::Done }, summary);
             }
+            Step::Hash(span) => {
+                let history = Arc::clone(&history);
+                let hash = spawn_blocking(move || history.hash(span.revision, span.compact_revision)).await?;
+                takeover.lock().hashed(span, hash);
+            }
+            Step::Fail => return Err(import_error.expect("the import has failed")),
             Step::Vote(vote) => {
                 adoption.vote(vote)?;
                 takeover.lock().voted(vote);
@@ -84,14 +108,37 @@ async fn carry_out(mut adoption: Adoption, takeover: &Mutex<Takeover>, polled: &
                 );
             }
             Step::TakeOver => {
+                log_comparison(takeover);
                 tracing::warn!("a majority has voted for this member's log; taking over the cluster from etcd");
                 return adoption.commit().map(|()| Role::Source);
             }
             Step::Follow(members) => {
+                log_comparison(takeover);
                 adoption.prepare_empty(members)?;
                 return adoption.commit().map(|()| Role::Follower);
             }
         }
+    }
+}
+
+/// Leaves a record of the comparison, from which the operator learns of a diverged member.
+fn log_comparison(takeover: &Mutex<Takeover>) {
+    let findings = takeover.lock().findings();
+    if !findings.is_empty() {
+        tracing::warn!(findings, "compared the data with that of the other voters");
+    }
+}
+
+/// Ends the wait for silent voters when the comparison has lasted for [`START_TIMEOUT`].
+async fn time_silent_voters<Never>(takeover: &Mutex<Takeover>) -> Never {
+    let mut began = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let mut takeover = takeover.lock();
+        if !takeover.is_comparing() {
+            began = Instant::now();
+        }
+        takeover.await_silent_voters(began.elapsed() < START_TIMEOUT);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The members that still run etcd: Raft with atomic messages, in which a membership change counts from its commit.
 
-use super::{Disk, Program, World};
+use super::{Disk, Divergence, Program, World};
 use quorate_proto::etcdserverpb::Member;
 
 /// An entry of etcd's log. Its term and its index identify it.
@@ -27,6 +27,11 @@ pub(super) fn end(log: &[Entry]) -> (u64, u64) {
 
 impl World {
     pub(super) fn run_etcd(&mut self, index: usize, has_faults: bool) {
+        if self.random.permille(300) {
+            let disk = &mut self.machines[index].disk;
+            disk.applied = disk.commit;
+        }
+
         if !matches!(self.machines[index].program, Program::Etcd { is_leader: true }) {
             if !self.has_etcd_leader() || has_faults && self.random.permille(30) {
                 self.campaign(index, has_faults);
@@ -56,7 +61,7 @@ impl World {
         voters.map(|member| member.id as usize - 1).collect()
     }
 
-    fn runs_etcd(&self, index: usize) -> bool {
+    pub(super) fn runs_etcd(&self, index: usize) -> bool {
         matches!(self.machines[index].program, Program::Etcd { .. })
     }
 
@@ -85,7 +90,8 @@ impl World {
 
     /// Appends a write, or now and then a promotion or a removal.
     fn propose(&mut self, index: usize) {
-        let (wants_change, other) = (self.random.permille(60), self.any());
+        // A diverged member must stay a minority.
+        let (wants_change, other) = (self.divergence == Divergence::Never && self.random.permille(60), self.any());
         let disk = &mut self.machines[index].disk;
         let may_change = !is_changing_members(disk) && disk.log[disk.commit - 1].term == disk.term && other != index;
 

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::takeover_report::State;
 use quorate_proto::quoratepb::{TakeoverCandidate, TakeoverReport, TakeoverRunning};
 use quorate_recovery_rules::peer_error::PeerError;
-use quorate_recovery_rules::takeover::{EtcdMember, Step, Takeover};
+use quorate_recovery_rules::takeover::{EtcdMember, Import, Step, Takeover};
 use std::collections::BTreeMap;
 
 const CLUSTER_ID: u64 = 7;
@@ -43,7 +43,7 @@ impl World {
         EtcdMember {
             cluster_id: CLUSTER_ID,
             log: TakeoverCandidate { term, index, member_id },
-            revision: disk.commit as i64,
+            revision: disk.revision_at(disk.applied),
             members,
             is_changing_members: is_changing_members(disk) && self.plant != Some(Plant::IgnoreChanges),
             has_corrupt_alarm: false,
@@ -68,8 +68,14 @@ impl World {
             self.poll(index, peer, has_faults);
         }
 
+        if has_faults && self.random.permille(100) || self.plant == Some(Plant::Hurry) {
+            self.process(index).takeover.await_silent_voters(false);
+        }
+
         let step = self.process(index).takeover.step();
-        if step != Step::Wait {
+        if let Step::Hash(_) = step {
+            self.carry_out(index, step);
+        } else if step != Step::Wait {
             self.trace(format!("m{}: {step:?}", index + 1));
             self.carry_out(index, step);
             if has_faults && self.random.permille(150) {
@@ -87,7 +93,14 @@ impl World {
 
         let asked = process.takeover.urls(peer)[0].trim_start_matches("http://m").parse::<usize>().expect("an id") - 1;
         let is_lost = has_faults && self.random.permille(150);
-        let reply = self.report_of(asked).filter(|_| !is_lost).ok_or(PeerError::NoUrl);
+        if let Some(revision) = self.process(index).takeover.etcd_question(peer) {
+            let answer = self.etcd_hash(asked, revision).filter(|_| !is_lost).ok_or_else(String::new);
+            self.process(index).takeover.receive_etcd_hash(peer, revision, answer);
+        }
+
+        let error =
+            if self.runs_etcd(asked) { PeerError::UnexpectedStatus("404".to_owned()) } else { PeerError::NoUrl };
+        let reply = if is_lost { Err(PeerError::NoUrl) } else { self.report_of(asked).ok_or(error) };
         self.process(index).replies.insert(peer, reply);
     }
 
@@ -107,7 +120,7 @@ impl World {
         let members: Vec<Member> = members_at(log).to_vec();
 
         let heard = members.iter().map(|member| member.id).filter(has_run).collect();
-        let state = Some(State::Running(TakeoverRunning { first_revision: log.len() as i64, heard }));
+        let state = Some(State::Running(TakeoverRunning { first_revision: log.len() as i64 + 1, heard }));
         TakeoverReport { cluster_id: CLUSTER_ID, member_id: index as u64 + 1, members, state }
     }
 
@@ -116,11 +129,22 @@ impl World {
         let disk = &mut self.machines[index].disk;
         match step {
             Step::Wait => {}
-            Step::Import => self.process(index).takeover.imported(),
+            Step::Import => {
+                let summary = self.summary_of(index);
+                self.process(index).takeover.imported(Import::Done, summary);
+            }
+            Step::Hash(span) => {
+                let hash = self.hash_of(index, span);
+                self.process(index).takeover.hashed(span, hash);
+            }
+            Step::Fail => unreachable!("no import fails"),
             Step::Vote(vote) => {
                 self.report.counts.moved_votes += u64::from(disk.vote.is_some());
                 (disk.vote, disk.is_closed) = (Some(vote), !stays_open);
                 self.process(index).takeover.voted(vote);
+                if self.machines[vote.member_id as usize - 1].disk.fault.is_some() {
+                    self.violate("majority", format!("m{} is closed for the diverged m{}", index + 1, vote.member_id));
+                }
             }
             Step::TakeOver => {
                 (disk.is_closed, disk.is_converted) = (true, true);
@@ -128,6 +152,11 @@ impl World {
                     self.violate("one source", format!("m{} and m{} have both taken over", other + 1, index + 1));
                 }
                 self.check_source();
+
+                let rank = |index: usize| (end(&self.machines[index].disk.log), index);
+                let diverged = self.machines.iter().position(|machine| machine.disk.fault.is_some());
+                self.report.counts.passed_over +=
+                    u64::from(diverged.is_some_and(|diverged| rank(diverged) > rank(index)));
             }
             Step::Follow(_) => (disk.is_closed, disk.is_converted) = (true, true),
             Step::Refuse(_) => {

@@ -1,0 +1,115 @@
+//! Describes the data of an etcd member, so that a takeover can compare it with that of other members.
+
+use crate::fingerprint::hash_of;
+use crate::import::EtcdFiles;
+use crate::restore::checkpoint_of;
+use prost::Message;
+use quorate_etcd_files::history::{History, HistoryBuilder};
+use quorate_etcd_files::import::take_records;
+use quorate_proto::authpb::User;
+use quorate_proto::quoratepb::{AuthRecord, Checkpoint, TakeoverPoint, TakeoverSummary, UserRecord};
+use quorate_store::storage::export::PointInTime;
+use quorate_store::store::Store;
+
+/// The number of last entries whose revisions a summary has. Each takes at most 35 bytes of a report.
+const POINTS_MAX: u64 = 4_096;
+
+/// Notes the revision after each entry that an import replays.
+pub(super) struct Recorder {
+    summary: TakeoverSummary,
+    observed: usize,
+    end: Option<PointInTime>,
+}
+
+impl Recorder {
+    pub(super) fn new(source: &EtcdFiles) -> Self {
+        let EtcdFiles { content, tail, .. } = source;
+        let mut summary = outline(source);
+        summary.points.extend(tail.entries.iter().map(|entry| TakeoverPoint {
+            term: entry.term,
+            index: entry.index,
+            revision: 0,
+        }));
+        summary.commit = tail.commit.min(tail.end.1).max(content.checkpoint.applied_index);
+        summary.auth_index = tail.auth_index;
+        Self { summary, observed: 0, end: None }
+    }
+
+    /// Takes the store before each entry, and after the last one.
+    pub(super) fn observe(&mut self, store: &Store) {
+        self.summary.points[self.observed].revision = store.reader().revision();
+        self.observed += 1;
+        if self.observed == self.summary.points.len() {
+            self.end = Some(store.point_in_time());
+        }
+    }
+
+    /// Reads the imported records. The replay has only scheduled its compactions, so the history of the data file is still there.
+    pub(super) fn finish(self) -> anyhow::Result<(TakeoverSummary, History)> {
+        let (mut summary, end) = (self.summary, self.end.expect("the import has replayed all entries"));
+        let mut history = HistoryBuilder::default();
+        for record in end.records()? {
+            let record = record?;
+            history.add(record.revision, record.deletion, &record.key_value);
+        }
+
+        let (first, last) = (summary.points[0].index, end.checkpoint().applied_index);
+        summary
+            .points
+            .retain(|point| point.index == first || point.index == summary.commit || point.index + POINTS_MAX > last);
+        (summary.auth_revision, summary.auth_hash) = auth_of(end.checkpoint());
+        summary.lease_hash = lease_hash(end.checkpoint());
+        Ok((summary, history.finish(end.checkpoint().bump_marker)))
+    }
+}
+
+/// Describes the data file without the log. The leases are left out, since etcd 3.4 saves them ahead of its applied index.
+pub(super) fn of_data_file(source: &EtcdFiles) -> anyhow::Result<(TakeoverSummary, History)> {
+    let mut history = HistoryBuilder::default();
+    let taken = take_records(&source.reader, &mut |_| {}, |revision, deletion, key_value| {
+        history.add(revision, deletion, key_value);
+        Ok(())
+    })?;
+
+    let (mut summary, file) = (outline(source), checkpoint_of(source.content.clone(), taken));
+    summary.points[0].revision = file.revision;
+    (summary.auth_revision, summary.auth_hash) = auth_of(&file);
+    Ok((summary, history.finish(taken.bump_marker)))
+}
+
+/// Returns the positions of the data file.
+fn outline(EtcdFiles { content, tail, .. }: &EtcdFiles) -> TakeoverSummary {
+    let file = &content.checkpoint;
+    let term = if tail.entries.is_empty() { tail.end.0 } else { file.applied_term };
+    TakeoverSummary {
+        points: vec![TakeoverPoint { term, index: file.applied_index, revision: 0 }],
+        commit: file.applied_index,
+        compact_revision: file.compact_revision.max(0),
+        auth_index: tail.auth_index.min(file.applied_index),
+        ..TakeoverSummary::default()
+    }
+}
+
+/// Returns the auth revision, and a hash of the users and roles. Each member of etcd 3.4 salts a password by itself, so only the
+/// revision stands for the passwords.
+fn auth_of(checkpoint: &Checkpoint) -> (u64, u64) {
+    let AuthRecord { enabled, revision, users, mut roles, .. } = checkpoint.auth.clone().unwrap_or_default();
+    roles.sort_by(|one, other| one.name.cmp(&other.name));
+    for role in &mut roles {
+        role.key_permission.sort_by_cached_key(Message::encode_to_vec);
+    }
+
+    let mut users: Vec<User> = users.into_iter().filter_map(|record| record.user).collect();
+    users.sort_by(|one, other| one.name.cmp(&other.name));
+    let bare = |User { name, roles, .. }| UserRecord {
+        user: Some(User { name, roles, ..User::default() }),
+        ..UserRecord::default()
+    };
+
+    let compared = AuthRecord { enabled, users: users.into_iter().map(bare).collect(), roles, ..AuthRecord::default() };
+    (revision.max(1), hash_of(&[&compared.encode_to_vec()]))
+}
+
+fn lease_hash(checkpoint: &Checkpoint) -> u64 {
+    checkpoint.leases.iter().map(|lease| hash_of(&[&lease.id.to_be_bytes()])).fold(1, u64::wrapping_add)
+}
