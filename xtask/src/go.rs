@@ -14,12 +14,13 @@ use crate::{cache, crates, releases, run};
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: roughly the longest first, so that the lanes end together.
-pub(crate) const SUITES: [&str; 20] = [
+pub(crate) const SUITES: [&str; 21] = [
     "faults",
     "cluster",
     "dashboard",
     "floods",
     "stories",
+    "migration",
     "backup",
     "budgets",
     "apiserver",
@@ -38,7 +39,7 @@ pub(crate) const SUITES: [&str; 20] = [
 ];
 
 /// The suites that run earlier releases.
-pub(crate) const UPGRADING: [&str; 3] = ["backup", "cluster", "faults"];
+pub(crate) const UPGRADING: [&str; 5] = ["backup", "cluster", "faults", "migration", "tls"];
 
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
 const KUBERNETES: &str = "kubernetes";
@@ -129,7 +130,7 @@ struct Peers {
     programs: &'static [(&'static str, &'static str)],
 }
 
-const PEERS: [Peers; 3] = [
+const PEERS: [Peers; 4] = [
     Peers {
         name: "etcd",
         module: "tests/go",
@@ -149,6 +150,12 @@ const PEERS: [Peers; 3] = [
             ("etcdctl-3.5", "go.etcd.io/etcd/etcdctl/v3"),
             ("etcdutl-3.5", "go.etcd.io/etcd/etcdutl/v3"),
         ],
+    },
+    Peers {
+        name: "etcd-3.6",
+        module: "tests/go/peer/v36",
+        pins: &["go.mod", "go.sum"],
+        programs: &[("etcd-3.6", "go.etcd.io/etcd/server/v3"), ("etcdutl-3.6", "go.etcd.io/etcd/etcdutl/v3")],
     },
     Peers {
         name: "etcd-next",

@@ -1,9 +1,9 @@
+// Package backup takes backups of ours to real etcd and its tools and the other way round, and compares what comes out.
 package backup
 
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -26,13 +27,13 @@ func TestOurBackupIsEtcds(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("compacted=%v", compacted), func(t *testing.T) {
 			s := Single(t, programs.Server)
-			live(t, s, compacted)
-			want := account(t, s)
-			dir := folder(t)
-			file := save(t, dir, "s.db", s)
+			Fill(t, s, compacted)
+			want := Account(t, s)
+			dir := t.TempDir()
+			file := Save(t, dir, "s.db", s)
 			sameWords(t, dir, "snapshot", "status", file)
-			same(t, "what real etcd has", account(t, restored(t, programs.PeerUtility, programs.Peer, file)), want)
-			same(t, "what ours has", account(t, restored(t, programs.Utility, programs.Server, file)), want)
+			SameText(t, "what real etcd has", Account(t, Restored(t, programs.PeerUtility, programs.Peer, file)), want)
+			SameText(t, "what ours has", Account(t, Restored(t, programs.Utility, programs.Server, file)), want)
 			// The real hashkv writes to the file, so it comes last.
 			sameWords(t, dir, "hashkv", file)
 		})
@@ -46,23 +47,23 @@ func TestEtcdsBackupIsOurs(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("compacted=%v", compacted), func(t *testing.T) {
 			s := Single(t, programs.Peer)
-			live(t, s, compacted)
-			want := account(t, s)
-			dir := folder(t)
-			file := save(t, dir, "s.db", s)
+			Fill(t, s, compacted)
+			want := Account(t, s)
+			dir := t.TempDir()
+			file := Save(t, dir, "s.db", s)
 			sameWords(t, dir, "snapshot", "status", file)
-			ours := restored(t, programs.Utility, programs.Server, file)
-			same(t, "what ours has", account(t, ours), want)
+			ours := Restored(t, programs.Utility, programs.Server, file)
+			SameText(t, "what ours has", Account(t, ours), want)
 			// And back again.
-			again := save(t, dir, "again.db", ours)
-			same(t, "what real etcd has", account(t, restored(t, programs.PeerUtility, programs.Peer, again)), want)
+			again := Save(t, dir, "again.db", ours)
+			SameText(t, "what real etcd has", Account(t, Restored(t, programs.PeerUtility, programs.Peer, again)), want)
 			sameWords(t, dir, "hashkv", file)
 			copied := filepath.Join(dir, "copied.db")
 			s.Signal(syscall.SIGTERM)
 			s.AwaitExit(ReadyLimit)
-			copyFile(t, filepath.Join(s.DataDir, "member", "snap", "db"), copied)
-			bare := restored(t, programs.Utility, programs.Server, copied, "--skip-hash-check")
-			same(t, "what a copied file gives", account(t, bare), want)
+			CopyFile(t, filepath.Join(s.DataDir, "member", "snap", "db"), copied)
+			bare := Restored(t, programs.Utility, programs.Server, copied, "--skip-hash-check")
+			SameText(t, "what a copied file gives", Account(t, bare), want)
 		})
 	}
 }
@@ -73,7 +74,7 @@ func sameWords(t *testing.T, dir string, words ...string) {
 	programs := Programs(t)
 	for _, form := range []string{"simple", "json", "table", "fields", "protobuf", "bogus"} {
 		words := append(words, "-w", form)
-		ours, theirs := run(t, dir, programs.Utility, words...), run(t, dir, programs.PeerUtility, words...)
+		ours, theirs := RunTool(t, dir, programs.Utility, words...), RunTool(t, dir, programs.PeerUtility, words...)
 		if ours != theirs {
 			t.Errorf("%q:\n ours   %+v\n theirs %+v", words, ours, theirs)
 		}
@@ -85,13 +86,13 @@ func TestRestoreRaisesTheRevision(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
-	live(t, s, true)
-	file := save(t, folder(t), "s.db", s)
+	Fill(t, s, true)
+	file := Save(t, t.TempDir(), "s.db", s)
 	flags := []string{"--bump-revision", "1000", "--mark-compacted"}
-	ours := restored(t, programs.Utility, programs.Server, file, flags...)
-	theirs := restored(t, programs.PeerUtility, programs.Peer, file, flags...)
+	ours := Restored(t, programs.Utility, programs.Server, file, flags...)
+	theirs := Restored(t, programs.PeerUtility, programs.Peer, file, flags...)
 	tell := func(s *Server) string {
-		c, ctx := client(t, s)
+		c, ctx := Connect(t, s)
 		var text strings.Builder
 		_, err := c.Get(ctx, "/last", clientv3.WithRev(500))
 		fmt.Fprintln(&text, err)
@@ -105,10 +106,10 @@ func TestRestoreRaisesTheRevision(t *testing.T) {
 		}
 		return text.String()
 	}
-	same(t, "the raised clusters", tell(ours), tell(theirs))
+	SameText(t, "the raised clusters", tell(ours), tell(theirs))
 	// A backup of the raised one is at that revision, too.
-	again := restored(t, programs.PeerUtility, programs.Peer, save(t, folder(t), "again.db", ours))
-	c, ctx := client(t, again)
+	again := Restored(t, programs.PeerUtility, programs.Peer, Save(t, t.TempDir(), "again.db", ours))
+	c, ctx := Connect(t, again)
 	reply, err := c.Get(ctx, "/next")
 	Must(t, err)
 	if reply.Kvs[0].ModRevision < 1000 {
@@ -121,9 +122,9 @@ func TestRestoreOfThreeMembers(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Peer)
-	live(t, s, true)
-	want := account(t, s)
-	file := save(t, folder(t), "s.db", s)
+	Fill(t, s, true)
+	want := Account(t, s)
+	file := Save(t, t.TempDir(), "s.db", s)
 	var members []*Server
 	var initial []string
 	for i := range 3 {
@@ -132,16 +133,16 @@ func TestRestoreOfThreeMembers(t *testing.T) {
 	}
 	cluster := strings.Join(initial, ",")
 	for _, member := range members {
-		succeed(t, folder(t), programs.Utility, "snapshot", "restore", file, "--data-dir", member.DataDir,
+		Succeed(t, t.TempDir(), programs.Utility, "snapshot", "restore", file, "--data-dir", member.DataDir,
 			"--name", member.Name, "--initial-cluster", cluster, "--initial-cluster-token", "tests",
 			"--initial-advertise-peer-urls", member.PeerURL)
 		member.Start(cluster, "new")
 	}
 	for _, member := range members {
 		member.AwaitReady()
-		same(t, member.Name, account(t, member), want)
+		SameText(t, member.Name, Account(t, member), want)
 	}
-	c, ctx := client(t, members[0])
+	c, ctx := Connect(t, members[0])
 	list, err := c.MemberList(ctx)
 	Must(t, err)
 	if len(list.Members) != 3 {
@@ -153,10 +154,10 @@ func TestRestoreOfThreeMembers(t *testing.T) {
 func TestRefusalsAreEtcdutls(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
-	dir := folder(t)
+	dir := t.TempDir()
 	s := Single(t, programs.Server)
-	live(t, s, false)
-	file := save(t, dir, "s.db", s)
+	Fill(t, s, false)
+	file := Save(t, dir, "s.db", s)
 	whole, err := os.ReadFile(file)
 	Must(t, err)
 	write := func(name string, data []byte) string {
@@ -187,7 +188,7 @@ func TestRefusalsAreEtcdutls(t *testing.T) {
 		"migrate --data-dir nowhere --target-version 3.6",
 	} {
 		words := strings.Fields(line)
-		ours, theirs := run(t, dir, programs.Utility, words...), run(t, dir, programs.PeerUtility, words...)
+		ours, theirs := RunTool(t, dir, programs.Utility, words...), RunTool(t, dir, programs.PeerUtility, words...)
 		// etcd lists a member's addresses in the order of a Go map.
 		listed := strings.NewReplacer("default=http://127.0.0.1:2,default=http://127.0.0.1:1", "default=http://127.0.0.1:1,default=http://127.0.0.1:2")
 		if listed.Replace(errorsOf(ours)) != listed.Replace(errorsOf(theirs)) {
@@ -200,9 +201,9 @@ func TestRefusalsAreEtcdutls(t *testing.T) {
 }
 
 // errorsOf is an output without log lines and usage texts.
-func errorsOf(out output) string {
-	lines := []string{fmt.Sprint("code ", out.code), out.stdout}
-	for _, line := range strings.Split(out.stderr, "\n") {
+func errorsOf(out Output) string {
+	lines := []string{fmt.Sprint("code ", out.Code), out.Stdout}
+	for _, line := range strings.Split(out.Stderr, "\n") {
 		if strings.HasPrefix(line, "Error: ") {
 			lines = append(lines, line)
 		}
@@ -210,113 +211,12 @@ func errorsOf(out output) string {
 	return strings.Join(lines, "\n")
 }
 
-// The data folder of a stopped or killed etcd: its data file and what its log holds beyond it.
-func TestImportOfEtcdsFolder(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	for _, ending := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
-		t.Run(ending.String(), func(t *testing.T) {
-			// A commit of the data file so rare that the log holds nearly everything at the end.
-			s := Single(t, programs.Peer, "--backend-batch-interval", "1h", "--backend-batch-limit", "1000000")
-			live(t, s, true)
-			want := account(t, s)
-			ours := NewServer(t, programs.Server, "restored")
-			words := append([]string{"import", s.DataDir}, restoreFlags(ours)...)
-			running := run(t, folder(t), programs.Utility, words...)
-			if running.code != 1 || !strings.Contains(running.stderr, "a running etcd uses") {
-				t.Errorf("importing from a running etcd: %+v", running)
-			}
-			s.Signal(ending)
-			s.AwaitExit(ReadyLimit)
-			said := succeed(t, folder(t), programs.Utility, words...)
-			if ending == syscall.SIGKILL && strings.Contains(said, " 0 entries of its log") {
-				t.Errorf("nothing of the log was needed, so nothing was tried: %s", said)
-			}
-			ours.Start("", "new")
-			ours.AwaitReady()
-			same(t, "what was imported", account(t, ours), want)
-		})
-	}
-}
-
-// testdata/make.sh made data folders of killed etcds of every release since 3.4: data file, tail of the log, leases and users.
-// The folders also hold the last answers of these etcds. The log of 3.4 contains passwords in plain text, that of later
-// releases contains hashes; users must keep their passwords from both.
-func TestImportOfOlderEtcds(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	archives, err := filepath.Glob("testdata/etcd-*.tar.gz")
-	Must(t, err)
-	if len(archives) < 3 {
-		t.Fatalf("%d data folders in testdata", len(archives))
-	}
-	for _, archive := range archives {
-		version := strings.TrimSuffix(filepath.Base(archive), ".tar.gz")
-		t.Run(version, func(t *testing.T) {
-			t.Parallel()
-			dir := folder(t)
-			content, err := filepath.Abs(archive)
-			Must(t, err)
-			succeed(t, dir, "tar", "-xzf", content)
-			ours := NewServer(t, programs.Server, "restored")
-			words := append([]string{"import", filepath.Join(dir, "data")}, restoreFlags(ours)...)
-			if said := succeed(t, dir, programs.Utility, words...); strings.Contains(said, " 0 entries of its log") {
-				t.Errorf("nothing of the log was needed, so nothing was tried: %s", said)
-			}
-			ours.Start("", "new")
-			ours.AwaitReady()
-			c, ctx := client(t, ours)
-			var told []struct {
-				HashKV struct {
-					Hash            uint32 `json:"hash"`
-					CompactRevision int64  `json:"compact_revision"`
-				}
-			}
-			recorded, err := os.ReadFile("testdata/" + version + ".json")
-			Must(t, err)
-			Must(t, json.Unmarshal(recorded, &told))
-			hash, err := pb.NewMaintenanceClient(ours.Conn()).HashKV(ctx, &pb.HashKVRequest{})
-			Must(t, err)
-			if want := told[0].HashKV; hash.Hash != want.Hash || hash.CompactRevision != want.CompactRevision {
-				t.Errorf("hash %d compacted %d, it was %+v", hash.Hash, hash.CompactRevision, want)
-			}
-			leases, err := c.Leases(ctx)
-			Must(t, err)
-			if len(leases.Leases) != 1 {
-				t.Fatalf("leases %v, there was one", leases.Leases)
-			}
-			lease, err := c.TimeToLive(ctx, leases.Leases[0].ID, clientv3.WithAttachedKeys())
-			Must(t, err)
-			if lease.GrantedTTL != 9_000 || len(lease.Keys) != 1 || string(lease.Keys[0]) != "leased" {
-				t.Errorf("the lease is %+v", lease)
-			}
-			_, err = c.UserAdd(ctx, "root", "secret")
-			Must(t, err)
-			_, err = c.RoleAdd(ctx, "root")
-			Must(t, err)
-			_, err = c.UserGrantRole(ctx, "root", "root")
-			Must(t, err)
-			_, err = c.AuthEnable(ctx)
-			Must(t, err)
-			login, err := clientv3.New(clientv3.Config{Endpoints: []string{ours.ClientURL}, Username: "alice", Password: "secret"})
-			Must(t, err)
-			defer login.Close()
-			if found, err := login.Get(ctx, "/key/2"); err != nil || len(found.Kvs) != 1 {
-				t.Errorf("reading what alice may read: %v, %v", found, err)
-			}
-			if _, err := login.Put(ctx, "/key/2", "x"); err == nil {
-				t.Error("alice wrote what she may only read")
-			}
-		})
-	}
-}
-
 // Whoever survives alone goes on alone, and is told what that costs.
 func TestRecoveryWithADamagedLog(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	member := Single(t, programs.Server)
-	c, ctx := client(t, member)
+	c, ctx := Connect(t, member)
 	for n := range 300 {
 		_, err := c.Put(ctx, fmt.Sprintf("k%03d", n), strings.Repeat("v", 100))
 		Must(t, err)
@@ -342,12 +242,12 @@ func TestRecoveryWithADamagedLog(t *testing.T) {
 	saved := NewServer(t, programs.Server, member.Name)
 	words := []string{"recover", member.DataDir, "--data-dir", saved.DataDir, "--initial-cluster-token", "tests",
 		"--initial-advertise-peer-urls", saved.PeerURL, "--yes"}
-	if said := succeed(t, folder(t), programs.Utility, words...); strings.Contains(said, "Lost") {
+	if said := Succeed(t, t.TempDir(), programs.Utility, words...); strings.Contains(said, "Lost") {
 		t.Errorf("recovery says %s", said)
 	}
 	saved.Start("", "new")
 	saved.AwaitReady()
-	c, ctx = client(t, saved)
+	c, ctx = Connect(t, saved)
 	reply, err := c.Get(ctx, "k", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	Must(t, err)
 	// The member was stopped in order: its store has everything.
@@ -362,7 +262,7 @@ func TestRecoveryWithADamagedStore(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	member := Single(t, programs.Server)
-	c, ctx := client(t, member)
+	c, ctx := Connect(t, member)
 	older, err := c.Put(ctx, "k100", "older")
 	Must(t, err)
 	for n := range 300 {
@@ -387,18 +287,18 @@ func TestRecoveryWithADamagedStore(t *testing.T) {
 	if code := member.AwaitExit(ReadyLimit); code != 1 || !strings.Contains(member.LogText(), "etcdutl recover") || strings.Contains(member.LogText(), "member replace") {
 		t.Errorf("with a damaged store the member ended with %d:\n%s", code, member.LogText())
 	}
-	if said := run(t, folder(t), programs.Utility, "check", member.DataDir); said.code != 1 || !strings.Contains(said.stdout, "utl recover") {
+	if said := RunTool(t, t.TempDir(), programs.Utility, "check", member.DataDir); said.Code != 1 || !strings.Contains(said.Stdout, "utl recover") {
 		t.Errorf("the check says %+v", said)
 	}
 	saved := NewServer(t, programs.Server, member.Name)
 	words := []string{"recover", member.DataDir, "--data-dir", saved.DataDir, "--initial-cluster-token", "tests",
 		"--initial-advertise-peer-urls", saved.PeerURL, "--yes", "--bump-revision", "0"}
-	if said := succeed(t, folder(t), programs.Utility, words...); !strings.Contains(said, `Lost: the value of key "k100"`) {
+	if said := Succeed(t, t.TempDir(), programs.Utility, words...); !strings.Contains(said, `Lost: the value of key "k100"`) {
 		t.Errorf("recovery says %s", said)
 	}
 	saved.Start("", "new")
 	saved.AwaitReady()
-	c, ctx = client(t, saved)
+	c, ctx = Connect(t, saved)
 	reply, err := c.Get(ctx, "k", clientv3.WithPrefix())
 	Must(t, err)
 	gone, err := c.Get(ctx, "k100")
@@ -418,12 +318,12 @@ func TestRecoveryOfOneMember(t *testing.T) {
 	programs := Programs(t)
 	cluster := StartCluster(t, programs.Server, 3)
 	cluster.AwaitReady()
-	live(t, cluster.Leader(), true)
-	c, ctx := client(t, cluster.Leader())
+	Fill(t, cluster.Leader(), true)
+	c, ctx := Connect(t, cluster.Leader())
 	head, err := c.Get(ctx, "/last")
 	Must(t, err)
 	survivor := cluster.Followers()[0]
-	reader, ctx := client(t, survivor)
+	reader, ctx := Connect(t, survivor)
 	_, err = reader.Get(ctx, "/last")
 	Must(t, err)
 	for _, member := range cluster.Members {
@@ -432,17 +332,17 @@ func TestRecoveryOfOneMember(t *testing.T) {
 	alone := NewServer(t, programs.Server, survivor.Name)
 	words := []string{"recover", survivor.DataDir, "--data-dir", alone.DataDir, "--initial-cluster-token", "tests",
 		"--initial-advertise-peer-urls", alone.PeerURL}
-	asked := run(t, folder(t), programs.Utility, words...)
-	if asked.code == 0 || strings.Count(asked.stdout, "Lost: member ") != 2 {
+	asked := RunTool(t, t.TempDir(), programs.Utility, words...)
+	if asked.Code == 0 || strings.Count(asked.Stdout, "Lost: member ") != 2 {
 		t.Errorf("recovery without a yes: %+v", asked)
 	}
 	if _, err := os.Stat(alone.DataDir); err == nil {
 		t.Error("recovery without a yes made a folder")
 	}
-	succeed(t, folder(t), programs.Utility, append(words, "--yes")...)
+	Succeed(t, t.TempDir(), programs.Utility, append(words, "--yes")...)
 	alone.Start("", "new")
 	alone.AwaitReady()
-	c, ctx = client(t, alone)
+	c, ctx = Connect(t, alone)
 	reply, err := c.Get(ctx, "/last")
 	Must(t, err)
 	if len(reply.Kvs) != 1 || reply.Header.Revision != head.Header.Revision+1_000_000_000 {
@@ -461,14 +361,14 @@ func TestAMemberRestoredAlone(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	c := StartCluster(t, programs.Server, 3)
-	kv, ctx := client(t, c.Members[0])
+	kv, ctx := Connect(t, c.Members[0])
 	put := func(key string) {
 		_, err := kv.Put(ctx, key, "v")
 		Must(t, err)
 	}
 	put("before")
-	dir := folder(t)
-	file := save(t, dir, "backup", c.Members[0])
+	dir := t.TempDir()
+	file := Save(t, dir, "backup", c.Members[0])
 	put("after")
 	var parts []string
 	for _, s := range c.Members {
@@ -477,7 +377,7 @@ func TestAMemberRestoredAlone(t *testing.T) {
 	list := strings.Join(parts, ",")
 	restore := func(s *Server) {
 		Must(t, os.RemoveAll(s.DataDir))
-		succeed(t, dir, programs.Utility, "snapshot", "restore", file, "--data-dir", s.DataDir, "--name", s.Name,
+		Succeed(t, dir, programs.Utility, "snapshot", "restore", file, "--data-dir", s.DataDir, "--name", s.Name,
 			"--initial-cluster", list, "--initial-advertise-peer-urls", s.PeerURL, "--initial-cluster-token", "tests")
 	}
 	staysOut := func(s *Server) {
@@ -522,20 +422,20 @@ func TestCheckFindsDamage(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
-	live(t, s, true)
-	c, ctx := client(t, s)
+	Fill(t, s, true)
+	c, ctx := Connect(t, s)
 	for i := range 36 {
 		// More than one segment of the log.
 		_, err := c.Put(ctx, fmt.Sprint("/large/", i), strings.Repeat("x", 500_000))
 		Must(t, err)
 	}
-	running := run(t, folder(t), programs.Utility, "check", s.DataDir)
-	if running.code != 1 || !strings.Contains(running.stderr, "running member") {
+	running := RunTool(t, t.TempDir(), programs.Utility, "check", s.DataDir)
+	if running.Code != 1 || !strings.Contains(running.Stderr, "running member") {
 		t.Errorf("a running member's folder: %+v", running)
 	}
 	s.Signal(syscall.SIGTERM)
 	s.AwaitExit(ReadyLimit)
-	if said := succeed(t, folder(t), programs.Utility, "check", s.DataDir); !strings.Contains(said, "sound: ") {
+	if said := Succeed(t, t.TempDir(), programs.Utility, "check", s.DataDir); !strings.Contains(said, "sound: ") {
 		t.Errorf("a sound folder: %s", said)
 	}
 	// These only keep room, are left from a compression that the kill ended, tell start scripts that there is data, or name the process
@@ -556,8 +456,8 @@ func TestCheckFindsDamage(t *testing.T) {
 		t.Fatalf("files: %q", files)
 	}
 	isFound := func(file, what string) {
-		out := run(t, folder(t), programs.Utility, "check", s.DataDir, "-w", "json")
-		if out.code != 1 || !strings.Contains(out.stdout, filepath.Base(file)) || !strings.Contains(out.stdout, `"sound":false`) {
+		out := RunTool(t, t.TempDir(), programs.Utility, "check", s.DataDir, "-w", "json")
+		if out.Code != 1 || !strings.Contains(out.Stdout, filepath.Base(file)) || !strings.Contains(out.Stdout, `"sound":false`) {
 			t.Errorf("%s is %s: %+v", file, what, out)
 		}
 	}
@@ -573,7 +473,7 @@ func TestCheckFindsDamage(t *testing.T) {
 		switch filepath.Base(file) {
 		case "0000000000000001.wal", "CHECKPOINT.copy":
 			// The store holds all of that segment, and the member would have given it up soon. Older releases made no copy.
-			succeed(t, folder(t), programs.Utility, "check", s.DataDir)
+			Succeed(t, t.TempDir(), programs.Utility, "check", s.DataDir)
 		default:
 			isFound(file, "gone")
 		}
@@ -581,7 +481,7 @@ func TestCheckFindsDamage(t *testing.T) {
 	}
 	for line, said := range map[string]string{"defrag": "finished defragmenting directory", "migrate --target-version 3.7": "storage version up-to-date"} {
 		words := append(strings.Fields(line), "--data-dir", s.DataDir)
-		if out := run(t, folder(t), programs.Utility, words...); out.code != 0 || !strings.Contains(out.stderr, said) {
+		if out := RunTool(t, t.TempDir(), programs.Utility, words...); out.Code != 0 || !strings.Contains(out.Stderr, said) {
 			t.Errorf("%s: %+v", line, out)
 		}
 	}
@@ -595,7 +495,7 @@ func TestBackupWhileWritesGoOn(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	for i := range 20 {
 		_, err := c.Put(ctx, fmt.Sprintf("/fill/%d", i), strings.Repeat("x", 500_000))
 		Must(t, err)
@@ -626,11 +526,11 @@ func TestBackupWhileWritesGoOn(t *testing.T) {
 	Must(t, err)
 	_, err = idle.Recv()
 	Must(t, err)
-	dir := folder(t)
+	dir := t.TempDir()
 	var files []string
 	for i := range 3 {
 		before := writes.Load()
-		files = append(files, save(t, dir, fmt.Sprintf("%d.db", i), s))
+		files = append(files, Save(t, dir, fmt.Sprintf("%d.db", i), s))
 		Eventually(t, ReadyLimit, "writes after a backup", func() error {
 			if writes.Load() <= before {
 				return Wanted("none")
@@ -641,8 +541,8 @@ func TestBackupWhileWritesGoOn(t *testing.T) {
 	stop()
 	<-ended
 	for _, file := range files {
-		peer := restored(t, programs.PeerUtility, programs.Peer, file)
-		c, ctx := client(t, peer)
+		peer := Restored(t, programs.PeerUtility, programs.Peer, file)
+		c, ctx := Connect(t, peer)
 		a, err := c.Get(ctx, "/a")
 		Must(t, err)
 		b, err := c.Get(ctx, "/b")
@@ -660,7 +560,7 @@ func TestUsersAndRolesTravel(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Peer)
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	for _, role := range []string{"root", "reader"} {
 		_, err := c.RoleAdd(ctx, role)
 		Must(t, err)
@@ -673,9 +573,9 @@ func TestUsersAndRolesTravel(t *testing.T) {
 		_, err = c.UserGrantRole(ctx, user, role)
 		Must(t, err)
 	}
-	ours := restored(t, programs.Utility, programs.Server, save(t, folder(t), "s.db", s))
-	back := restored(t, programs.PeerUtility, programs.Peer, save(t, folder(t), "back.db", ours))
-	c, ctx = client(t, back)
+	ours := Restored(t, programs.Utility, programs.Server, Save(t, t.TempDir(), "s.db", s))
+	back := Restored(t, programs.PeerUtility, programs.Peer, Save(t, t.TempDir(), "back.db", ours))
+	c, ctx = Connect(t, back)
 	_, err = c.AuthEnable(ctx)
 	Must(t, err)
 	login, err := clientv3.New(clientv3.Config{Endpoints: []string{back.ClientURL}, Username: "someone", Password: "secret"})
@@ -698,7 +598,7 @@ func TestUsageIsTheSame(t *testing.T) {
 		"hashkv", "migrate", "migrate --help", "--nonsense", "--timeout=x version", "completion nonsense", "completion", "completion bash more", "version",
 	} {
 		words := strings.Fields(line)
-		expected, got := run(t, folder(t), programs.PeerUtility, words...), run(t, folder(t), programs.Utility, words...)
+		expected, got := RunTool(t, t.TempDir(), programs.PeerUtility, words...), RunTool(t, t.TempDir(), programs.Utility, words...)
 		if expected != got {
 			t.Errorf("%q: etcdutl\n%+v\nours\n%+v", line, expected, got)
 		}

@@ -8,28 +8,29 @@ import (
 	"strings"
 	"testing"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
 // bolt runs a line of our `etcdutl bbolt`.
-func bolt(t *testing.T, dir, line string) output {
+func bolt(t *testing.T, dir, line string) Output {
 	t.Helper()
-	return run(t, dir, Programs(t).Utility, strings.Fields("bbolt "+line)...)
+	return RunTool(t, dir, Programs(t).Utility, strings.Fields("bbolt "+line)...)
 }
 
 func TestBboltPrintsWhatItsOwnToolPrints(t *testing.T) {
 	t.Parallel()
 	OnBoth(t, func(t *testing.T, binary string) {
-		s, dir, peer := Single(t, binary), folder(t), Programs(t).PeerBolt
-		live(t, s, true)
-		save(t, dir, "db", s)
+		s, dir, peer := Single(t, binary), t.TempDir(), Programs(t).PeerBolt
+		Fill(t, s, true)
+		Save(t, dir, "db", s)
 		Must(t, os.WriteFile(filepath.Join(dir, "text"), []byte(strings.Repeat("no database\n", 2000)), 0o600))
 		pages := map[string][]string{}
-		for _, row := range regexp.MustCompile(`(?m)^(\d+) +(\w+)`).FindAllStringSubmatch(succeed(t, dir, peer, "pages", "db"), -1) {
+		for _, row := range regexp.MustCompile(`(?m)^(\d+) +(\w+)`).FindAllStringSubmatch(Succeed(t, dir, peer, "pages", "db"), -1) {
 			pages[row[2]] = append(pages[row[2]], row[1])
 		}
 		leaf, branch := pages["leaf"][0], pages["branch"][0]
-		revision := strings.Fields(succeed(t, dir, peer, "keys", "db", "key"))[3]
+		revision := strings.Fields(Succeed(t, dir, peer, "keys", "db", "key"))[3]
 		lines := []string{
 			"buckets db", "info db", "inspect db", "check db", "check db --from-page " + branch, "pages db",
 			"stats db", "stats db m", "stats db none", "dump db 0 " + leaf, "page db 0 1 " + branch,
@@ -48,29 +49,29 @@ func TestBboltPrintsWhatItsOwnToolPrints(t *testing.T) {
 				"page db "+strings.Join(pages["leaf"], " ")+" --format-value "+format)
 		}
 		for _, line := range lines {
-			got, want := bolt(t, dir, line), run(t, dir, peer, strings.Fields(line)...)
-			same(t, line, got.stdout, want.stdout)
-			if got.code != want.code {
-				t.Errorf("%s: code %d (%s), bbolt's is %d", line, got.code, got.stderr, want.code)
+			got, want := bolt(t, dir, line), RunTool(t, dir, peer, strings.Fields(line)...)
+			SameText(t, line, got.Stdout, want.Stdout)
+			if got.Code != want.Code {
+				t.Errorf("%s: code %d (%s), bbolt's is %d", line, got.Code, got.Stderr, want.Code)
 			}
 		}
 		for _, line := range []string{"compact db -o db", "surgery freelist abandon db --output new", "bench"} {
-			if out := bolt(t, dir, line); out.code != 1 {
+			if out := bolt(t, dir, line); out.Code != 1 {
 				t.Errorf("%s: %+v", line, out)
 			}
 		}
-		succeed(t, dir, Programs(t).Utility, "bbolt", "compact", "db", "-o", "small")
-		succeed(t, dir, peer, "check", "small")
-		copied := restored(t, Programs(t).PeerUtility, Programs(t).Peer, filepath.Join(dir, "small"), "--skip-hash-check")
-		same(t, "the compacted data", account(t, copied), account(t, s))
+		Succeed(t, dir, Programs(t).Utility, "bbolt", "compact", "db", "-o", "small")
+		Succeed(t, dir, peer, "check", "small")
+		copied := Restored(t, Programs(t).PeerUtility, Programs(t).Peer, filepath.Join(dir, "small"), "--skip-hash-check")
+		SameText(t, "the compacted data", Account(t, copied), Account(t, s))
 	})
 }
 
 func TestBboltSurvivesDamagedFiles(t *testing.T) {
 	t.Parallel()
-	s, dir := Single(t, Programs(t).Server), folder(t)
-	live(t, s, false)
-	sound, err := os.ReadFile(save(t, dir, "db", s))
+	s, dir := Single(t, Programs(t).Server), t.TempDir()
+	Fill(t, s, false)
+	sound, err := os.ReadFile(Save(t, dir, "db", s))
 	Must(t, err)
 	random, found := rand.New(rand.NewSource(1)), 0
 	rounds := ByTier(12, 30)
@@ -79,12 +80,12 @@ func TestBboltSurvivesDamagedFiles(t *testing.T) {
 		// The heads and first elements of pages hold the offsets.
 		damaged[random.Intn(len(sound)/4096)*4096+random.Intn(48)] ^= 0xff
 		Must(t, os.WriteFile(filepath.Join(dir, "db"), damaged, 0o600))
-		for _, line := range []string{"page db --all", "pages db", "stats db", "keys db key", "compact db -o " + folder(t) + "/new"} {
-			if out := bolt(t, dir, line); out.code != 0 && out.code != 1 {
-				t.Fatalf("round %d, %s: code %d: %s", round, line, out.code, out.stderr)
+		for _, line := range []string{"page db --all", "pages db", "stats db", "keys db key", "compact db -o " + t.TempDir() + "/new"} {
+			if out := bolt(t, dir, line); out.Code != 0 && out.Code != 1 {
+				t.Fatalf("round %d, %s: code %d: %s", round, line, out.Code, out.Stderr)
 			}
 		}
-		if strings.Contains(bolt(t, dir, "check db").stdout, "errors found") {
+		if strings.Contains(bolt(t, dir, "check db").Stdout, "errors found") {
 			found++
 		}
 	}

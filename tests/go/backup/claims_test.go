@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -24,22 +25,22 @@ type place struct {
 
 func newPlace(t *testing.T) *place {
 	t.Parallel()
-	p := &place{t: t, path: folder(t), quorate: filepath.Join(folder(t), "quorate")}
+	p := &place{t: t, path: t.TempDir(), quorate: filepath.Join(t.TempDir(), "quorate")}
 	Must(t, os.Symlink(Programs(t).Control, p.quorate))
 	return p
 }
 
-func (p *place) ctl(s *Server, words ...string) output {
-	return run(p.t, "", p.quorate, append([]string{"ctl", "--endpoints", s.ClientURL}, words...)...)
+func (p *place) ctl(s *Server, words ...string) Output {
+	return RunTool(p.t, "", p.quorate, append([]string{"ctl", "--endpoints", s.ClientURL}, words...)...)
 }
 
-func (p *place) backup(command string, words ...string) output {
-	return run(p.t, "", p.quorate, append([]string{"backup", command, p.path}, words...)...)
+func (p *place) backup(command string, words ...string) Output {
+	return RunTool(p.t, "", p.quorate, append([]string{"backup", command, p.path}, words...)...)
 }
 
-func (p *place) expect(got output, code int, words string) {
+func (p *place) expect(got Output, code int, words string) {
 	p.t.Helper()
-	if got.code != code || !strings.Contains(got.stdout+got.stderr, words) {
+	if got.Code != code || !strings.Contains(got.Stdout+got.Stderr, words) {
 		p.t.Errorf("%+v, not code %d and %q", got, code, words)
 	}
 }
@@ -47,20 +48,20 @@ func (p *place) expect(got output, code int, words string) {
 // await waits until status has this code and these words.
 func (p *place) await(s *Server, code int, words string) string {
 	p.t.Helper()
-	var status output
+	var status Output
 	Eventually(p.t, noticeLimit, words, func() error {
-		if status = p.ctl(s, "backup", "status"); status.code != code || !strings.Contains(status.stdout+status.stderr, words) {
+		if status = p.ctl(s, "backup", "status"); status.Code != code || !strings.Contains(status.Stdout+status.Stderr, words) {
 			return Wanted("%+v", status)
 		}
 		return nil
 	})
-	return status.stdout
+	return status.Stdout
 }
 
 // write puts the key "k", and waits until status calls it safe.
 func (p *place) write(s *Server, value string) string {
 	p.t.Helper()
-	revision := put(p.t, s, "k", value)
+	revision := PutKey(p.t, s, "k", value)
 	p.await(s, 0, "Everything is uploaded.")
 	return fmt.Sprint(revision)
 }
@@ -72,8 +73,8 @@ func (p *place) start(s *Server, flags ...string) {
 }
 
 // value reads the key "k" from the backup.
-func (p *place) value(flags ...string) output {
-	return run(p.t, "", p.quorate, append([]string{"ctl", "get", "k", "--print-value-only", "--backup", p.path}, flags...)...)
+func (p *place) value(flags ...string) Output {
+	return RunTool(p.t, "", p.quorate, append([]string{"ctl", "get", "k", "--print-value-only", "--backup", p.path}, flags...)...)
 }
 
 func (p *place) objects(kind string) []string {
@@ -83,13 +84,13 @@ func (p *place) objects(kind string) []string {
 }
 
 func keyFile(t *testing.T, letter string) string {
-	path := filepath.Join(folder(t), "key")
+	path := filepath.Join(t.TempDir(), "key")
 	Must(t, os.WriteFile(path, []byte(strings.Repeat(letter, 32)), 0o600))
 	return path
 }
 
 func restart(s *Server, flags ...string) {
-	stop(s)
+	Stop(s)
 	s.AddFlags(flags...)
 	s.Start("", "new")
 	s.AwaitReady()
@@ -101,7 +102,7 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 	p.start(s)
 	first, second := p.write(s, "first"), p.write(s, "second")
 	p.write(s, "third")
-	stop(s)
+	Stop(s)
 
 	logs := p.objects("log")
 	Must(t, os.Remove(logs[len(logs)-1]))
@@ -114,7 +115,7 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 	p.await(s, 0, "missing or damaged")
 	p.expect(p.value(), 0, "third")
 	Eventually(t, noticeLimit, "that the member knows of the cut object", func() error {
-		if verified := p.backup("verify"); verified.code != 0 || !strings.Contains(verified.stdout, "gap between revision "+first) {
+		if verified := p.backup("verify"); verified.Code != 0 || !strings.Contains(verified.Stdout, "gap between revision "+first) {
 			return Wanted("%+v", verified)
 		}
 		return nil
@@ -122,7 +123,7 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 
 	// The place goes in one step, since the member may write to it meanwhile.
 	Must(t, os.Rename(p.path, filepath.Join(t.TempDir(), "gone")))
-	put(t, s, "k", "fourth")
+	PutKey(t, s, "k", "fourth")
 	p.await(s, 1, "No such file")
 	if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_backup_problem 1\n") {
 		t.Error("the metric shows no problem")
@@ -145,7 +146,7 @@ func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
 	oldID := regexp.MustCompile(`key [0-9a-f]{16}`).FindString(p.await(s, 0, "everything for 240h, each hour for 720h, each day for 87600h"))
 
 	restart(s, "--quorate-backup-key-file", newer)
-	put(t, s, "k", "between")
+	PutKey(t, s, "k", "between")
 	p.await(s, 1, "but the backup is encrypted with "+oldID)
 	p.start(s)
 	p.write(s, "after")
@@ -162,19 +163,19 @@ func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
 
 func TestEveryMemberMustProveThePlace(t *testing.T) {
 	p := newPlace(t)
-	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { s.WorkDir = folder(t) })
+	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { s.WorkDir = t.TempDir() })
 	asked, other := cluster.Members[0], cluster.Members[2]
 	// This path leads each member to its own working folder.
 	p.expect(p.ctl(asked, "backup", "start", "/proc/self/cwd"), 1, "all members need the same directory")
 
-	stop(other)
+	Stop(other)
 	other.AddFlags("--quorate-backup-key-file", keyFile(t, "a"))
 	cluster.Start(other)
 	cluster.AwaitReady()
 	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "m0 has no key")
 	p.expect(p.ctl(asked, "backup", "status"), 0, "There is no backup")
 
-	stop(other)
+	Stop(other)
 	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "the backup runs, but m2 did not prove")
 	cluster.Start(other)
 	p.await(asked, 0, "Warning: member m2 could not take over")
@@ -186,13 +187,13 @@ func TestOtherClustersLeaveABackupAlone(t *testing.T) {
 	p.start(s)
 	p.write(s, "original")
 	order := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(s, 0, "Order:"))[1]
-	stop(s)
+	Stop(s)
 
 	clone := NewServer(t, Programs(t).Server, s.Name)
 	Must(t, os.CopyFS(clone.DataDir, os.DirFS(s.DataDir)))
 	clone.Start("", "new")
 	clone.AwaitReady()
-	put(t, clone, "k", "clone")
+	PutKey(t, clone, "k", "clone")
 	s.Start("", "new")
 	p.await(clone, 1, "another cluster writes to this backup")
 	p.expect(p.value(), 0, "original")
@@ -208,12 +209,12 @@ func TestOtherClustersLeaveABackupAlone(t *testing.T) {
 
 func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
 	p := newPlace(t)
-	flagged := folder(t)
+	flagged := t.TempDir()
 	s := Single(t, Programs(t).Server, "--quorate-backup-to", flagged)
 	p.start(s)
 	p.write(s, "early")
-	put(t, s, "k", "before the signal")
-	stop(s)
+	PutKey(t, s, "k", "before the signal")
+	Stop(s)
 	p.expect(p.value(), 0, "before the signal")
 
 	stopped := time.Now().Add(time.Second).Truncate(time.Second)
@@ -227,7 +228,7 @@ func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
 	p.await(s, 0, "Backup to "+p.path)
 	p.write(s, "early")
 	p.expect(p.value("--at", stopped.Format(time.RFC3339)), 0, "before the signal")
-	put(t, s, "k", "before the stop")
+	PutKey(t, s, "k", "before the stop")
 	p.expect(p.ctl(s, "backup", "stop"), 0, "stopped")
 	p.expect(p.value(), 0, "before the stop")
 	p.expect(p.value("--at", time.Now().Add(time.Hour).Format(time.RFC3339)), 1, "the backup leads only to")
@@ -236,12 +237,12 @@ func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
 func TestARollbackBringsBackAValueOfTheLargestSize(t *testing.T) {
 	p := newPlace(t)
 	s := Single(t, Programs(t).Server, "--max-request-bytes=20000")
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	large := strings.Repeat("v", 20_000)
 	for _, err := c.Put(ctx, "app/a", large); err != nil && large != ""; _, err = c.Put(ctx, "app/a", large) {
 		large = large[1:]
 	}
-	good := put(t, s, "app/b", "small")
+	good := PutKey(t, s, "app/b", "small")
 
 	p.expect(p.ctl(s, "del", "app/", "--prefix"), 0, "2")
 	p.expect(p.ctl(s, "rollback", "app/", "--to", fmt.Sprint(good)), 0, "Rolled back 2 keys")
@@ -257,7 +258,7 @@ func backupGoesOn(t *testing.T, earlier string) {
 	p := newPlace(t)
 	key := keyFile(t, "a")
 	s := Single(t, earlier, "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
-	put(t, s, "k", "older")
+	PutKey(t, s, "k", "older")
 	p.await(s, 0, "Everything is uploaded.")
 	old := p.write(s, "old")
 
@@ -267,7 +268,7 @@ func backupGoesOn(t *testing.T, earlier string) {
 	restart(s, "--quorate-backup-key-file", key)
 	p.write(s, "new")
 
-	if list := p.backup("list"); strings.Count(list.stdout, "any moment from") != 1 {
+	if list := p.backup("list"); strings.Count(list.Stdout, "any moment from") != 1 {
 		t.Errorf("%+v", list)
 	}
 	p.expect(p.value("--key-file", key, "--at", old), 0, "old")
@@ -292,12 +293,12 @@ func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {
 	leader, lagging := c.Leader(), c.Followers()[0]
 	p.start(leader)
 	Must(t, os.Rename(p.path, p.path+".away"))
-	put(t, leader, "k", "old")
+	PutKey(t, leader, "k", "old")
 	p.expect(p.ctl(lagging, "get", "k"), 0, "old")
 	nextSecond(t, 2)
 
-	stop(lagging)
-	put(t, leader, "k", "new")
+	Stop(lagging)
+	PutKey(t, leader, "k", "new")
 	moment := nextSecond(t, 3)
 	for _, s := range c.Members {
 		s.Kill()
@@ -306,10 +307,10 @@ func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {
 	c.Start(lagging)
 	lagging.AwaitLog("there is no leader: clients are served what this member has, which may be old")
 	p.expect(p.ctl(lagging, "revision", "--at", moment, "--command-timeout=1s"), 1, "")
-	stop(lagging)
+	Stop(lagging)
 
 	p.expect(p.value("--at=2"), 0, "old")
-	if got := p.value("--at", moment); got.code == 0 && !strings.Contains(got.stderr, "It lacks whatever changed") {
+	if got := p.value("--at", moment); got.Code == 0 && !strings.Contains(got.Stderr, "It lacks whatever changed") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -321,12 +322,12 @@ func TestACopyOfAStoppedBackupBeginsItsOwnHistory(t *testing.T) {
 	revision := p.write(s, "original")
 	order := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(s, 0, "Order:"))[1]
 	p.expect(p.ctl(s, "backup", "stop"), 0, "")
-	stop(s)
+	Stop(s)
 
 	clone := NewServer(t, Programs(t).Server, s.Name)
 	Must(t, os.CopyFS(clone.DataDir, os.DirFS(s.DataDir)))
 	nextSecond(t, 2)
-	p.start(begun(clone), "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")
+	p.start(Begun(clone), "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")
 	p.expect(p.backup("prune"), 0, "Removed 0")
 	p.expect(p.value("--at", revision, "--backup-order", order), 0, "original")
 }
@@ -335,7 +336,7 @@ func TestARollbackTakesNoOtherClustersValuesUnasked(t *testing.T) {
 	p := newPlace(t)
 	other := Single(t, Programs(t).Server)
 	p.start(other)
-	put(t, other, "k", "first")
+	PutKey(t, other, "k", "first")
 	revision := p.write(other, "of the other")
 	p.expect(p.ctl(other, "backup", "stop"), 0, "")
 	nextSecond(t, 2)

@@ -9,6 +9,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -42,13 +43,13 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	p := newPlace(t)
 	s := Single(t, earlier)
 	hash := func() uint32 {
-		c, ctx := client(t, s)
+		c, ctx := Connect(t, s)
 		reply, err := c.HashKV(ctx, s.ClientURL, 36)
 		Must(t, err)
 		return reply.Hash
 	}
 	for number := range 35 {
-		put(t, s, fmt.Sprintf("key/%02d", number), text(number))
+		PutKey(t, s, fmt.Sprintf("key/%02d", number), text(number))
 	}
 	before := hash()
 
@@ -56,7 +57,7 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	s.Install(Programs(t).Server)
 	restart(s)
 	for number := 35; number < 68; number++ {
-		put(t, s, fmt.Sprintf("key/%02d", number), text(number))
+		PutKey(t, s, fmt.Sprintf("key/%02d", number), text(number))
 	}
 	Eventually(t, ReadyLimit, "the compression of two segments", func() error {
 		_, metrics := Page(t, s.ClientURL+"/metrics")
@@ -68,11 +69,11 @@ func folderIsCompressed(t *testing.T, earlier string) {
 
 	s.CloseConn()
 	s.Kill()
-	begun(s)
+	Begun(s)
 	if after := hash(); after != before {
 		t.Errorf("the hash is %d, and was %d", after, before)
 	}
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	reply, err := c.Get(ctx, "key/", clientv3.WithPrefix())
 	Must(t, err)
 	for number := range 68 {
@@ -82,7 +83,7 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	}
 
 	p.start(s)
-	p.expect(run(t, "", p.quorate, "ctl", "get", "key/03", "--print-value-only", "--backup", p.path), 0, text(3))
-	stop(s)
-	p.expect(run(t, "", p.quorate, "utl", "check", s.DataDir), 0, "")
+	p.expect(RunTool(t, "", p.quorate, "ctl", "get", "key/03", "--print-value-only", "--backup", p.path), 0, text(3))
+	Stop(s)
+	p.expect(RunTool(t, "", p.quorate, "utl", "check", s.DataDir), 0, "")
 }

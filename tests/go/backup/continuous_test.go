@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -18,7 +19,7 @@ import (
 func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
-	dir := folder(t)
+	dir := t.TempDir()
 	target, key, other := filepath.Join(dir, "backup"), filepath.Join(dir, "key"), filepath.Join(dir, "other")
 	Must(t, os.Mkdir(target, 0o700))
 	Must(t, os.WriteFile(key, []byte(strings.Repeat("0123456789abcdef", 4)+"\n"), 0o600))
@@ -26,19 +27,19 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	server := Single(t, programs.Server, "--quorate-backup-to", target, "--quorate-backup-key-file", key)
 	link := filepath.Join(dir, "quorate")
 	Must(t, os.Symlink(programs.Control, link))
-	ctl := func(words ...string) output {
-		return run(t, dir, link, append([]string{"ctl", "--endpoints", server.ClientURL}, words...)...)
+	ctl := func(words ...string) Output {
+		return RunTool(t, dir, link, append([]string{"ctl", "--endpoints", server.ClientURL}, words...)...)
 	}
-	expect := func(what output, code int, words string) {
+	expect := func(what Output, code int, words string) {
 		t.Helper()
-		if what.code != code || !strings.Contains(what.stdout+what.stderr, words) {
+		if what.Code != code || !strings.Contains(what.Stdout+what.Stderr, words) {
 			t.Errorf("%+v, not code %d and %q", what, code, words)
 		}
 	}
 	uploaded := func(words string) {
 		t.Helper()
 		Eventually(t, ReadyLimit, words, func() error {
-			if status := ctl("backup", "status"); !strings.Contains(status.stdout, words) {
+			if status := ctl("backup", "status"); !strings.Contains(status.Stdout, words) {
 				return Wanted("%+v", status)
 			}
 			return nil
@@ -65,10 +66,10 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 		}
 		return err
 	}))
-	expect(run(t, dir, link, "backup", "verify", target), 1, "it is encrypted: give the key")
-	expect(run(t, dir, link, "backup", "verify", target, "--key-file", other), 1, "the key does not fit")
-	expect(run(t, dir, link, "backup", "verify", target, "--key-file", key), 0, "restored revision 6 with 1 key")
-	expect(run(t, dir, link, "backup", "restore", target, "--to", "7", "--key-file", key, "--data-dir", "late"), 1, "leads only to revision 6")
+	expect(RunTool(t, dir, link, "backup", "verify", target), 1, "it is encrypted: give the key")
+	expect(RunTool(t, dir, link, "backup", "verify", target, "--key-file", other), 1, "the key does not fit")
+	expect(RunTool(t, dir, link, "backup", "verify", target, "--key-file", key), 0, "restored revision 6 with 1 key")
+	expect(RunTool(t, dir, link, "backup", "restore", target, "--to", "7", "--key-file", key, "--data-dir", "late"), 1, "leads only to revision 6")
 	if _, err := os.Stat(filepath.Join(dir, "late")); err == nil {
 		t.Error("a folder is left of a restore that failed")
 	}
@@ -103,23 +104,23 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	expect(ctl("--user", "root:r", "backup", "status"), 0, "stopped")
 	expect(ctl("--user", "root:r", "backup", "start"), 0, "running since")
 	Eventually(t, ReadyLimit, "a second order", func() error {
-		list := run(t, dir, link, "backup", "list", target)
-		if strings.Count(list.stdout, "any moment from") != 2 {
+		list := RunTool(t, dir, link, "backup", "list", target)
+		if strings.Count(list.Stdout, "any moment from") != 2 {
 			return Wanted("%+v", list)
 		}
 		return nil
 	})
 	// Users come along.
 	restored := NewServer(t, programs.Server, "default")
-	expect(run(t, dir, link, "backup", "restore", target, "--key-file", key, "--data-dir", restored.DataDir), 0, "Restored")
+	expect(RunTool(t, dir, link, "backup", "restore", target, "--key-file", key, "--data-dir", restored.DataDir), 0, "Restored")
 	restored.Start("", "new")
 	Eventually(t, ReadyLimit, "the restored member", func() error {
-		got := run(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "get", "secret-name")
-		if got.stdout != "secret-name\nlate\n" {
+		got := RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "get", "secret-name")
+		if got.Stdout != "secret-name\nlate\n" {
 			return Wanted("%+v", got)
 		}
 		return nil
 	})
-	expect(run(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "get", "secret-name"), 1, "user name is empty")
-	expect(run(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "backup", "status"), 0, "There is no backup")
+	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "get", "secret-name"), 1, "user name is empty")
+	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "backup", "status"), 0, "There is no backup")
 }

@@ -8,18 +8,11 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
-
-// stop ends a member as its supervisor does.
-func stop(s *Server) {
-	s.CloseConn()
-	s.Signal(syscall.SIGTERM)
-	s.AwaitExit(ReadyLimit)
-}
 
 // The folder of `--wal-dir` is the log's own, wherever it lies: data moves between the places by `mv`, and the flag may name the place
 // where the log lies without it.
@@ -30,7 +23,7 @@ func TestALogMayLieAnywhere(t *testing.T) {
 		t.Run(filepath.Base(binary), func(t *testing.T) {
 			t.Parallel()
 			s := NewServer(t, binary, "m")
-			inside, elsewhere := filepath.Join(s.DataDir, "member", "wal"), filepath.Join(folder(t), "log")
+			inside, elsewhere := filepath.Join(s.DataDir, "member", "wal"), filepath.Join(t.TempDir(), "log")
 			written := ""
 			// Starts with a log there, finds what was written, and writes more.
 			live := func(wal string) {
@@ -38,7 +31,7 @@ func TestALogMayLieAnywhere(t *testing.T) {
 				s.AddFlags("--wal-dir=" + wal)
 				s.Start("", "new")
 				s.AwaitReady()
-				c, ctx := client(t, s)
+				c, ctx := Connect(t, s)
 				if written != "" {
 					reply, err := c.Get(ctx, "key")
 					Must(t, err)
@@ -49,7 +42,7 @@ func TestALogMayLieAnywhere(t *testing.T) {
 				written += "x"
 				_, err := c.Put(ctx, "key", written)
 				Must(t, err)
-				stop(s)
+				Stop(s)
 			}
 			live(inside)
 			live("")
@@ -59,7 +52,7 @@ func TestALogMayLieAnywhere(t *testing.T) {
 				return
 			}
 			// Where release 0.1.0 kept it.
-			above := filepath.Join(folder(t), "log")
+			above := filepath.Join(t.TempDir(), "log")
 			Must(t, os.Mkdir(above, 0o700))
 			Must(t, os.Rename(elsewhere, filepath.Join(above, "wal")))
 			live(above)
@@ -73,10 +66,10 @@ func TestALostLogIsNamed(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	_, err := c.Put(ctx, "key", "value")
 	Must(t, err)
-	stop(s)
+	Stop(s)
 	wal := filepath.Join(s.DataDir, "member", "wal")
 	refused := func(flags ...string) string {
 		t.Helper()
@@ -87,11 +80,11 @@ func TestALostLogIsNamed(t *testing.T) {
 		}
 		return s.LogText()
 	}
-	elsewhere := filepath.Join(folder(t), "unmounted")
+	elsewhere := filepath.Join(t.TempDir(), "unmounted")
 	if said := refused("--wal-dir=" + elsewhere); !strings.Contains(said, "there is no log in "+elsewhere) {
 		t.Errorf("a log that is not there: %s", said)
 	}
-	aside := filepath.Join(folder(t), "wal")
+	aside := filepath.Join(t.TempDir(), "wal")
 	Must(t, os.Rename(wal, aside))
 	Must(t, os.Mkdir(wal, 0o700))
 	Must(t, os.WriteFile(filepath.Join(wal, "0000000000000001.wal"), nil, 0o600))
@@ -100,13 +93,13 @@ func TestALostLogIsNamed(t *testing.T) {
 	}
 	Must(t, os.RemoveAll(wal))
 	Must(t, os.Rename(aside, wal))
-	kept := filepath.Join(folder(t), "store")
+	kept := filepath.Join(t.TempDir(), "store")
 	Must(t, os.Rename(filepath.Join(s.DataDir, "member", "store"), kept))
 	if said := refused("--wal-dir="); !strings.Contains(said, "there is a log in "+wal+", but no store") {
 		t.Errorf("a store that is not there: %s", said)
 	}
-	for _, place := range []string{folder(t), filepath.Join(s.DataDir, "member")} {
-		if out := run(t, folder(t), programs.Utility, "check", place); out.code == 0 || !strings.Contains(out.stderr, "is no data directory of a member") {
+	for _, place := range []string{t.TempDir(), filepath.Join(s.DataDir, "member")} {
+		if out := RunTool(t, t.TempDir(), programs.Utility, "check", place); out.Code == 0 || !strings.Contains(out.Stderr, "is no data directory of a member") {
 			t.Errorf("check %s: %+v", place, out)
 		}
 	}
@@ -117,12 +110,12 @@ func TestALostLogIsNamed(t *testing.T) {
 func TestAKilledMemberMissesItsLog(t *testing.T) {
 	t.Parallel()
 	s := Single(t, Programs(t).Server)
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	_, err := c.Put(ctx, "key", "value")
 	Must(t, err)
 	s.CloseConn()
 	s.Kill()
-	s.AddFlags("--wal-dir=" + filepath.Join(folder(t), "unmounted"))
+	s.AddFlags("--wal-dir=" + filepath.Join(t.TempDir(), "unmounted"))
 	s.Start("", "new")
 	if code := s.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(s.LogText(), "there is no log in") {
 		t.Errorf("without its log it ended with %d: %s", code, s.LogText())
@@ -130,36 +123,9 @@ func TestAKilledMemberMissesItsLog(t *testing.T) {
 	s.AddFlags("--wal-dir=")
 	s.Start("", "new")
 	s.AwaitReady()
-	c, ctx = client(t, s)
+	c, ctx = Connect(t, s)
 	if reply, err := c.Get(ctx, "key"); err != nil || len(reply.Kvs) != 1 {
 		t.Errorf("with its log: %v, %v", reply, err)
-	}
-}
-
-// etcd writes everything to its log first. A log that ends before the data file does was cut or is not mounted, and
-// acknowledged writes are missing.
-func TestAnImportNeedsTheLogsEnd(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	s := Single(t, programs.Peer)
-	c, ctx := client(t, s)
-	_, err := c.Put(ctx, "key", "value")
-	Must(t, err)
-	stop(s)
-	files, err := filepath.Glob(filepath.Join(s.DataDir, "member", "wal", "*.wal"))
-	Must(t, err)
-	for _, damage := range []func(string) error{func(file string) error { return os.Truncate(file, 400) }, os.Remove} {
-		for _, file := range files {
-			Must(t, damage(file))
-		}
-		ours := NewServer(t, programs.Server, "restored")
-		out := run(t, folder(t), programs.Utility, append([]string{"import", s.DataDir}, restoreFlags(ours)...)...)
-		if out.code == 0 || !strings.Contains(out.stderr, "the end of the log is missing") {
-			t.Errorf("an import without the end of the log: %+v", out)
-		}
-		if _, err := os.Stat(ours.DataDir); err == nil {
-			t.Error("something was made")
-		}
 	}
 }
 
@@ -169,27 +135,27 @@ func TestOneFolderIsFilledOnce(t *testing.T) {
 	programs := Programs(t)
 	ours, theirs := Single(t, programs.Server), Single(t, programs.Peer)
 	for _, s := range []*Server{ours, theirs} {
-		c, ctx := client(t, s)
+		c, ctx := Connect(t, s)
 		for n := range 50 {
 			_, err := c.Put(ctx, fmt.Sprintf("k%02d", n), strings.Repeat("v", 1000))
 			Must(t, err)
 		}
 	}
-	file := save(t, folder(t), "s.db", ours)
-	stop(theirs)
+	file := Save(t, t.TempDir(), "s.db", ours)
+	Stop(theirs)
 	backup := func(to string) *exec.Cmd {
 		command := exec.Command(programs.Control, "backup", "--data-dir", ours.DataDir, "--backup-dir", to)
 		command.Env = append(os.Environ(), "ETCDCTL_API=2")
 		return command
 	}
-	survivor := filepath.Join(folder(t), "survivor")
+	survivor := filepath.Join(t.TempDir(), "survivor")
 	Must(t, backup(survivor).Run())
 	for name, begin := range map[string]func(s *Server) *exec.Cmd{
 		"restore": func(s *Server) *exec.Cmd {
-			return exec.Command(programs.Utility, append([]string{"snapshot", "restore", file}, restoreFlags(s)...)...)
+			return exec.Command(programs.Utility, append([]string{"snapshot", "restore", file}, RestoreFlags(s)...)...)
 		},
 		"import": func(s *Server) *exec.Cmd {
-			return exec.Command(programs.Utility, append([]string{"import", theirs.DataDir}, restoreFlags(s)...)...)
+			return exec.Command(programs.Utility, append([]string{"import", theirs.DataDir}, RestoreFlags(s)...)...)
 		},
 		"recover": func(s *Server) *exec.Cmd {
 			return exec.Command(programs.Utility, "recover", survivor, "--data-dir", s.DataDir, "--initial-advertise-peer-urls", s.PeerURL, "--yes")
@@ -215,7 +181,7 @@ func TestOneFolderIsFilledOnce(t *testing.T) {
 				if count := succeeded.Load(); count != 1 {
 					t.Fatalf("%d of 3 made the folder:\n%s", count, said.Text())
 				}
-				if out := run(t, folder(t), programs.Utility, "check", s.DataDir); out.code != 0 {
+				if out := RunTool(t, t.TempDir(), programs.Utility, "check", s.DataDir); out.Code != 0 {
 					t.Fatalf("what was made: %+v\nthe tools: %s", out, said.Text())
 				}
 			}

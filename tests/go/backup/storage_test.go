@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -32,10 +33,10 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 
 			got := p.ctl(s, "backup", "start", slip.url)
 			p.expect(got, 1, slip.wanted)
-			if len(got.stderr) > 4_000 || strings.Contains(got.stderr, "\x1b") {
-				t.Errorf("the storage's text is not tamed: %q", got.stderr)
+			if len(got.Stderr) > 4_000 || strings.Contains(got.Stderr, "\x1b") {
+				t.Errorf("the storage's text is not tamed: %q", got.Stderr)
 			}
-			put(t, s, "k", "it still serves")
+			PutKey(t, s, "k", "it still serves")
 		})
 	}
 }
@@ -52,7 +53,7 @@ func TestATypoInTheFlagEndsNoBackupThatRuns(t *testing.T) {
 
 func TestBracketsInADiscoveryURLAreRefused(t *testing.T) {
 	p := newPlace(t)
-	p.expect(run(t, folder(t), p.quorate, "server", "--discovery=http://127.0.0.1:9/<token>", "--listen-peer-urls=http://"+Address(t),
+	p.expect(RunTool(t, t.TempDir(), p.quorate, "server", "--discovery=http://127.0.0.1:9/<token>", "--listen-peer-urls=http://"+Address(t),
 		"--listen-client-urls=http://"+Address(t), "--advertise-client-urls=http://127.0.0.1:9"), 1, "is no URL of the form")
 }
 
@@ -66,16 +67,16 @@ func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
 	p.write(s, "forced")
 	p.expect(p.value(), 0, "forced")
 
-	stop(s)
+	Stop(s)
 	recovered := NewServer(t, Programs(t).Server, "recovered")
-	p.expect(run(t, "", p.quorate, "utl", "recover", s.DataDir, "--yes", "--data-dir", recovered.DataDir, "--name=recovered",
+	p.expect(RunTool(t, "", p.quorate, "utl", "recover", s.DataDir, "--yes", "--data-dir", recovered.DataDir, "--name=recovered",
 		"--initial-advertise-peer-urls", recovered.PeerURL), 0, "The backup continues")
 	recovered.Start("", "new")
 	recovered.AwaitReady()
 	p.write(recovered, "recovered")
 	p.expect(p.value(), 0, "recovered")
 
-	stop(recovered)
+	Stop(recovered)
 	restored := NewServer(t, Programs(t).Server, "restored", "--quorate-backup-to", p.path)
 	p.expect(p.backup("restore", "--data-dir", restored.DataDir, "--name=restored", "--initial-cluster=restored="+restored.PeerURL,
 		"--initial-advertise-peer-urls", restored.PeerURL), 0, "use `quorate recover`")
@@ -88,7 +89,7 @@ func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
 
 func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 	p := newPlace(t)
-	c := StartCluster(t, Programs(t).Server, 3, "--quorate-backup-to", folder(t))
+	c := StartCluster(t, Programs(t).Server, 3, "--quorate-backup-to", t.TempDir())
 	old, changed := c.Leader(), c.Followers()[0]
 	p.await(old, 0, "Everything is uploaded")
 	lead := func(s *Server) {

@@ -6,16 +6,21 @@ import (
 	"testing"
 )
 
-// Releases lists the programs of etcd 3.4, 3.5, 3.7 and 3.8, and those that MORE_ETCDS lists like a PATH.
+// Releases lists the programs of etcd 3.4 to 3.8, and those that MORE_ETCDS lists like a PATH.
 func Releases(t testing.TB) []string {
 	t.Helper()
-	releases := []string{program(t, "OLD_ETCD", "etcd-old"), Of35(t, "etcd"), Programs(t).Peer, Programs(t).Next}
+	releases := []string{program(t, "OLD_ETCD", "etcd-old"), Of35(t, "etcd"), Of36(t, "etcd"), Programs(t).Peer, Programs(t).Next}
 	return append(releases, filepath.SplitList(os.Getenv("MORE_ETCDS"))...)
 }
 
 // Of35 returns the program etcd, etcdctl or etcdutl of etcd 3.5.
 func Of35(t testing.TB, name string) string {
 	return filepath.Join(filepath.Dir(program(t, "OLD_ETCD", "etcd-old")), name+"-3.5")
+}
+
+// Of36 returns the program etcd or etcdutl of etcd 3.6.
+func Of36(t testing.TB, name string) string {
+	return filepath.Join(filepath.Dir(Of35(t, name)), name+"-3.6")
 }
 
 // Release is an earlier release of Quorate, as the variable that names its program.

@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"context"
@@ -13,12 +13,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
 func restoreMember(t *testing.T, tool, file string, s *Server, initial string) {
 	t.Helper()
-	succeed(t, folder(t), tool, append([]string{"snapshot", "restore", file}, memberFlags(s, initial)...)...)
+	Succeed(t, t.TempDir(), tool, append([]string{"snapshot", "restore", file}, memberFlags(s, initial)...)...)
 }
 
 func refusesOtherSeed(s *Server) { s.AwaitLog("refused a member that started from other data") }
@@ -36,26 +37,26 @@ func TestMembersOfDifferentSeedsRefuseEachOther(t *testing.T) {
 			t.Run(name+" "+way, func(t *testing.T) {
 				t.Parallel()
 				old := Single(t, Programs(t).Server)
-				put(t, old, "k", "1")
-				put(t, old, "k", "2")
+				PutKey(t, old, "k", "1")
+				PutKey(t, old, "k", "2")
 				members, initial := newMembers(t)
 				fill := func(s *Server) {
 					if way == "import" {
 						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its seed is")
 					} else {
-						restoreMember(t, Programs(t).Utility, save(t, folder(t), "s.db", old), s, initial)
+						restoreMember(t, Programs(t).Utility, Save(t, t.TempDir(), "s.db", old), s, initial)
 					}
 				}
 				fill(members[0])
 				fill(members[1])
-				Must(t, change(client(t, old)))
+				Must(t, change(Connect(t, old)))
 				fill(members[2])
 
 				for _, s := range members {
 					s.Start(initial, "new")
 				}
 				members[0].AwaitReady()
-				put(t, members[0], "k", "3")
+				PutKey(t, members[0], "k", "3")
 				refusesOtherSeed(members[0])
 				refusesOtherSeed(members[2])
 				if status, err := members[2].Status(); err == nil {
@@ -72,7 +73,7 @@ func TestValuesAreInTheSeed(t *testing.T) {
 	members, initial := newMembers(t)
 	for _, s := range members[:2] {
 		old := Single(t, Programs(t).Server)
-		put(t, old, "k", s.Name)
+		PutKey(t, old, "k", s.Name)
 		startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Cut over at revision 2:")
 		s.Start(initial, "new")
 	}
@@ -83,13 +84,13 @@ func TestValuesAreInTheSeed(t *testing.T) {
 func TestImportsOfTheSameDataHaveOneSeed(t *testing.T) {
 	t.Parallel()
 	old := Single(t, Programs(t).Peer)
-	live(t, old, false)
+	Fill(t, old, false)
 	members, initial := newMembers(t)
 	early := startImport(t, old.ClientURL, memberFlags(members[0], initial)...).following()
-	c, ctx := client(t, old)
+	c, ctx := Connect(t, old)
 	_, err := c.Compact(ctx, 125, clientv3.WithCompactPhysical())
 	Must(t, err)
-	put(t, old, "/key/02", "later")
+	PutKey(t, old, "/key/02", "later")
 	startImport(t, old.ClientURL, memberFlags(members[1], initial)...).following().cutOver()
 	early.cutOver()
 
@@ -98,7 +99,7 @@ func TestImportsOfTheSameDataHaveOneSeed(t *testing.T) {
 	}
 	for _, s := range members[:2] {
 		s.AwaitReady()
-		same(t, s.Name, account(t, s), account(t, old))
+		SameText(t, s.Name, Account(t, s), Account(t, old))
 	}
 }
 
@@ -108,8 +109,8 @@ func TestAnEmptyMemberTakesTheSeed(t *testing.T) {
 	old := Single(t, Programs(t).Server)
 	members, initial := newMembers(t)
 	for _, s := range members[:2] {
-		put(t, old, "k", s.Name)
-		restoreMember(t, Programs(t).Utility, save(t, folder(t), "s.db", old), s, initial)
+		PutKey(t, old, "k", s.Name)
+		restoreMember(t, Programs(t).Utility, Save(t, t.TempDir(), "s.db", old), s, initial)
 		s.Start(initial, "new")
 	}
 	refusesOtherSeed(members[0])
@@ -118,7 +119,7 @@ func TestAnEmptyMemberTakesTheSeed(t *testing.T) {
 	empty.Start(initial, "new")
 	empty.AwaitReady()
 	refusesOtherSeed(empty)
-	c, ctx := client(t, empty)
+	c, ctx := Connect(t, empty)
 	reply, err := c.Get(ctx, "k")
 	Must(t, err)
 	if len(reply.Kvs) != 1 {
@@ -134,11 +135,11 @@ func TestSeedsOfEarlierReleasesMix(t *testing.T) {
 
 func seedsMix(t *testing.T, earlier string) {
 	t.Parallel()
-	earlierTool := filepath.Join(folder(t), "etcdutl")
+	earlierTool := filepath.Join(t.TempDir(), "etcdutl")
 	Must(t, os.Symlink(earlier, earlierTool))
 	old := Single(t, Programs(t).Peer)
-	live(t, old, true)
-	file := save(t, folder(t), "s.db", old)
+	Fill(t, old, true)
+	file := Save(t, t.TempDir(), "s.db", old)
 	members, initial := newMembers(t)
 	for number, tool := range []string{earlierTool, Programs(t).Utility, Programs(t).Utility} {
 		restoreMember(t, tool, file, members[number], initial)
@@ -150,7 +151,7 @@ func seedsMix(t *testing.T, earlier string) {
 	}
 	for _, s := range members {
 		s.AwaitReady()
-		same(t, s.Name, account(t, s), account(t, old))
+		SameText(t, s.Name, Account(t, s), Account(t, old))
 	}
 }
 
@@ -159,23 +160,23 @@ func TestTheHashOfARaisedEtcdMoves(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	first := Single(t, programs.Peer)
-	put(t, first, "a", "1")
-	old := restored(t, programs.PeerUtility, programs.Peer, save(t, folder(t), "s.db", first), "--bump-revision", "1000", "--mark-compacted")
+	PutKey(t, first, "a", "1")
+	old := Restored(t, programs.PeerUtility, programs.Peer, Save(t, t.TempDir(), "s.db", first), "--bump-revision", "1000", "--mark-compacted")
 	check := func() {
 		t.Helper()
 		moved := NewServer(t, programs.Server, "moved")
-		startImport(t, old.ClientURL, append(restoreFlags(moved), "--now")...).ends(0, "Cut over")
-		same(t, "the hashes after an import", hashOf(t, begun(moved)), hashOf(t, old))
-		again := restored(t, programs.Utility, programs.Server, save(t, folder(t), "again.db", moved))
-		same(t, "the hashes after a snapshot of the import", hashOf(t, again), hashOf(t, old))
+		startImport(t, old.ClientURL, append(RestoreFlags(moved), "--now")...).ends(0, "Cut over")
+		SameText(t, "the hashes after an import", hashOf(t, Begun(moved)), hashOf(t, old))
+		again := Restored(t, programs.Utility, programs.Server, Save(t, t.TempDir(), "again.db", moved))
+		SameText(t, "the hashes after a snapshot of the import", hashOf(t, again), hashOf(t, old))
 	}
 	check()
 
-	put(t, old, "b", "1")
-	c, ctx := client(t, old)
-	_, err := c.Compact(ctx, put(t, old, "b", "2"), clientv3.WithCompactPhysical())
+	PutKey(t, old, "b", "1")
+	c, ctx := Connect(t, old)
+	_, err := c.Compact(ctx, PutKey(t, old, "b", "2"), clientv3.WithCompactPhysical())
 	Must(t, err)
-	put(t, old, "b", "3")
+	PutKey(t, old, "b", "3")
 	check()
 }
 
@@ -183,7 +184,7 @@ func TestARestoredSpaceAlarmEnds(t *testing.T) {
 	t.Parallel()
 	for _, binary := range []string{Programs(t).Peer, Programs(t).Server} {
 		full := Single(t, binary, "--quota-backend-bytes=1000000")
-		c, ctx := client(t, full)
+		c, ctx := Connect(t, full)
 		Eventually(t, ReadyLimit, "the alarm", func() error {
 			c.Put(ctx, "k", strings.Repeat("v", 100_000))
 			if list, err := c.AlarmList(ctx); err != nil || len(list.Alarms) == 0 {
@@ -192,7 +193,7 @@ func TestARestoredSpaceAlarmEnds(t *testing.T) {
 			return nil
 		})
 		// A member with an alarm is not ready.
-		put(t, restored(t, Programs(t).Utility, Programs(t).Server, save(t, folder(t), "s.db", full)), "k", "small")
+		PutKey(t, Restored(t, Programs(t).Utility, Programs(t).Server, Save(t, t.TempDir(), "s.db", full)), "k", "small")
 	}
 }
 
@@ -214,47 +215,47 @@ func TestALeaseKeepsItsCheckpointedTime(t *testing.T) {
 	old := Single(t, programs.Peer)
 	grant(t, old, 7, 5_000)
 	grant(t, old, 8, 5_000)
-	stop(old)
+	Stop(old)
 	checkpointLease(t, filepath.Join(old.DataDir, "member", "snap", "db"), 7, 1_000)
 	hasLeft := func(s *Server, id clientv3.LeaseID, about int64) {
 		t.Helper()
-		c, ctx := client(t, s)
+		c, ctx := Connect(t, s)
 		lease, err := c.TimeToLive(ctx, id)
 		Must(t, err)
-		if slack := int64(toolLimit / time.Second); lease.GrantedTTL != 5_000 || lease.TTL < about-slack || lease.TTL > about+slack {
+		if slack := int64(ToolLimit / time.Second); lease.GrantedTTL != 5_000 || lease.TTL < about-slack || lease.TTL > about+slack {
 			t.Errorf("%s: the lease %d has %d of %d s left, not about %d", s.Name, id, lease.TTL, lease.GrantedTTL, about)
 		}
 	}
 
 	imported := NewServer(t, programs.Server, "imported")
-	succeed(t, folder(t), programs.Utility, append([]string{"import", old.DataDir}, restoreFlags(imported)...)...)
+	Succeed(t, t.TempDir(), programs.Utility, append([]string{"import", old.DataDir}, RestoreFlags(imported)...)...)
 	followed := NewServer(t, programs.Server, "followed")
-	startImport(t, begun(old).ClientURL, append(restoreFlags(followed), "--now")...).ends(0, "Cut over")
-	file := save(t, folder(t), "s.db", old)
+	startImport(t, Begun(old).ClientURL, append(RestoreFlags(followed), "--now")...).ends(0, "Cut over")
+	file := Save(t, t.TempDir(), "s.db", old)
 	members, initial := newMembers(t)
 	for _, s := range members {
 		restoreMember(t, programs.Utility, file, s, initial)
 		s.Start(initial, "new")
 	}
 	members[0].AwaitReady()
-	for _, s := range []*Server{begun(imported), begun(followed), members[0]} {
+	for _, s := range []*Server{Begun(imported), Begun(followed), members[0]} {
 		hasLeft(s, 7, 1_000)
 		hasLeft(s, 8, 5_000)
 	}
 
 	// The folder still has the old time, and must not take a renewal back.
-	c, ctx := client(t, imported)
+	c, ctx := Connect(t, imported)
 	_, err := c.KeepAliveOnce(ctx, 7)
 	Must(t, err)
 	imported.Kill()
-	hasLeft(begun(imported), 7, 5_000)
+	hasLeft(Begun(imported), 7, 5_000)
 }
 
 // The member with the data comes too late. It must keep that data, and not pass for a member of the empty cluster.
 func TestAnEmptyClusterRefusesAMemberWithData(t *testing.T) {
 	t.Parallel()
 	old := Single(t, Programs(t).Server)
-	put(t, old, "k", "imported")
+	PutKey(t, old, "k", "imported")
 	members, initial := newMembers(t)
 	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its seed is")
 	for _, s := range members[1:] {
@@ -262,7 +263,7 @@ func TestAnEmptyClusterRefusesAMemberWithData(t *testing.T) {
 	}
 	members[1].AwaitReady()
 	members[2].AwaitReady()
-	put(t, members[1], "k", "new")
+	PutKey(t, members[1], "k", "new")
 
 	members[0].Start(initial, "new")
 	refusesOtherSeed(members[0])

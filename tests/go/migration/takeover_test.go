@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"fmt"
@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -14,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -95,15 +95,15 @@ func TestATakeoverKeepsEverything(t *testing.T) {
 			_, err := everybody.Put(t.Context(), "through", "any member that serves")
 			Must(t, err)
 		}
-		same(t, "the files of a minority", files(t, filepath.Dir(first.DataDir)), untouched)
+		SameText(t, "the files of a minority", files(t, filepath.Dir(first.DataDir)), untouched)
 		c.Change(first, syscall.SIGTERM, etcd)
 		first.AwaitReady()
 
 		// At the takeover, the first member has an old log, and does not know the learner.
-		stop(first)
+		Stop(first)
 		last.AwaitReady()
 		addLearner(t, last)
-		live(t, last, true)
+		Fill(t, last, true)
 		wantIDs := map[*Server]string{second: ids(t, second), last: ids(t, last)}
 		want, lastTerm := state(t, last), term(t, last)
 		addRoot(t, last)
@@ -125,11 +125,11 @@ func TestATakeoverKeepsEverything(t *testing.T) {
 				_, err := Client(t, s).Get(t.Context(), "key")
 				return err
 			})
-			same(t, "the data of "+s.Name, state(t, s), want)
+			SameText(t, "the data of "+s.Name, state(t, s), want)
 			kept(t, s.DataDir)
 		}
 		for s, want := range wantIDs {
-			same(t, "the ids", ids(t, s), want)
+			SameText(t, "the ids", ids(t, s), want)
 		}
 		if got := term(t, last); got <= lastTerm {
 			t.Errorf("the term went from %d to %d", lastTerm, got)
@@ -142,7 +142,7 @@ func TestATakeoverKeepsV2KeysAndLearners(t *testing.T) {
 	onEach(t, Releases(t)[:2], func(t *testing.T, etcd string) {
 		voter := Single(t, etcd, "--enable-v2", "--snapshot-count=5")
 		learner := NewServer(t, etcd, "learner", "--enable-v2")
-		admin, ctx := client(t, voter)
+		admin, ctx := Connect(t, voter)
 		added, err := admin.MemberAddAsLearner(ctx, []string{learner.PeerURL})
 		Must(t, err)
 		learner.Start("m0="+voter.PeerURL+",learner="+learner.PeerURL, "existing")
@@ -159,10 +159,10 @@ func TestATakeoverKeepsV2KeysAndLearners(t *testing.T) {
 		change(t, c, voter)
 		voter.AwaitReady()
 		learner.AwaitLog("ready to serve client requests")
-		same(t, "the v2 keys", ask(t, voter, http.MethodGet, "/v2/keys/?sorted=true"), want)
+		SameText(t, "the v2 keys", ask(t, voter, http.MethodGet, "/v2/keys/?sorted=true"), want)
 
 		// The promotion would fail if the cluster had made the learner a voter by itself.
-		admin, ctx = client(t, voter)
+		admin, ctx = Connect(t, voter)
 		Eventually(t, ReadyLimit, "the promotion", func() error {
 			_, err := admin.MemberPromote(ctx, added.Member.ID)
 			return err
@@ -177,30 +177,30 @@ func TestATakeoverFromAMemberThatHadReceivedASnapshot(t *testing.T) {
 	leader, source, stale := c.Leader(), c.Followers()[0], c.Followers()[1]
 	source.Kill()
 	for number := range 300 {
-		put(t, leader, "key", fmt.Sprint(number))
+		PutKey(t, leader, "key", fmt.Sprint(number))
 	}
 	c.Start(source)
 	source.AwaitReady()
 	source.AwaitLog("applied snapshot")
 	stale.Kill()
-	put(t, source, "key", "last")
+	PutKey(t, source, "key", "last")
 	want := state(t, source)
 
 	leader.Kill()
 	change(t, c, stale, source)
 	stale.AwaitReady()
-	same(t, "the data", state(t, stale), want)
+	SameText(t, "the data", state(t, stale), want)
 }
 
 func TestAMemberThatHasRunDoesNotJoinAgainEmpty(t *testing.T) {
 	t.Parallel()
 	c := StartCluster(t, Programs(t).Peer, 3)
-	put(t, c.Members[0], "key", "value")
+	PutKey(t, c.Members[0], "key", "value")
 	change(t, c, c.Members...)
 	c.AwaitReady()
 
 	s := c.Members[2]
-	stop(s)
+	Stop(s)
 	goBack(t, s, "")
 	refuses(t, c, s, Programs(t).Server, "has already run with the Quorate cluster")
 	Must(t, os.RemoveAll(s.DataDir))
@@ -210,31 +210,31 @@ func TestAMemberThatHasRunDoesNotJoinAgainEmpty(t *testing.T) {
 func TestEmptyMembersDoNotBootstrapBesideOneThatWaits(t *testing.T) {
 	t.Parallel()
 	c := StartCluster(t, Programs(t).Peer, 3)
-	put(t, c.Members[0], "key", "value")
+	PutKey(t, c.Members[0], "key", "value")
 	waits(t, c, c.Members[0])
 
-	stop(c.Members[1])
-	stop(c.Members[2])
+	Stop(c.Members[1])
+	Stop(c.Members[2])
 	Must(t, os.RemoveAll(c.Members[1].DataDir))
 	refuses(t, c, c.Members[1], Programs(t).Server, "has the data of its etcd cluster")
 
 	change(t, c, c.Members[2])
 	c.Members[2].AwaitReady()
-	put(t, c.Members[2], "key", "later")
+	PutKey(t, c.Members[2], "key", "later")
 }
 
 // A snapshot may take longer than a liveness probe allows. Here it never comes, because the cluster has no quorum.
 func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
 	t.Parallel()
 	c := StartCluster(t, Programs(t).Peer, 5)
-	put(t, c.Members[0], "key", "value")
+	PutKey(t, c.Members[0], "key", "value")
 	late := c.Members[3]
-	stop(late)
-	stop(c.Members[4])
+	Stop(late)
+	Stop(c.Members[4])
 	change(t, c, c.Members[:3]...)
 	c.Members[0].AwaitReady()
-	stop(c.Members[1])
-	stop(c.Members[2])
+	Stop(c.Members[1])
+	Stop(c.Members[2])
 
 	change(t, c, late)
 	late.AwaitLog("set the files of etcd aside, and gets the data from the leader")
@@ -248,31 +248,13 @@ func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
 	late.AwaitReady()
 }
 
-// An operator returns two members to etcd, and forgets the third.
-func TestWritesAfterAReturnToEtcdAreNotLostToAForgottenMember(t *testing.T) {
-	t.Parallel()
-	etcd := Programs(t).Peer
-	c := StartCluster(t, etcd, 3)
-	forgotten, returned, late := c.Members[0], c.Members[1], c.Members[2]
-	change(t, c, forgotten, returned)
-	forgotten.AwaitReady()
-	returned.AwaitReady()
-
-	stop(returned)
-	goBack(t, returned, "")
-	c.Change(returned, syscall.SIGTERM, etcd)
-	late.AwaitReady()
-	put(t, late, "key", "only in etcd")
-	refuses(t, c, late, Programs(t).Server, "etcd has taken writes that Quorate lacks")
-}
-
 func TestAMembershipChangeInFlightIsRefused(t *testing.T) {
 	t.Parallel()
 	etcd := Programs(t).Peer
 	c := StartCluster(t, etcd, 2, "--strict-reconfig-check=false", "--election-timeout=3000")
 	leader, follower := c.Leader(), c.Followers()[0]
-	admin, _ := client(t, leader)
-	put(t, leader, "key", "value")
+	admin, _ := Connect(t, leader)
+	PutKey(t, leader, "key", "value")
 
 	follower.Kill()
 	url := "http://" + Address(t)
@@ -288,7 +270,7 @@ func TestAMembershipChangeInFlightIsRefused(t *testing.T) {
 
 	before := files(t, leader.DataDir)
 	refuses(t, c, leader, Programs(t).Server, "membership change that may not be committed")
-	same(t, "the files", files(t, leader.DataDir), before)
+	SameText(t, "the files", files(t, leader.DataDir), before)
 }
 
 // Two of three members change, and one of them is killed at each step. It first gets its old program back.
@@ -307,10 +289,10 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 	original := StartCluster(t, etcd, 3, flags...)
 	behind, ahead := original.Followers()[0], original.Leader()
 	behind.Kill()
-	put(t, ahead, "key", "only in one of the two logs")
+	PutKey(t, ahead, "key", "only in one of the two logs")
 	want := hashOf(t, ahead)
 	for _, s := range original.Members {
-		stop(s)
+		Stop(s)
 	}
 
 	closed := map[bool]int{}
@@ -321,7 +303,7 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 			for _, from := range []*Server{ahead, behind} {
 				s := NewServer(t, etcd, from.Name, flags...)
 				s.PeerURL = from.PeerURL
-				succeed(t, "", "cp", "-a", "--sparse=always", from.DataDir, s.DataDir)
+				Succeed(t, "", "cp", "-a", "--sparse=always", from.DataDir, s.DataDir)
 				pair = append(pair, s)
 			}
 			if !isSource {
@@ -346,7 +328,7 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 			c.Change(victim, syscall.SIGKILL, Programs(t).Server)
 			c.AwaitReady()
 			for _, s := range pair {
-				same(t, "the hashes of "+s.Name, hashOf(t, s), want)
+				SameText(t, "the hashes of "+s.Name, hashOf(t, s), want)
 				kept(t, s.DataDir)
 			}
 		})
@@ -354,58 +336,4 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 	if closed[true] == 0 || closed[false] == 0 {
 		t.Errorf("the kills did not fall on both sides of the closing: %v", closed)
 	}
-}
-
-// The majority falls apart when one member has voted.
-func TestAClosedDirectoryReturnsToEtcd(t *testing.T) {
-	t.Parallel()
-	etcd := Programs(t).Peer
-	c := StartCluster(t, etcd, 3)
-	voter, source, third := c.Followers()[0], c.Followers()[1], c.Leader()
-	stop(voter)
-	put(t, source, "key", "value")
-	want := state(t, source)
-
-	// A file in the place of the work directory makes the voter's vote fail.
-	waits(t, c, voter)
-	obstacle := filepath.Join(voter.DataDir, "etcd-import")
-	Must(t, os.WriteFile(obstacle, nil, 0o600))
-	change(t, c, source)
-	if voter.AwaitExit(ReadyLimit) != 1 || !source.Logs(closedMessage) || !source.Logs("Return to etcd") {
-		t.Fatal("the source is not left alone with a closed directory")
-	}
-	Must(t, os.Remove(obstacle))
-	refuses(t, c, source, etcd, "")
-
-	manual, err := os.ReadFile("../../../docs/migration.md")
-	Must(t, err)
-	succeed(t, source.DataDir, "sh", "-c", regexp.MustCompile("mv etcd-import/[^`]*").FindString(string(manual)))
-	c.Start(source)
-	source.AwaitReady()
-	same(t, "etcd's data", state(t, source), want)
-
-	put(t, third, "key", "written between two moves")
-	want = state(t, third)
-	change(t, c, source, voter, third)
-	c.AwaitReady()
-	same(t, "the data", state(t, voter), want)
-}
-
-func TestCheckMigration(t *testing.T) {
-	t.Parallel()
-	onReleases(t, Releases(t)[:3:3], func(t *testing.T, etcd string) {
-		c := StartCluster(t, etcd, 3)
-		leader, follower := c.Leader(), c.Followers()[0]
-		link := filepath.Join(folder(t), "quorate")
-		Must(t, os.Symlink(Programs(t).Control, link))
-		words := []string{"ctl", "--endpoints", leader.ClientURL, "check", "migration"}
-
-		if said := succeed(t, "", link, words...); !strings.Contains(said, " and "+leader.Name+" with SIGKILL") {
-			t.Errorf("a healthy cluster: %s", said)
-		}
-		follower.Kill()
-		if got := run(t, "", link, words...); got.code != 1 || !strings.Contains(got.stdout, "Start "+follower.Name) {
-			t.Errorf("a cluster without a member: %+v", got)
-		}
-	})
 }

@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"fmt"
@@ -10,58 +10,31 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
-
-// oldEtcd is etcd 3.4.
-func oldEtcd(t *testing.T) string {
-	path := os.Getenv("OLD_ETCD")
-	if path == "" {
-		t.Fatal("OLD_ETCD names no program: give etcd 3.4 of Debian's package etcd-server")
-	}
-	return path
-}
-
-// onEachRelease runs a test with each release of etcd, side by side.
-func onEachRelease(t *testing.T, test func(t *testing.T, binary string)) {
-	onEach(t, Releases(t), test)
-}
-
-// onReleases is onEachRelease for a test whose subject differs little between the releases: CI runs it with just these.
-func onReleases(t *testing.T, inCI []string, test func(t *testing.T, binary string)) {
-	onEach(t, ByTier(inCI, Releases(t)), test)
-}
-
-func onEach(t *testing.T, binaries []string, test func(t *testing.T, binary string)) {
-	for _, binary := range binaries {
-		t.Run(filepath.Base(binary), func(t *testing.T) {
-			t.Parallel()
-			test(t, binary)
-		})
-	}
-}
 
 func TestImportOfEachRelease(t *testing.T) {
 	t.Parallel()
 	onEachRelease(t, func(t *testing.T, binary string) {
 		old := Single(t, binary)
 		empty := NewServer(t, Programs(t).Server, "empty")
-		startImport(t, old.ClientURL, append(restoreFlags(empty), "--now")...).ends(0, "Cut over at revision 1:")
+		startImport(t, old.ClientURL, append(RestoreFlags(empty), "--now")...).ends(0, "Cut over at revision 1:")
 
-		live(t, old, true)
+		Fill(t, old, true)
 		moved := NewServer(t, Programs(t).Server, "moved")
-		i := startImport(t, old.ClientURL, restoreFlags(moved)...).following()
-		c, ctx := client(t, old)
+		i := startImport(t, old.ClientURL, RestoreFlags(moved)...).following()
+		c, ctx := Connect(t, old)
 		_, err := c.Revoke(ctx, 7)
 		Must(t, err)
 		grant(t, old, 7, 77)
-		revision := put(t, old, "/after", "x")
+		revision := PutKey(t, old, "/after", "x")
 		_, err = c.Compact(ctx, revision-2, clientv3.WithCompactPhysical())
 		Must(t, err)
 		i.cutOver()
 
-		same(t, "the hashes", hashOf(t, begun(moved)), hashOf(t, old))
-		c, ctx = client(t, moved)
+		SameText(t, "the hashes", hashOf(t, Begun(moved)), hashOf(t, old))
+		c, ctx = Connect(t, moved)
 		for id, want := range map[clientv3.LeaseID]int64{7: 77, 1 << 40: 9_000} {
 			lease, err := c.TimeToLive(ctx, id)
 			Must(t, err)
@@ -77,7 +50,7 @@ func TestImportNoticesChangedUsersAtOnce(t *testing.T) {
 	t.Parallel()
 	check := func(t *testing.T, old *Server, endpoint string) {
 		moved := NewServer(t, Programs(t).Server, "moved")
-		flags := append(restoreFlags(moved), "--user", "root:secret")
+		flags := append(RestoreFlags(moved), "--user", "root:secret")
 		addRoot(t, old)
 		for _, change := range []func() error{
 			func() error { enableAuth(t, old); return nil },
@@ -94,7 +67,7 @@ func TestImportNoticesChangedUsersAtOnce(t *testing.T) {
 		}
 
 		startImport(t, endpoint, flags...).following().cutOver()
-		c, ctx := asRoot(t, begun(moved))
+		c, ctx := asRoot(t, Begun(moved))
 		_, err := c.Authenticate(ctx, "someone", "new")
 		Must(t, err)
 	}
@@ -114,16 +87,16 @@ func TestImportOutlastsOutages(t *testing.T) {
 	t.Parallel()
 	onReleases(t, []string{Programs(t).Peer}, func(t *testing.T, binary string) {
 		old := Single(t, binary, "--bcrypt-cost=4")
-		put(t, old, "large", strings.Repeat("v", 1<<20))
+		PutKey(t, old, "large", strings.Repeat("v", 1<<20))
 		addRoot(t, old)
 		enableAuth(t, old)
 		moved := NewServer(t, Programs(t).Server, "moved")
-		i := startImport(t, grpcRelay(t, old, 2, 1<<19), append(restoreFlags(moved), "--user", "root:secret")...)
+		i := startImport(t, grpcRelay(t, old, 2, 1<<19), append(RestoreFlags(moved), "--user", "root:secret")...)
 		i.await("waiting for etcd to send a snapshot").following()
 
 		old.Kill()
 		i.await("waiting for etcd to send its")
-		c, ctx := asRoot(t, begun(old))
+		c, ctx := asRoot(t, Begun(old))
 		last, err := c.Put(ctx, "after", "x")
 		Must(t, err)
 		i.cutOver()
@@ -136,25 +109,25 @@ func TestImportLeavesAHungMember(t *testing.T) {
 	old := StartCluster(t, Programs(t).Peer, 3)
 	hung, others := old.Leader(), old.Followers()
 	moved := NewServer(t, Programs(t).Server, "moved")
-	i := startImport(t, hung.ClientURL+","+others[0].ClientURL, restoreFlags(moved)...).following()
+	i := startImport(t, hung.ClientURL+","+others[0].ClientURL, RestoreFlags(moved)...).following()
 
 	hung.Pause()
 	ClusterOf(t, others...).Leader()
-	put(t, others[0], "after", "x")
+	PutKey(t, others[0], "after", "x")
 	i.cutOver()
-	same(t, "the hashes", hashOf(t, begun(moved)), hashOf(t, others[0]))
+	SameText(t, "the hashes", hashOf(t, Begun(moved)), hashOf(t, others[0]))
 }
 
 // The user of the service may write only in the data folder.
 func TestImportBeginsAgainInItsOwnFolder(t *testing.T) {
 	t.Parallel()
 	old := Single(t, Programs(t).Peer)
-	put(t, old, "a", "1")
+	PutKey(t, old, "a", "1")
 	for signal, code := range map[syscall.Signal]int{syscall.SIGINT: 5, syscall.SIGKILL: -1} {
 		moved := NewServer(t, Programs(t).Server, "moved")
-		wal := filepath.Join(folder(t), "wal")
+		wal := filepath.Join(t.TempDir(), "wal")
 		moved.AddFlags("--wal-dir", wal)
-		flags := append(restoreFlags(moved), "--wal-dir", wal)
+		flags := append(RestoreFlags(moved), "--wal-dir", wal)
 		Must(t, os.Mkdir(moved.DataDir, 0o700))
 		before, err := os.Stat(filepath.Dir(moved.DataDir))
 		Must(t, err)
@@ -166,7 +139,7 @@ func TestImportBeginsAgainInItsOwnFolder(t *testing.T) {
 		startImport(t, old.ClientURL, flags...).following().cutOver()
 		startImport(t, old.ClientURL, flags...).ends(1, "not empty")
 
-		same(t, "the hashes", hashOf(t, begun(moved)), hashOf(t, old))
+		SameText(t, "the hashes", hashOf(t, Begun(moved)), hashOf(t, old))
 		after, err := os.Stat(filepath.Dir(moved.DataDir))
 		Must(t, err)
 		if !after.ModTime().Equal(before.ModTime()) {
@@ -178,20 +151,20 @@ func TestImportBeginsAgainInItsOwnFolder(t *testing.T) {
 func TestImportNoticesAnotherHistoryUnderTheSameNumbers(t *testing.T) {
 	t.Parallel()
 	old := Single(t, Programs(t).Peer)
-	put(t, old, "a", "1")
+	PutKey(t, old, "a", "1")
 	moved := NewServer(t, Programs(t).Server, "moved")
-	i := startImport(t, old.ClientURL, restoreFlags(moved)...).following()
-	stop(old)
-	earlier := filepath.Join(folder(t), "earlier")
+	i := startImport(t, old.ClientURL, RestoreFlags(moved)...).following()
+	Stop(old)
+	earlier := filepath.Join(t.TempDir(), "earlier")
 	Must(t, os.CopyFS(earlier, os.DirFS(old.DataDir)))
-	put(t, begun(old), "a", "mistake")
+	PutKey(t, Begun(old), "a", "mistake")
 	i.await("revision 3")
 
 	Must(t, i.command.Process.Signal(syscall.SIGSTOP))
 	old.Kill()
 	old.DataDir = earlier
-	put(t, begun(old), "b", "2")
-	put(t, old, "b", "3")
+	PutKey(t, Begun(old), "b", "2")
+	PutKey(t, old, "b", "3")
 	Must(t, i.command.Process.Signal(syscall.SIGCONT))
 	i.ends(1, "other changes at revision 3")
 }
@@ -202,18 +175,69 @@ func TestImportNamesEntriesThatItRefuses(t *testing.T) {
 	old := Single(t, oldEtcd(t), "--bcrypt-cost=4")
 	addRoot(t, old)
 	enableAuth(t, old)
-	stop(old)
-	file, earlier := filepath.Join(old.DataDir, "member", "snap", "db"), filepath.Join(folder(t), "db")
-	copyFile(t, file, earlier)
-	if _, err := Client(t, begun(old)).Put(t.Context(), "key", "refused"); err == nil {
+	Stop(old)
+	file, earlier := filepath.Join(old.DataDir, "member", "snap", "db"), filepath.Join(t.TempDir(), "db")
+	CopyFile(t, file, earlier)
+	if _, err := Client(t, Begun(old)).Put(t.Context(), "key", "refused"); err == nil {
 		t.Fatal("etcd takes a put without a user")
 	}
 	old.Kill()
-	copyFile(t, earlier, file)
+	CopyFile(t, earlier, file)
 
-	link := filepath.Join(folder(t), "quorate")
+	link := filepath.Join(t.TempDir(), "quorate")
 	Must(t, os.Symlink(Programs(t).Control, link))
-	if said := succeed(t, folder(t), link, "utl", "import", old.DataDir, "--data-dir", "new"); !strings.Contains(said, "Left out: 1 entries") {
+	if said := Succeed(t, t.TempDir(), link, "utl", "import", old.DataDir, "--data-dir", "new"); !strings.Contains(said, "Left out: 1 entries") {
 		t.Error(said)
+	}
+}
+
+// A cluster moves from a running etcd: clients write until the end, and whoever watched there goes on at the new members where it was.
+func TestMovingInWhileEtcdRuns(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, server := range []string{programs.Peer, programs.Server} {
+		t.Run(filepath.Base(server), func(t *testing.T) {
+			old := Single(t, server)
+			Fill(t, old, true)
+			c, ctx := Connect(t, old)
+			lease, err := c.Grant(ctx, 4321)
+			Must(t, err)
+			write := func(number int) {
+				t.Helper()
+				key := fmt.Sprintf("/moving/%02d", number%30)
+				_, err := c.Txn(ctx).Then(clientv3.OpPut(key, fmt.Sprint(number)),
+					clientv3.OpPut("/moving/last", fmt.Sprint(number), clientv3.WithLease(lease.ID)), clientv3.OpDelete(fmt.Sprintf("/moving/%02d", (number+7)%30))).Commit()
+				Must(t, err)
+			}
+			// Three machines follow at the same time, and begin at different moments.
+			members, initial := newMembers(t)
+			cluster := ClusterOf(t, members...)
+			var importers []*importer
+			number := 0
+			for _, member := range members {
+				importers = append(importers, startImport(t, old.ClientURL, memberFlags(member, initial)...).following())
+				for range ByTier(20, 60) {
+					write(number)
+					number++
+				}
+			}
+			want := Account(t, old)
+			last, err := c.Get(ctx, "/moving/last")
+			Must(t, err)
+			for _, i := range importers {
+				i.cutOver()
+				i.await(fmt.Sprintf("Cut over at revision %d:", last.Header.Revision))
+			}
+			cluster.StartAll()
+			cluster.AwaitReady()
+			cluster.Equal()
+			SameText(t, "what moved", Account(t, cluster.Members[0]), want)
+			// A watcher of the old cluster goes on behind the revision that it saw last.
+			moved, movedContext := Connect(t, cluster.Members[1])
+			events := moved.Watch(movedContext, "/moving/last", clientv3.WithRev(last.Kvs[0].ModRevision))
+			if event := (<-events).Events[0]; string(event.Kv.Value) != fmt.Sprint(number-1) {
+				t.Errorf("%s", event.Kv)
+			}
+		})
 	}
 }

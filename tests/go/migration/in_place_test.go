@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"crypto/rand"
@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -18,6 +17,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -40,7 +40,7 @@ func etcdAlone(t *testing.T, binary string, flags ...string) *Server {
 func become(s *Server, binary string) *Server {
 	s.CloseConn()
 	s.Install(binary)
-	return begun(s)
+	return Begun(s)
 }
 
 // serves starts a program with the command line of a stopped member, and waits until it serves or ends.
@@ -61,7 +61,7 @@ func serves(t *testing.T, s *Server, binary string) bool {
 // ids are the cluster's id, the member's id, and the list of members.
 func ids(t *testing.T, s *Server) string {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	list, err := c.MemberList(ctx)
 	Must(t, err)
 	text := fmt.Sprintf("cluster %x, member %x of", list.Header.ClusterId, list.Header.MemberId)
@@ -74,7 +74,7 @@ func ids(t *testing.T, s *Server) string {
 // state is what every release of etcd tells about its data: the hash of the history, the keys and the leases.
 func state(t *testing.T, s *Server) string {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	keys, err := c.Get(ctx, "", clientv3.WithPrefix())
 	Must(t, err)
 	leases, err := c.Leases(ctx)
@@ -90,7 +90,7 @@ func state(t *testing.T, s *Server) string {
 
 func term(t *testing.T, s *Server) uint64 {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	reply, err := c.Get(ctx, "key")
 	Must(t, err)
 	return reply.Header.RaftTerm
@@ -134,10 +134,10 @@ func TestAStartOnEtcdsFolder(t *testing.T) {
 				s := etcdAlone(t, binary, append(flags, "--bcrypt-cost=4")...)
 				// Each start raises the term, beyond the one that a new cluster has.
 				for range 2 {
-					stop(s)
-					begun(s)
+					Stop(s)
+					Begun(s)
 				}
-				live(t, s, true)
+				Fill(t, s, true)
 				wantIDs, want, lastTerm := ids(t, s), state(t, s), term(t, s)
 				addRoot(t, s)
 				enableAuth(t, s)
@@ -145,101 +145,38 @@ func TestAStartOnEtcdsFolder(t *testing.T) {
 				s.AwaitExit(ReadyLimit)
 
 				become(s, Programs(t).Server).AwaitLog(importedMessage)
-				c, ctx := client(t, s)
+				c, ctx := Connect(t, s)
 				if _, err := c.Get(ctx, "/last"); !errors.Is(err, rpctypes.ErrUserEmpty) {
 					t.Errorf("a read without a user: %v", err)
 				}
 				root, ctx := asRoot(t, s)
 				_, err := root.AuthDisable(ctx)
 				Must(t, err)
-				same(t, "the ids", ids(t, s), wantIDs)
-				same(t, "the data", state(t, s), want)
+				SameText(t, "the ids", ids(t, s), wantIDs)
+				SameText(t, "the data", state(t, s), want)
 				if got := term(t, s); got < lastTerm {
 					t.Errorf("the term fell from %d to %d", lastTerm, got)
 				}
 
-				put(t, s, "/after", "the move")
+				PutKey(t, s, "/after", "the move")
 				want = state(t, s)
 				s.Kill()
 				if serves(t, s, binary) {
 					t.Fatal("etcd serves the folder after the move")
 				}
-				same(t, "the data after a restart", state(t, become(s, Programs(t).Server)), want)
+				SameText(t, "the data after a restart", state(t, become(s, Programs(t).Server)), want)
 				kept(t, s.DataDir)
 			})
 		}
 	})
 }
 
-// The log line of the import names the flags with which etcd serves its old data again.
-func TestTheWayBackToEtcdsFiles(t *testing.T) {
-	t.Parallel()
-	onReleases(t, []string{Programs(t).Peer}, func(t *testing.T, binary string) {
-		wal := "--wal-dir=" + filepath.Join(folder(t), "log")
-		s := etcdAlone(t, binary, wal, "--snapshot-count=5")
-		for number := range 12 {
-			put(t, s, "key", fmt.Sprint(number))
-		}
-		wantIDs, want := ids(t, s), state(t, s)
-		s.Kill()
-
-		before := files(t, s.DataDir)
-		s.AddFlags("--wal-dir=")
-		if serves(t, s, Programs(t).Server) || !strings.Contains(s.LogText(), "--wal-dir") {
-			t.Fatal("the member does not miss etcd's log")
-		}
-		same(t, "the files", files(t, s.DataDir), before)
-
-		s.AddFlags(wal)
-		same(t, "the data", state(t, become(s, Programs(t).Server)), want)
-		put(t, s, "key", "lost on the way back")
-		stop(s)
-
-		goBack(t, s, strings.TrimPrefix(wal, "--wal-dir="))
-		become(s, binary)
-		same(t, "etcd's ids", ids(t, s), wantIDs)
-		same(t, "etcd's data", state(t, s), want)
-
-		put(t, s, "key", "written between two moves")
-		want = state(t, s)
-		stop(s)
-		same(t, "the data of the second move", state(t, become(s, Programs(t).Server)), want)
-	})
-}
-
-// goBack puts the kept files back with the commands of the manual, and wants that the log has named them.
-func goBack(t *testing.T, s *Server, wal string) {
-	t.Helper()
-	name := filepath.Base(kept(t, s.DataDir))
-	if !s.Logs(filepath.Join(s.DataDir, name)) || !s.Logs("put the kept files back") {
-		t.Error("the log names no way back")
-	}
-	manual, err := os.ReadFile("../../../docs/migration.md")
-	Must(t, err)
-	commands := regexp.MustCompile("(?s)cd /var/lib/etcd; [^`]*").FindString(string(manual))
-	if wal != "" {
-		commands = strings.Replace(commands, "# with --wal-dir:", ";", 1)
-	}
-	succeed(t, "", "sh", "-c", strings.NewReplacer("/var/lib/etcd", s.DataDir, "WAL-DIR", wal, "etcd-TIME", name).Replace(commands))
-}
-
-func TestAnUnfinishedReturnToEtcdBootstrapsNothing(t *testing.T) {
-	t.Parallel()
-	s := etcdAlone(t, Programs(t).Peer)
-	stop(s)
-	stop(become(s, Programs(t).Server))
-	succeed(t, s.DataDir, "sh", "-c", "mkdir aside && mv member/store aside && find member/ member/wal/ -maxdepth 1 -type f -exec mv -t aside {} +")
-	if serves(t, s, Programs(t).Server) || !s.Logs("unfinished return to etcd") {
-		t.Error("the member does not refuse the folder")
-	}
-}
-
 func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
 	t.Parallel()
 	s := etcdAlone(t, Programs(t).Peer)
-	stop(s)
-	stop(become(s, Programs(t).Server))
-	succeed(t, "", "cp", "-a", filepath.Join(kept(t, s.DataDir), "member"), s.DataDir)
+	Stop(s)
+	Stop(become(s, Programs(t).Server))
+	Succeed(t, "", "cp", "-a", filepath.Join(kept(t, s.DataDir), "member"), s.DataDir)
 	if serves(t, s, Programs(t).Server) || !s.Logs("both Quorate and etcd") {
 		t.Error("the member does not refuse the folder")
 	}
@@ -248,40 +185,40 @@ func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
 func TestALogOnAnotherDiskMustBeNamed(t *testing.T) {
 	t.Parallel()
 	s := etcdAlone(t, Programs(t).Peer)
-	put(t, s, "key", "value")
+	PutKey(t, s, "key", "value")
 	want := state(t, s)
-	stop(s)
+	Stop(s)
 	disk, err := os.MkdirTemp("/dev/shm", "quorate-test-")
 	Must(t, err)
 	t.Cleanup(func() { os.RemoveAll(disk) })
 	link := filepath.Join(s.DataDir, "member", "wal")
-	succeed(t, "", "sh", "-c", `cp "$0"/*.wal "$1" && rm -r "$0" && ln -s "$1" "$0"`, link, disk)
+	Succeed(t, "", "sh", "-c", `cp "$0"/*.wal "$1" && rm -r "$0" && ln -s "$1" "$0"`, link, disk)
 
 	if serves(t, s, Programs(t).Server) || !s.Logs("add --wal-dir="+link) {
 		t.Fatal("the member does not ask for the flag")
 	}
 	s.AddFlags("--wal-dir", link)
 	for range 2 {
-		same(t, "the data", state(t, become(s, Programs(t).Server)), want)
-		stop(s)
+		SameText(t, "the data", state(t, become(s, Programs(t).Server)), want)
+		Stop(s)
 		goBack(t, s, link)
-		put(t, become(s, Programs(t).Peer), "key", "etcd has its log again")
+		PutKey(t, become(s, Programs(t).Peer), "key", "etcd has its log again")
 		want = state(t, s)
-		stop(s)
+		Stop(s)
 	}
 }
 
 func TestAnAdditionThatEtcdRefusedIsNoMember(t *testing.T) {
 	t.Parallel()
 	s := etcdAlone(t, Releases(t)[0])
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	if _, err := c.MemberAddAsLearner(ctx, []string{s.PeerURL}); err == nil {
 		t.Fatal("etcd has added a second member at its own URL")
 	}
-	put(t, s, "key", "value")
+	PutKey(t, s, "key", "value")
 	want := state(t, s)
-	stop(s)
-	same(t, "the data", state(t, become(s, Programs(t).Server)), want)
+	Stop(s)
+	SameText(t, "the data", state(t, become(s, Programs(t).Server)), want)
 }
 
 // These folders cover the releases whose programs the tests do not build.
@@ -291,19 +228,19 @@ func TestAStartOnTheFoldersOfOlderEtcds(t *testing.T) {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			s := NewServer(t, Programs(t).Server, "default")
-			succeed(t, "", "tar", "-xzf", "testdata/"+release+".tar.gz", "-C", filepath.Dir(s.DataDir))
+			Succeed(t, "", "tar", "-xzf", "testdata/"+release+".tar.gz", "-C", filepath.Dir(s.DataDir))
 			var told []struct{ HashKV clientv3.HashKVResponse }
 			recorded, err := os.ReadFile("testdata/" + release + ".json")
 			Must(t, err)
 			Must(t, json.Unmarshal(recorded, &told))
 
-			c, ctx := client(t, begun(s))
+			c, ctx := Connect(t, Begun(s))
 			got, err := c.HashKV(ctx, s.ClientURL, 0)
 			Must(t, err)
 			summary := func(r *clientv3.HashKVResponse) string {
 				return fmt.Sprint(r.Header.ClusterId, r.Header.MemberId, r.Header.Revision, r.CompactRevision, r.Hash)
 			}
-			same(t, "ids, revisions and hash", summary(got), summary(&told[0].HashKV))
+			SameText(t, "ids, revisions and hash", summary(got), summary(&told[0].HashKV))
 		})
 	}
 }
@@ -313,22 +250,22 @@ func TestAStartOnWhatEtcdRestored(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	source := etcdAlone(t, programs.Peer)
-	live(t, source, true)
-	file := save(t, folder(t), "backup.db", source)
+	Fill(t, source, true)
+	file := Save(t, t.TempDir(), "backup.db", source)
 	for name, flags := range map[string][]string{"plain": nil, "raised": {"--bump-revision=1000000", "--mark-compacted"}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := restored(t, programs.PeerUtility, programs.Peer, file, flags...)
+			s := Restored(t, programs.PeerUtility, programs.Peer, file, flags...)
 			wantIDs, want := ids(t, s), state(t, s)
-			stop(s)
+			Stop(s)
 			Must(t, os.RemoveAll(s.DataDir))
 
-			succeed(t, "", programs.PeerUtility, slices.Concat([]string{"snapshot", "restore", file}, restoreFlags(s), flags)...)
+			Succeed(t, "", programs.PeerUtility, slices.Concat([]string{"snapshot", "restore", file}, RestoreFlags(s), flags)...)
 			Beside(t, programs.Server, "--name", s.Name, "--data-dir", s.DataDir, "--listen-peer-urls", s.PeerURL,
 				"--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL)
 			Eventually(t, ReadyLimit, "the start", s.Healthy)
-			same(t, "the ids", ids(t, s), wantIDs)
-			same(t, "the data", state(t, s), want)
+			SameText(t, "the ids", ids(t, s), wantIDs)
+			SameText(t, "the data", state(t, s), want)
 		})
 	}
 }
@@ -344,7 +281,7 @@ func TestAStartWaitsForEtcdsEnd(t *testing.T) {
 	}
 
 	// etcd lets go of its data file for a moment when it defragments. Here a copy without the lock stays in its place.
-	copyFile(t, dataFile(etcd), dataFile(etcd)+".copy")
+	CopyFile(t, dataFile(etcd), dataFile(etcd)+".copy")
 	Must(t, os.Link(dataFile(etcd), dataFile(etcd)+".own"))
 	Must(t, os.Rename(dataFile(etcd)+".copy", dataFile(etcd)))
 	second := NewServer(t, Programs(t).Server, etcd.Name)
@@ -356,29 +293,29 @@ func TestAStartWaitsForEtcdsEnd(t *testing.T) {
 	second.Kill()
 	Must(t, os.Rename(dataFile(etcd)+".own", dataFile(etcd)))
 
-	put(t, etcd, "key", "written while the new member waits")
+	PutKey(t, etcd, "key", "written while the new member waits")
 	want := state(t, etcd)
-	stop(etcd)
+	Stop(etcd)
 	ours.AwaitReady()
-	same(t, "the data", state(t, ours), want)
+	SameText(t, "the data", state(t, ours), want)
 }
 
 // withOlderDataFile runs a change, kills etcd, and puts back the data file from before. The change is then only in the log.
 func withOlderDataFile(t *testing.T, s *Server, change func()) {
 	t.Helper()
-	older := filepath.Join(folder(t), "db")
-	stop(s)
-	copyFile(t, dataFile(s), older)
-	begun(s)
+	older := filepath.Join(t.TempDir(), "db")
+	Stop(s)
+	CopyFile(t, dataFile(s), older)
+	Begun(s)
 	change()
 	s.Kill()
-	copyFile(t, older, dataFile(s))
+	CopyFile(t, older, dataFile(s))
 }
 
 // addLearner adds a member that never starts.
 func addLearner(t *testing.T, s *Server) uint64 {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	added, err := c.MemberAddAsLearner(ctx, []string{"http://" + Address(t)})
 	Must(t, err)
 	return added.Member.ID
@@ -391,7 +328,7 @@ func TestAMemberOfALargerClusterCanBeForcedToGoOnAlone(t *testing.T) {
 		"three voters": func(t *testing.T) *Server {
 			cluster := StartCluster(t, etcd, 3)
 			s := cluster.Members[1]
-			put(t, s, "key", "value")
+			PutKey(t, s, "key", "value")
 			for _, member := range cluster.Members {
 				member.Kill()
 			}
@@ -399,9 +336,9 @@ func TestAMemberOfALargerClusterCanBeForcedToGoOnAlone(t *testing.T) {
 		},
 		"a voter in the log only": func(t *testing.T) *Server {
 			s := etcdAlone(t, etcd, "--strict-reconfig-check=false")
-			put(t, s, "key", "value")
+			PutKey(t, s, "key", "value")
 			withOlderDataFile(t, s, func() {
-				c, ctx := client(t, s)
+				c, ctx := Connect(t, s)
 				_, err := c.MemberAdd(ctx, []string{"http://" + Address(t)})
 				Must(t, err)
 			})
@@ -421,16 +358,16 @@ func TestAMemberOfALargerClusterCanBeForcedToGoOnAlone(t *testing.T) {
 				return nil
 			})
 			s.Kill()
-			same(t, "the files", files(t, s.DataDir), before)
+			SameText(t, "the files", files(t, s.DataDir), before)
 
 			s.AddFlags("--force-new-cluster")
-			c, ctx := client(t, become(s, Programs(t).Server))
+			c, ctx := Connect(t, become(s, Programs(t).Server))
 			list, err := c.MemberList(ctx)
 			Must(t, err)
 			if len(list.Members) != 1 || list.Members[0].Name != s.Name {
 				t.Errorf("the forced cluster has the members %v", list.Members)
 			}
-			if revision := put(t, s, "key", "again"); revision != 3 {
+			if revision := PutKey(t, s, "key", "again"); revision != 3 {
 				t.Errorf("the second write has the revision %d", revision)
 			}
 		})
@@ -445,19 +382,19 @@ func TestAStartOnAClusterThatHasShrunkToOne(t *testing.T) {
 		other, err := cluster.Followers()[0].Status()
 		Must(t, err)
 		remove := func(id uint64) {
-			c, ctx := client(t, s)
+			c, ctx := Connect(t, s)
 			_, err := c.MemberRemove(ctx, id)
 			Must(t, err)
 		}
 		remove(other.Header.MemberId)
-		put(t, s, "key", "value")
+		PutKey(t, s, "key", "value")
 		wantIDs, want := ids(t, s), state(t, s)
 		learner := addLearner(t, s)
 		withOlderDataFile(t, s, func() { remove(learner) })
 
 		become(s, Programs(t).Server)
-		same(t, "the ids", ids(t, s), wantIDs)
-		same(t, "the data", state(t, s), want)
+		SameText(t, "the ids", ids(t, s), wantIDs)
+		SameText(t, "the data", state(t, s), want)
 	})
 }
 
@@ -465,9 +402,9 @@ func TestAStartOnAClusterThatHasShrunkToOne(t *testing.T) {
 func TestAClusterGrowsAfterAStartOnEtcdsFolder(t *testing.T) {
 	t.Parallel()
 	first := Single(t, Programs(t).Peer)
-	put(t, first, "key", "value")
-	stop(first)
-	c, ctx := client(t, become(first, Programs(t).Server))
+	PutKey(t, first, "key", "value")
+	Stop(first)
+	c, ctx := Connect(t, become(first, Programs(t).Server))
 
 	second := NewServer(t, Programs(t).Server, "m1")
 	added, err := c.MemberAddAsLearner(ctx, []string{second.PeerURL})
@@ -478,7 +415,7 @@ func TestAClusterGrowsAfterAStartOnEtcdsFolder(t *testing.T) {
 		return err
 	})
 	second.AwaitReady()
-	put(t, second, "key", "again")
+	PutKey(t, second, "key", "again")
 	ClusterOf(t, first, second).Equal()
 }
 
@@ -489,13 +426,13 @@ func TestAStartOnEtcdsFolderNeedsFreeSpace(t *testing.T) {
 	for number := range 4 {
 		noise := make([]byte, 1<<20)
 		rand.Read(noise)
-		put(t, s, fmt.Sprint("key/", number), string(noise))
+		PutKey(t, s, fmt.Sprint("key/", number), string(noise))
 	}
 	want := hashOf(t, s)
-	stop(s)
+	Stop(s)
 
 	// A process holds the small disk in a mount namespace of its own.
-	disk := folder(t)
+	disk := t.TempDir()
 	said := Beside(t, "unshare", "--map-root-user", "--mount", "sh", "-ec",
 		`mount -t tmpfs none "$1"; cp -a --sparse=always "$0" "$1/data"; echo $$ $(du -sm "$1"); exec sleep infinity`, s.DataDir, disk)
 	var holder, used int
@@ -510,7 +447,7 @@ func TestAStartOnEtcdsFolderNeedsFreeSpace(t *testing.T) {
 
 	free := 1
 	for ; ; free += 2 + free/2 {
-		succeed(t, "", "nsenter", slices.Concat(s.Wrapper[1:], []string{"mount", "-o", fmt.Sprintf("remount,size=%dm", used+free), disk})...)
+		Succeed(t, "", "nsenter", slices.Concat(s.Wrapper[1:], []string{"mount", "-o", fmt.Sprintf("remount,size=%dm", used+free), disk})...)
 		logged := len(s.LogText())
 		if serves(t, s, Programs(t).Server) {
 			break
@@ -518,11 +455,11 @@ func TestAStartOnEtcdsFolderNeedsFreeSpace(t *testing.T) {
 		if said := s.LogText()[logged:]; !strings.Contains(said, " free") || free > 500 {
 			t.Fatalf("with %d MiB free: %s", free, said)
 		}
-		same(t, "the files", files(t, fromOutside), before)
+		SameText(t, "the files", files(t, fromOutside), before)
 	}
 	if free == 1 {
 		t.Error("the disk was never too small")
 	}
-	same(t, "the hashes", hashOf(t, s), want)
-	put(t, s, "/after", "the move")
+	SameText(t, "the hashes", hashOf(t, s), want)
+	PutKey(t, s, "/after", "the move")
 }

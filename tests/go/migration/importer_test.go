@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"bytes"
@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -31,7 +32,7 @@ type importer struct {
 // startImport imports from the endpoints. The flags describe the new member.
 func startImport(t *testing.T, endpoints string, flags ...string) *importer {
 	t.Helper()
-	link := filepath.Join(folder(t), "quorate")
+	link := filepath.Join(t.TempDir(), "quorate")
 	Must(t, os.Symlink(Programs(t).Control, link))
 	command := exec.Command(link, append([]string{"ctl", "--endpoints", endpoints, "import"}, flags...)...)
 	words, err := command.StdinPipe()
@@ -84,13 +85,6 @@ func (i *importer) cutOver() {
 	i.ends(0, "Cut over at revision")
 }
 
-// begun starts a cluster of one member on its folder.
-func begun(s *Server) *Server {
-	s.Start("", "new")
-	s.AwaitReady()
-	return s
-}
-
 // newMembers prepares a cluster of three, and returns its --initial-cluster.
 func newMembers(t *testing.T) ([]*Server, string) {
 	var members []*Server
@@ -104,20 +98,12 @@ func newMembers(t *testing.T) ([]*Server, string) {
 
 // memberFlags describe one member of a new cluster.
 func memberFlags(s *Server, initial string) []string {
-	return append(restoreFlags(s), "--initial-cluster", initial)
-}
-
-func put(t *testing.T, s *Server, key, value string) int64 {
-	t.Helper()
-	c, ctx := client(t, s)
-	reply, err := c.Put(ctx, key, value)
-	Must(t, err)
-	return reply.Header.Revision
+	return append(RestoreFlags(s), "--initial-cluster", initial)
 }
 
 func grant(t *testing.T, s *Server, id, ttl int64) {
 	t.Helper()
-	_, ctx := client(t, s)
+	_, ctx := Connect(t, s)
 	_, err := pb.NewLeaseClient(s.Conn()).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
 	Must(t, err)
 }
@@ -125,7 +111,7 @@ func grant(t *testing.T, s *Server, id, ttl int64) {
 // hashOf is what `endpoint hashkv` shows in every release of etcd.
 func hashOf(t *testing.T, s *Server) string {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	reply, err := c.HashKV(ctx, s.ClientURL, 0)
 	Must(t, err)
 	return fmt.Sprint(reply.Hash, " at ", reply.Header.Revision, ", compacted at ", reply.CompactRevision)
@@ -134,7 +120,7 @@ func hashOf(t *testing.T, s *Server) string {
 // addRoot adds the user root with the password "secret".
 func addRoot(t *testing.T, s *Server) {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	_, err := c.UserAdd(ctx, "root", "secret")
 	Must(t, err)
 	_, err = c.RoleAdd(ctx, "root")
@@ -145,14 +131,14 @@ func addRoot(t *testing.T, s *Server) {
 
 func enableAuth(t *testing.T, s *Server) {
 	t.Helper()
-	c, ctx := client(t, s)
+	c, ctx := Connect(t, s)
 	_, err := c.AuthEnable(ctx)
 	Must(t, err)
 }
 
 func asRoot(t *testing.T, s *Server) (*clientv3.Client, context.Context) {
 	t.Helper()
-	_, ctx := client(t, s)
+	_, ctx := Connect(t, s)
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.ClientURL}, Username: "root", Password: "secret", Context: ctx})
 	Must(t, err)
 	t.Cleanup(func() { c.Close() })

@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -62,10 +63,10 @@ func mayChangeNames(thread int) bool {
 // `step` times, or when the kept files are logged. It returns the number of changes.
 func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	t.Helper()
-	log, err := os.Create(filepath.Join(folder(t), "log"))
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	Must(t, err)
 	defer log.Close()
-	command := exec.Command(Programs(t).Server, slices.Concat(restoreFlags(s), flags, []string{
+	command := exec.Command(Programs(t).Server, slices.Concat(RestoreFlags(s), flags, []string{
 		"--listen-peer-urls", s.PeerURL, "--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL,
 	})...)
 	command.Stderr = log
@@ -83,7 +84,7 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	defer runtime.UnlockOSThread()
 	Must(t, command.Start())
 	defer command.Process.Release()
-	defer time.AfterFunc(toolLimit, func() { command.Process.Kill() }).Stop()
+	defer time.AfterFunc(ToolLimit, func() { command.Process.Kill() }).Stop()
 	pid := command.Process.Pid
 	_, err = unix.Wait4(pid, nil, unix.WALL, nil)
 	Must(t, err)
@@ -153,9 +154,9 @@ func (c interruption) member(t *testing.T) (*Server, []string) {
 
 func (c interruption) killAtEachStep(t *testing.T) {
 	source, _ := c.member(t)
-	begun(source)
+	Begun(source)
 	for number := range 5 {
-		put(t, source, "key", fmt.Sprint(number))
+		PutKey(t, source, "key", fmt.Sprint(number))
 	}
 	wantIDs, wantHash := ids(t, source), hashOf(t, source)
 	source.Kill()
@@ -166,7 +167,7 @@ func (c interruption) killAtEachStep(t *testing.T) {
 		t.Run(fmt.Sprint("step ", step), func(t *testing.T) {
 			s, flags := c.member(t)
 			s.PeerURL = source.PeerURL
-			succeed(t, "", "cp", "-a", "--sparse=always", filepath.Dir(source.DataDir)+"/.", filepath.Dir(s.DataDir))
+			Succeed(t, "", "cp", "-a", "--sparse=always", filepath.Dir(source.DataDir)+"/.", filepath.Dir(s.DataDir))
 			more = killAtStep(t, s, step, flags) == step
 
 			want := wantHash
@@ -174,16 +175,16 @@ func (c interruption) killAtEachStep(t *testing.T) {
 				served := serves(t, s, Programs(t).Peer)
 				etcdServed[served]++
 				if served {
-					same(t, "etcd's hashes", hashOf(t, s), want)
-					put(t, s, "/between", "two imports")
+					SameText(t, "etcd's hashes", hashOf(t, s), want)
+					PutKey(t, s, "/between", "two imports")
 					want = hashOf(t, s)
 					s.Kill()
 				}
 			}
 
 			become(s, Programs(t).Server)
-			same(t, "the ids", ids(t, s), wantIDs)
-			same(t, "the hashes", hashOf(t, s), want)
+			SameText(t, "the ids", ids(t, s), wantIDs)
+			SameText(t, "the hashes", hashOf(t, s), want)
 			s.Kill()
 
 			// The kept files are whole.
@@ -192,7 +193,7 @@ func (c interruption) killAtEachStep(t *testing.T) {
 				wal = flags[len(flags)-1]
 			}
 			goBack(t, s, wal)
-			same(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
+			SameText(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
 		})
 	}
 	if c.etcdReturns && (etcdServed[true] == 0 || etcdServed[false] == 0) {
