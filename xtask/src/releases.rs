@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result};
 
 use crate::cache;
-use crate::run::{is_release_check, plain_cargo, required, root};
+use crate::run::{cargo, is_release_check, plain_cargo, required, root};
 use crate::test_bin::{copy, test_bin};
 
 /// A release that was published.
@@ -60,14 +60,16 @@ pub(crate) fn is_there() -> bool {
 /// Provides the programs of the tested releases.
 pub(crate) fn build() -> Result<()> {
     for release in tested() {
-        copy(&release.cached("unoptimised")?, &release.program())?;
+        // The last release has nearly our dependencies, which `cargo xtask test` has compiled with the profile `dev`.
+        let profile = if release.commit == RELEASES[0].commit { "dev" } else { "unoptimised" };
+        copy(&release.cached(profile)?, &release.program())?;
     }
     Ok(())
 }
 
-/// Returns the last release's program, built as it was shipped.
+/// Returns the last release's program, built with the profile of the packages.
 pub(crate) fn build_optimised() -> Result<PathBuf> {
-    RELEASES[0].cached("release")
+    RELEASES[0].cached("dist")
 }
 
 impl Release {
@@ -88,11 +90,11 @@ impl Release {
         required(Command::new("sh").args(["-c", &unpack]).arg(&source).current_dir(root()))?;
 
         std::fs::write(source.join("profile.toml"), UNOPTIMISED).context("writing the profile")?;
-        let mut build = plain_cargo();
+        let (mut build, directory) = if profile == "dev" { (cargo(), "debug") } else { (plain_cargo(), profile) };
         build.args(["build", "--quiet", "--locked", "--config=profile.toml", "--bin=quorate", "--profile", profile]);
         required(build.current_dir(&source).env("CARGO_TARGET_DIR", source.join("target")))?;
 
-        let built = source.join("target").join(profile).join("quorate");
+        let built = source.join("target").join(directory).join("quorate");
         std::fs::rename(&built, entry.join("quorate")).with_context(|| format!("moving {}", built.display()))?;
         std::fs::remove_dir_all(&source).with_context(|| format!("removing {}", source.display()))
     }

@@ -143,13 +143,18 @@ fn kubernetes_model() -> Command {
     command
 }
 
-/// Packs the program that was tested, installs it in a clean Debian, uses it there, and deploys it over the last release.
+/// Packs the program that was tested, installs it in a clean Debian, and uses it there. The release check also deploys it over the
+/// last release, which boots several machines many times.
 fn packages() -> Command {
-    let mut command = Command::new("sh");
-    let (script, last) =
-        (r#"packaging/build "$0" && packaging/check && packaging/check-deploy "$@""#, &releases::tested()[0]);
+    let mut script = r#"packaging/build "$0" && packaging/check"#.to_owned();
+    if is_release_check() {
+        script.push_str(r#" && packaging/check-deploy "$@""#);
+    }
+
+    let last = &releases::tested()[0];
     let program = std::env::var_os(last.variable).map_or_else(|| last.program(), Into::into);
-    command.args(["-c", script]).arg(crates::program()).arg(last.commit).arg(program).current_dir(root());
+    let mut command = Command::new("sh");
+    command.args(["-c", &script]).arg(crates::program()).arg(last.commit).arg(program).current_dir(root());
     command
 }
 
