@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use quorate_api_core::{Authorized, Reply, SNAPSHOTS_KIB_MAX};
+use quorate_etcd_files::content::snapshot_version;
 use quorate_etcd_files::export::Export;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
@@ -74,7 +75,7 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
 
     let point_in_time = call.member().point_in_time().await?;
     let revision = point_in_time.checkpoint().revision;
-    let version = version::storage(&point_in_time.checkpoint().cluster_version);
+    let version = snapshot_version(point_in_time.checkpoint());
     let version = [version, if is_confirmed { "" } else { version::MAY_BE_STALE }].concat().into();
     let export = tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await;
     let export = export.map_err(|error| task_error(&error))?.map_err(|error| read_error(&error))?;

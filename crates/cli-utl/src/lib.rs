@@ -19,6 +19,7 @@ mod in_place;
 mod log;
 mod output;
 mod recover;
+mod return_to_etcd;
 mod snapshot;
 mod tree;
 

@@ -3,7 +3,7 @@
 //! The commands that etcdutl also has keep its names and texts.
 
 use super::OWN_PROGRAM;
-use super::{bbolt, check, hash, import, in_place, recover, snapshot};
+use super::{bbolt, check, hash, import, in_place, recover, return_to_etcd, snapshot};
 use quorate_cli_common::API_VERSION;
 use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::shell::completion;
@@ -41,6 +41,11 @@ pub const RESTORE_FLAGS: &[Flag] = &[
     .or("10737418240"),
     BUMP_REVISION,
     MARK_COMPACTED,
+];
+
+static RETURN_FLAGS: [Flag; 2] = [
+    Flag::new("dry-run", Kind::Bool, "Check the files and say which writes etcd will lack, but change nothing"),
+    Flag::new("wal-dir", Kind::Text, "The --wal-dir of the member, if it has one"),
 ];
 
 static IMPORT_FLAGS: [Flag; 9] = [
@@ -171,6 +176,18 @@ pub(super) static ROOT: Command<Action> = Command {
             .with_recovery_guide()
             .quorate_only()
             .flags(&RECOVER_FLAGS),
+            Command::leaf(
+                "return-to-etcd <data dir> [options]",
+                "Puts back the files that etcd had before a migration in place",
+                run(return_to_etcd::return_to_etcd),
+            )
+            .long(
+                "Puts back the files that etcd had before a migration in place. etcd will lack all writes since the takeover.\n\
+                 Stop Quorate on all members first, and then run this on each. It deletes nothing, and can be repeated.",
+            )
+            .quorate_only()
+            .newer()
+            .flags(&RETURN_FLAGS),
             Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT).with_recovery_guide(),
             Command::leaf("version", "Prints the version of etcdutl", Action::Version(print_version)),
         ],

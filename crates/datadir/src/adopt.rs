@@ -10,6 +10,7 @@
 //! - No file of etcd is lost.
 
 mod checks;
+pub mod way_back;
 
 pub use checks::{check_unlocked, space_needed};
 
@@ -157,6 +158,12 @@ impl Adoption {
 
     pub fn member(&self) -> &EtcdMember {
         &self.member
+    }
+
+    /// Returns another handle of the lock, which the caller holds until [`finish`] has moved etcd's log. An etcd that a supervisor
+    /// has restarted may be waiting with its data file open, and would serve that file although the directory is closed.
+    pub fn share_lock(&self) -> anyhow::Result<File> {
+        self.lock.try_clone().with_context(|| format!("cannot lock {}", self.file.display()))
     }
 
     /// Returns the vote that an earlier process has recorded.

@@ -23,6 +23,8 @@ pub(crate) const RESERVE: &str = "reserve";
 pub(crate) const SUPERSEDED: &str = "replaced";
 /// The beginning of the name under which a start on etcd's data directory keeps etcd's files.
 pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
+/// The beginning of the name under which a return to etcd keeps Quorate's files.
+pub(crate) const KEPT_BY_RETURN: &str = "before-return-";
 /// The beginning of the name under which a recovery keeps the member's earlier data.
 pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
 
@@ -253,6 +255,14 @@ impl DataDirectories {
                  the files of the log whose names have one number. Otherwise move member/snap/db away"
             );
         }
+        if !self.has_store() && self.has_etcd_log() && !self.etcd_db_path().exists() {
+            bail!(
+                "{name} lacks etcd's data file member/snap/db, although {} has a log of etcd, and was left as it is. If --data-dir \
+                 is right, start etcd, which rebuilds the file from a whole log. If etcd fails, replace this member or restore a \
+                 snapshot",
+                self.wal_directory().display()
+            );
+        }
         if !self.has_store() && self.is_of_etcd() {
             bail!(
                 "{name} is a data directory of etcd, and was left as it is. Stop etcd, make a directory for Quorate of it with \
@@ -279,7 +289,8 @@ pub fn ensure_not_placeholder(path: &Path) -> anyhow::Result<()> {
 /// Returns whether Quorate keeps earlier data under this name.
 fn is_kept(name: &OsStr) -> bool {
     let stamp = |prefix| name.to_str()?.strip_prefix(prefix);
-    stamp(KEPT_OF_ETCD).is_some_and(Timestamp::is_for_file_name) || stamp(KEPT_BY_RECOVERY).is_some()
+    stamp(KEPT_OF_ETCD).is_some_and(Timestamp::is_for_file_name)
+        || stamp(KEPT_BY_RECOVERY).or(stamp(KEPT_BY_RETURN)).is_some()
 }
 
 fn is_placeholder(path: &Path) -> bool {

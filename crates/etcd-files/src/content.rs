@@ -185,10 +185,7 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
             pairs.extend(keys.filter(|key| !key.is_empty()).map(|key| (key, Vec::new())));
         }
         schema::CLUSTER if !checkpoint.cluster_version.is_empty() => {
-            pairs.insert(schema::CLUSTER_VERSION.into(), checkpoint.cluster_version.clone().into_bytes());
-            if !checkpoint.downgrade_target.is_empty() {
-                pairs.insert(schema::DOWNGRADE.into(), schema::downgrade_json(&checkpoint.downgrade_target));
-            }
+            pairs.insert(schema::CLUSTER_VERSION.into(), snapshot_version(checkpoint).into());
         }
         schema::AUTH => {
             let revision = checkpoint.auth.as_ref().map_or(1, |auth| auth.revision);
@@ -220,6 +217,17 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
     pairs
 }
 
+/// Returns the version of etcd for which a snapshot is written.
+///
+/// During a downgrade, the snapshot is that of a cluster that has finished it. The cluster's own version falls only later, and only
+/// while all members answer, and releases other than the target refuse a file that records a downgrade.
+pub fn snapshot_version(checkpoint: &Checkpoint) -> &str {
+    match (checkpoint.downgrade_target.as_str(), checkpoint.cluster_version.as_str()) {
+        ("", "") => schema::STORAGE_VERSION_WRITTEN,
+        ("", version) | (version, _) => version,
+    }
+}
+
 fn fill_meta(pairs: &mut SmallBucket, checkpoint: &Checkpoint, pruned_revision: i64) {
     let mut put = |name: &str, value: Vec<u8>| pairs.insert(name.into(), value);
     put(schema::CONSISTENT_INDEX, checkpoint.applied_index.to_be_bytes().into());
@@ -227,11 +235,7 @@ fn fill_meta(pairs: &mut SmallBucket, checkpoint: &Checkpoint, pruned_revision: 
     if let Some(conf_state) = &checkpoint.conf_state {
         put(schema::CONF_STATE, schema::conf_state_json(conf_state));
     }
-    let storage_version = match checkpoint.cluster_version.as_str() {
-        "" => schema::STORAGE_VERSION_WRITTEN,
-        decided => decided,
-    };
-    put(schema::STORAGE_VERSION, storage_version.into());
+    put(schema::STORAGE_VERSION, snapshot_version(checkpoint).into());
     for (name, revision) in
         [(schema::SCHEDULED_COMPACT, checkpoint.compact_revision), (schema::FINISHED_COMPACT, pruned_revision)]
     {

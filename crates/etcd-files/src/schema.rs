@@ -164,18 +164,12 @@ pub fn parse_member(json: &[u8]) -> Option<Member> {
     })
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct DowngradeJson {
     #[serde(rename = "target-version", default)]
     target_version: String,
     #[serde(default)]
     enabled: bool,
-}
-
-/// A downgrade that is under way, as etcd writes it.
-pub fn downgrade_json(target_version: &str) -> Vec<u8> {
-    let downgrade = DowngradeJson { target_version: target_version.to_owned(), enabled: true };
-    serde_json::to_vec(&downgrade).expect("a map with names as keys")
 }
 
 /// Returns the target version of a downgrade, or `None` if there is none or the value is invalid.
@@ -226,9 +220,8 @@ mod tests {
         assert_eq!(String::from_utf8_lossy(&json), r#"{"voters":[3,18446744073709551615],"auto_leave":false}"#);
         assert_eq!(parse_conf_state(&json), Some(conf_state));
         assert_eq!(parse_conf_state(b"7"), None);
-        let json = downgrade_json("3.6.0");
-        assert_eq!(String::from_utf8_lossy(&json), r#"{"target-version":"3.6.0","enabled":true}"#);
-        assert_eq!(parse_downgrade(&json).as_deref(), Some("3.6.0"));
+        let json = br#"{"target-version":"3.6.0","enabled":true}"#;
+        assert_eq!(parse_downgrade(json).as_deref(), Some("3.6.0"));
         assert_eq!(parse_downgrade(br#"{"target-version":"","enabled":false}"#), None);
     }
 

@@ -68,8 +68,8 @@ pub(crate) async fn join(config: &ClusterSettings, dialer: &TlsDialer) -> anyhow
     let own_id = match_members(config, &cluster).await?;
     ensure!(
         cluster.is_quorate,
-        "incompatible with current running cluster: it answers as etcd. Members of etcd and of Quorate share no log; move \
-         the data by a snapshot instead"
+        "incompatible with current running cluster: it answers as etcd. Members of etcd and of Quorate share no log. Remove \
+         this member, migrate the others in place (docs/migration.md), and then add it again"
     );
     ensure!(
         cluster.level <= FeatureLevel::NEWEST,

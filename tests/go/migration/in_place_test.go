@@ -221,7 +221,6 @@ func TestAnAdditionThatEtcdRefusedIsNoMember(t *testing.T) {
 	SameText(t, "the data", state(t, become(s, Programs(t).Server)), want)
 }
 
-// These folders cover the releases whose programs the tests do not build.
 func TestAStartOnTheFoldersOfOlderEtcds(t *testing.T) {
 	t.Parallel()
 	for _, release := range []string{"etcd-3.5.36", "etcd-3.6.17"} {
@@ -462,4 +461,20 @@ func TestAStartOnEtcdsFolderNeedsFreeSpace(t *testing.T) {
 	}
 	SameText(t, "the hashes", hashOf(t, s), want)
 	PutKey(t, s, "/after", "the move")
+}
+
+func TestALogWithoutItsDataFileIsLeftToEtcd(t *testing.T) {
+	t.Parallel()
+	etcd := Of35(t, "etcd")
+	s := etcdAlone(t, etcd)
+	PutKey(t, s, "key", "value")
+	want := state(t, s)
+	Stop(s)
+	Must(t, os.Remove(dataFile(s)))
+
+	if serves(t, s, Programs(t).Server) || !s.Logs("start etcd, which rebuilds the file") {
+		t.Fatal("the member does not name the remedy")
+	}
+	Stop(become(s, etcd))
+	SameText(t, "the data", state(t, become(s, Programs(t).Server)), want)
 }

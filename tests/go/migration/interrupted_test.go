@@ -59,17 +59,26 @@ func mayChangeNames(thread int) bool {
 	}, call.number)
 }
 
-// killAtStep starts Quorate on a member's folder, and stops it at each system call. It kills the process when the outline has changed
-// `step` times, or when the kept files are logged. It returns the number of changes.
+// killAtStep starts Quorate on a member's folder, and kills it at a step, or when the kept files are logged.
 func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
+	t.Helper()
+	return traceSteps(t, s, serverCommand(t, s, flags), "kept-in", func(steps int) bool { return steps == step })
+}
+
+func serverCommand(t *testing.T, s *Server, flags []string) *exec.Cmd {
+	return exec.Command(Programs(t).Server, slices.Concat(RestoreFlags(s), flags, []string{
+		"--listen-peer-urls", s.PeerURL, "--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL,
+	})...)
+}
+
+// traceSteps runs a command, and stops it at each system call. A step is a change of the outline of the member's folder. The process
+// is killed when `isLast` says so, or when it has printed `lastWords`. The result is the number of steps.
+func traceSteps(t *testing.T, s *Server, command *exec.Cmd, lastWords string, isLast func(steps int) bool) (steps int) {
 	t.Helper()
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	Must(t, err)
 	defer log.Close()
-	command := exec.Command(Programs(t).Server, slices.Concat(RestoreFlags(s), flags, []string{
-		"--listen-peer-urls", s.PeerURL, "--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL,
-	})...)
-	command.Stderr = log
+	command.Stdout, command.Stderr = log, log
 	command.SysProcAttr = &syscall.SysProcAttr{Ptrace: true, Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	said := func() []byte {
 		text, err := os.ReadFile(log.Name())
@@ -113,7 +122,7 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 				last = now
 				steps++
 			}
-			killed = steps == step || bytes.Contains(said(), []byte("kept-in"))
+			killed = isLast(steps) || bytes.Contains(said(), []byte(lastWords))
 		}
 		if killed {
 			Must(t, command.Process.Kill())
@@ -198,5 +207,35 @@ func (c interruption) killAtEachStep(t *testing.T) {
 	}
 	if c.etcdReturns && (etcdServed[true] == 0 || etcdServed[false] == 0) {
 		t.Errorf("the kills did not fall on both sides of the switch: etcd served %v", etcdServed)
+	}
+}
+
+// A supervisor may have restarted etcd, which has opened its data file and waits for the lock.
+func TestEtcdIsLockedOutUntilItsLogHasMoved(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	Stop(s)
+	opened, err := os.Open(dataFile(s))
+	Must(t, err)
+	defer opened.Close()
+	original, err := opened.Stat()
+	Must(t, err)
+
+	tries := 0
+	traceSteps(t, s, serverCommand(t, s, nil), "kept-in", func(int) bool {
+		current, err := os.Stat(dataFile(s))
+		Must(t, err)
+		logs, err := filepath.Glob(filepath.Join(s.DataDir, "member/wal/*-*.wal"))
+		Must(t, err)
+		if !os.SameFile(original, current) && len(logs) > 0 {
+			tries++
+			if unix.Flock(int(opened.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+				t.Error("etcd gets its lock and its log in a closed directory")
+			}
+		}
+		return t.Failed()
+	})
+	if tries == 0 {
+		t.Error("the directory was never closed with etcd's log in place")
 	}
 }

@@ -80,6 +80,7 @@ fn ensure_never_ran(directories: &DataDirectories) -> anyhow::Result<()> {
 pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     let directories = config.directories.clone();
     directories.ensure_readable()?;
+    adopt::way_back::ensure_not_returning(&directories)?;
     if adopt::is_due(&directories) {
         return Ok(());
     }
@@ -88,8 +89,8 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     let is_new = !directories.has_log() && !directories.has_store();
     ensure!(
         !is_new || !adopt::is_closed(&directories) || adopt::kept(&directories).is_none(),
-        "{} has lost its store and its log, as after an unfinished return to etcd. Move them back from quorate-*, or finish \
-         \"Return to etcd\" in docs/migration.md. To start without data instead, remove its directory member",
+        "{} has lost its store and its log, as after an unfinished return to etcd. Move them back from quorate-*, or run \
+         `quorate utl return-to-etcd`. To start without data instead, remove its directory member",
         directories.data.display()
     );
     ensure!(

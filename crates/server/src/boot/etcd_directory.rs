@@ -10,12 +10,19 @@ use quorate_etcd_releases::differences::{self, Condition, Difference};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
 use quorate_server_config::Config;
+use std::fs::File;
 use std::time::SystemTime;
 use tokio::runtime::Runtime;
 
-/// Makes the data directory this member's if it is etcd's, and returns the member's role in that. [`finish`] then puts the new
-/// files in place.
-pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Result<Option<Role>> {
+/// A committed import whose files are not in place yet.
+pub(super) struct Adopted {
+    role: Role,
+    /// Keeps etcd out.
+    _lock: File,
+}
+
+/// Makes the data directory this member's if it is etcd's. [`finish`] then puts the new files in place.
+pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Result<Option<Adopted>> {
     let directory = config.directories.data.display().to_string();
     let waiting =
         || tracing::warn!(path = directory, "etcd or another member uses this directory; waiting for its end");
@@ -26,14 +33,16 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
 
         log_differences(config, &adoption);
 
+        let lock = adoption.share_lock()?;
+        let adopted = |role| Some(Adopted { role, _lock: lock });
         let own = adoption.member();
         let is_alone = matches!(&own.members[..], [only] if only.id == own.log.member_id);
         if is_alone || config.cluster.force_new_cluster {
-            return import_alone(config, adoption).map(|()| Some(Role::Source));
+            return import_alone(config, adoption).map(|()| adopted(Role::Source));
         }
         runtime
             .block_on(async { takeover::run(adoption, Claims::during_takeover(config, tls)?, &tls.dialer).await })
-            .map(Some)
+            .map(adopted)
     };
 
     steps().map_err(|error| {
@@ -69,16 +78,17 @@ fn import_alone(config: &Config, mut adoption: Adoption) -> anyhow::Result<()> {
 }
 
 /// Finishes an import. Every start logs where etcd's files are and how to go back, until they are deleted.
-pub(super) fn finish(directories: &DataDirectories, role: Option<Role>) -> anyhow::Result<()> {
+pub(super) fn finish(directories: &DataDirectories, adopted: Option<Adopted>) -> anyhow::Result<()> {
     let has_finished = adopt::finish(directories)?;
+
+    // A return to etcd may have held the lock for which this process has waited.
+    adopt::way_back::ensure_not_returning(directories)?;
+    directories.ensure_usable()?;
     let Some(kept) = adopt::kept(directories) else { return Ok(()) };
 
-    let advice = format!(
-        "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop all members, and \
-         put the kept files back; their log is in {}. \"Return to etcd\" in docs/migration.md has the commands",
-        kept.wal_directory().display()
-    );
-    let message = match role {
+    let advice = "to go back with all later writes, follow \"Return to etcd\" in docs/migration.md. To go back without them, stop all \
+                  members, and run `quorate utl return-to-etcd` on each";
+    let message = match adopted.map(|adopted| adopted.role) {
         _ if !has_finished => "the files from before the import are still kept",
         Some(Role::Follower) => "set the files of etcd aside, and gets the data from the leader",
         Some(Role::Source) | None => "imported the data directory of etcd",
