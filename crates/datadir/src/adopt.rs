@@ -11,6 +11,7 @@
 
 mod checks;
 mod summary;
+pub mod way_back;
 
 pub use checks::{check_unlocked, space_needed};
 
@@ -163,6 +164,12 @@ impl Adoption {
 
     pub fn member(&self) -> &EtcdMember {
         &self.member
+    }
+
+    /// Returns another handle of the lock, which the caller holds until [`finish`] has moved etcd's log. An etcd that a supervisor
+    /// has restarted may be waiting with its data file open, and would serve that file although the directory is closed.
+    pub fn share_lock(&self) -> anyhow::Result<File> {
+        self.lock.try_clone().with_context(|| format!("cannot lock {}", self.file.display()))
     }
 
     /// Returns the vote that an earlier process has recorded.

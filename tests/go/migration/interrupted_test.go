@@ -1,4 +1,4 @@
-package backup
+package migration
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -58,17 +59,26 @@ func mayChangeNames(thread int) bool {
 	}, call.number)
 }
 
-// killAtStep starts Quorate on a member's folder, and stops it at each system call. It kills the process when the outline has changed
-// `step` times, or when the kept files are logged. It returns the number of changes.
+// killAtStep starts Quorate on a member's folder, and kills it at a step, or when the kept files are logged.
 func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	t.Helper()
-	log, err := os.Create(filepath.Join(folder(t), "log"))
-	Must(t, err)
-	defer log.Close()
-	command := exec.Command(Programs(t).Server, slices.Concat(restoreFlags(s), flags, []string{
+	return traceSteps(t, s, serverCommand(t, s, flags), "kept-in", func(steps int) bool { return steps == step })
+}
+
+func serverCommand(t *testing.T, s *Server, flags []string) *exec.Cmd {
+	return exec.Command(Programs(t).Server, slices.Concat(RestoreFlags(s), flags, []string{
 		"--listen-peer-urls", s.PeerURL, "--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL,
 	})...)
-	command.Stderr = log
+}
+
+// traceSteps runs a command, and stops it at each system call. A step is a change of the outline of the member's folder. The process
+// is killed when `isLast` says so, or when it has printed `lastWords`. The result is the number of steps.
+func traceSteps(t *testing.T, s *Server, command *exec.Cmd, lastWords string, isLast func(steps int) bool) (steps int) {
+	t.Helper()
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	Must(t, err)
+	defer log.Close()
+	command.Stdout, command.Stderr = log, log
 	command.SysProcAttr = &syscall.SysProcAttr{Ptrace: true, Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	said := func() []byte {
 		text, err := os.ReadFile(log.Name())
@@ -83,7 +93,7 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	defer runtime.UnlockOSThread()
 	Must(t, command.Start())
 	defer command.Process.Release()
-	defer time.AfterFunc(toolLimit, func() { command.Process.Kill() }).Stop()
+	defer time.AfterFunc(ToolLimit, func() { command.Process.Kill() }).Stop()
 	pid := command.Process.Pid
 	_, err = unix.Wait4(pid, nil, unix.WALL, nil)
 	Must(t, err)
@@ -112,7 +122,7 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 				last = now
 				steps++
 			}
-			killed = steps == step || bytes.Contains(said(), []byte("kept-in"))
+			killed = isLast(steps) || bytes.Contains(said(), []byte(lastWords))
 		}
 		if killed {
 			Must(t, command.Process.Kill())
@@ -153,9 +163,9 @@ func (c interruption) member(t *testing.T) (*Server, []string) {
 
 func (c interruption) killAtEachStep(t *testing.T) {
 	source, _ := c.member(t)
-	begun(source)
+	Begun(source)
 	for number := range 5 {
-		put(t, source, "key", fmt.Sprint(number))
+		PutKey(t, source, "key", fmt.Sprint(number))
 	}
 	wantIDs, wantHash := ids(t, source), hashOf(t, source)
 	source.Kill()
@@ -166,7 +176,7 @@ func (c interruption) killAtEachStep(t *testing.T) {
 		t.Run(fmt.Sprint("step ", step), func(t *testing.T) {
 			s, flags := c.member(t)
 			s.PeerURL = source.PeerURL
-			succeed(t, "", "cp", "-a", "--sparse=always", filepath.Dir(source.DataDir)+"/.", filepath.Dir(s.DataDir))
+			Succeed(t, "", "cp", "-a", "--sparse=always", filepath.Dir(source.DataDir)+"/.", filepath.Dir(s.DataDir))
 			more = killAtStep(t, s, step, flags) == step
 
 			want := wantHash
@@ -174,16 +184,16 @@ func (c interruption) killAtEachStep(t *testing.T) {
 				served := serves(t, s, Programs(t).Peer)
 				etcdServed[served]++
 				if served {
-					same(t, "etcd's hashes", hashOf(t, s), want)
-					put(t, s, "/between", "two imports")
+					SameText(t, "etcd's hashes", hashOf(t, s), want)
+					PutKey(t, s, "/between", "two imports")
 					want = hashOf(t, s)
 					s.Kill()
 				}
 			}
 
 			become(s, Programs(t).Server)
-			same(t, "the ids", ids(t, s), wantIDs)
-			same(t, "the hashes", hashOf(t, s), want)
+			SameText(t, "the ids", ids(t, s), wantIDs)
+			SameText(t, "the hashes", hashOf(t, s), want)
 			s.Kill()
 
 			// The kept files are whole.
@@ -192,10 +202,40 @@ func (c interruption) killAtEachStep(t *testing.T) {
 				wal = flags[len(flags)-1]
 			}
 			goBack(t, s, wal)
-			same(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
+			SameText(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
 		})
 	}
 	if c.etcdReturns && (etcdServed[true] == 0 || etcdServed[false] == 0) {
 		t.Errorf("the kills did not fall on both sides of the switch: etcd served %v", etcdServed)
+	}
+}
+
+// A supervisor may have restarted etcd, which has opened its data file and waits for the lock.
+func TestEtcdIsLockedOutUntilItsLogHasMoved(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	Stop(s)
+	opened, err := os.Open(dataFile(s))
+	Must(t, err)
+	defer opened.Close()
+	original, err := opened.Stat()
+	Must(t, err)
+
+	tries := 0
+	traceSteps(t, s, serverCommand(t, s, nil), "kept-in", func(int) bool {
+		current, err := os.Stat(dataFile(s))
+		Must(t, err)
+		logs, err := filepath.Glob(filepath.Join(s.DataDir, "member/wal/*-*.wal"))
+		Must(t, err)
+		if !os.SameFile(original, current) && len(logs) > 0 {
+			tries++
+			if unix.Flock(int(opened.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+				t.Error("etcd gets its lock and its log in a closed directory")
+			}
+		}
+		return t.Failed()
+	})
+	if tries == 0 {
+		t.Error("the directory was never closed with etcd's log in place")
 	}
 }
