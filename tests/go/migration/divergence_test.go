@@ -1,0 +1,177 @@
+package migration
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/bbolt"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/fixtures"
+	. "quorate/tests/harness"
+)
+
+var quickElections = []string{"--heartbeat-interval=50", "--election-timeout=500"}
+
+// editDataFile changes a member's data behind etcd's back, and starts it again.
+func editDataFile(t *testing.T, c *Cluster, s *Server, edit func(*bbolt.Tx) error) {
+	t.Helper()
+	Stop(s)
+	db, err := bbolt.Open(dataFile(s), 0o600, nil)
+	Must(t, err)
+	Must(t, db.Update(edit))
+	Must(t, db.Close())
+	c.Start(s)
+	c.AwaitReady()
+}
+
+func dropLast(bucket string) func(*bbolt.Tx) error {
+	return func(tx *bbolt.Tx) error {
+		key, _ := tx.Bucket([]byte(bucket)).Cursor().Last()
+		return tx.Bucket([]byte(bucket)).Delete(key)
+	}
+}
+
+func changeLastValue(tx *bbolt.Tx) error {
+	key, record := tx.Bucket([]byte("key")).Cursor().Last()
+	return tx.Bucket([]byte("key")).Put(key, bytes.Replace(record, []byte("right"), []byte("wrong"), 1))
+}
+
+func raiseAuthRevision(tx *bbolt.Tx) error {
+	return tx.Bucket([]byte("auth")).Put([]byte("authRevision"), binary.BigEndian.AppendUint64(nil, 99))
+}
+
+// divergedCluster returns three members, of which the last has the highest id and other data.
+func divergedCluster(t *testing.T, etcd string, edit func(*bbolt.Tx) error) *Cluster {
+	c := StartCluster(t, etcd, 3, quickElections...)
+	id := func(s *Server) uint64 {
+		status, err := s.Status()
+		Must(t, err)
+		return status.Header.MemberId
+	}
+	slices.SortFunc(c.Members, func(one, other *Server) int { return cmp.Compare(id(one), id(other)) })
+
+	grant(t, c.Members[0], 7, 3600)
+	addRoot(t, c.Members[0])
+	PutKey(t, c.Members[0], "key", "right")
+	c.Equal()
+	editDataFile(t, c, c.Members[2], edit)
+	return c
+}
+
+func changeTogether(t *testing.T, c *Cluster, members ...*Server) {
+	for _, s := range members {
+		s.Signal(syscall.SIGKILL)
+	}
+	change(t, c, members...)
+}
+
+func TestADivergedMemberIsNamedAndPassedOver(t *testing.T) {
+	t.Parallel()
+	for number, fault := range []struct {
+		name, part string
+		edit       func(*bbolt.Tx) error
+	}{
+		{"a value", "keys", changeLastValue},
+		{"a lost write", "keys", dropLast("key")},
+		{"a user", "users or roles", dropLast("authUsers")},
+		{"the auth revision", "passwords or auth revisions", raiseAuthRevision},
+		{"a lease", "leases", dropLast("lease")},
+	} {
+		t.Run(fault.name, func(t *testing.T) {
+			t.Parallel()
+			onReleases(t, Releases(t)[number:number+1], func(t *testing.T, etcd string) {
+				c := divergedCluster(t, etcd, fault.edit)
+				sound, diverged := c.Members[0], c.Members[2]
+				want := state(t, sound)
+				for _, s := range []*Server{sound, diverged} {
+					checkSays(t, s.ClientURL, 1, "Do this first:\n- Replace "+diverged.Name+". Its "+fault.part+" differ")
+				}
+
+				// The reads give all logs the same end, which the comparison of leases needs.
+				for _, s := range c.Members {
+					state(t, s)
+				}
+				changeTogether(t, c, c.Members...)
+				c.AwaitReady()
+				SameText(t, "the data", state(t, diverged), want)
+				if strings.Contains(diverged.LogText(), "taking over the cluster") {
+					t.Error("the diverged member is the source")
+				}
+			})
+		})
+	}
+}
+
+func TestADivergedMemberWithTheNewestLogClosesNothing(t *testing.T) {
+	t.Parallel()
+	for name, edit := range map[string]func(*bbolt.Tx) error{"keys": changeLastValue, "users or roles": raiseAuthRevision} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := divergedCluster(t, Programs(t).Peer, edit)
+			first, last, diverged := c.Members[0], c.Members[1], c.Members[2]
+			waits(t, c, first)
+			last.AwaitReady()
+			PutKey(t, last, "later", "not in the first member's log")
+			want := state(t, last)
+
+			changeTogether(t, c, diverged)
+			for _, s := range []*Server{first, diverged} {
+				if !s.Logs("its "+name+" differ") || !s.Logs("the members' data differs") || strings.Contains(s.LogText(), closedMessage) {
+					t.Fatalf("%s does not wait with an open directory", s.Name)
+				}
+			}
+
+			changeTogether(t, c, last)
+			c.AwaitReady()
+			SameText(t, "the data", state(t, diverged), want)
+			if !last.Logs("taking over the cluster") {
+				t.Error("the sound member with the newest log is not the source")
+			}
+		})
+	}
+}
+
+func TestMembersThatCannotCompareWaitAndTheRemedyWorks(t *testing.T) {
+	t.Parallel()
+	etcd := Programs(t).Peer
+	c := StartCluster(t, etcd, 3, quickElections...)
+	stale, lost, newest := c.Followers()[0], c.Followers()[1], c.Leader()
+	waits(t, c, stale)
+	client, ctx := Connect(t, newest)
+	_, err := client.Compact(ctx, PutKey(t, newest, "key", "value"), clientv3.WithCompactPhysical())
+	Must(t, err)
+	want := state(t, newest)
+
+	lost.Kill()
+	changeTogether(t, c, newest)
+	if !newest.Logs("a compaction has left no revision") || !newest.Logs("start etcd again on all members") {
+		t.Fatal("the member does not say why it waits")
+	}
+
+	c.Change(stale, syscall.SIGTERM, etcd)
+	c.Change(newest, syscall.SIGTERM, etcd)
+	stale.AwaitReady()
+	changeTogether(t, c, stale, newest)
+	stale.AwaitReady()
+	SameText(t, "the data", state(t, stale), want)
+}
+
+func TestATakeoverBesideAWaitingMemberOfTheLastRelease(t *testing.T) {
+	t.Parallel()
+	earlier := Earlier(t, LastRelease)
+	c := StartCluster(t, Programs(t).Peer, 3, quickElections...)
+	first, second := c.Followers()[0], c.Followers()[1]
+	c.Change(first, syscall.SIGKILL, earlier)
+	PutKey(t, second, "key", "value")
+	want := state(t, second)
+
+	changeTogether(t, c, second)
+	first.AwaitReady()
+	SameText(t, "the data", state(t, first), want)
+}
