@@ -40,10 +40,16 @@ pub static DIFFERENCES: &[Difference] = &[
     difference(V3_6, Condition::Always,
         "A read with `keys_only` reports no lease for its keys.",
         "Leave that option out where you need the lease."),
-    difference(V3_5, Condition::V2OffByDefault,
+    difference(V3_6, Condition::Authentication,
+        "As in etcd since 3.5.28 and 3.6.9, status, member list, alarms and all lease calls need a login. Compaction and `alarm disarm` \
+         need the role `root`. A lease needs permission for all its keys, and `prev_kv` needs read permission.",
+        "Give monitoring and lease holders a user, and maintenance jobs that role. First replace each `etcd grpc-proxy` with \
+         Quorate's, since older ones renew leases without a login. Patroni lists the members without its user, and \
+         would lose its leader key: first upgrade it to 4.0.8 or 4.1.1, or set `use_proxies: true`."),
+    difference(V3_6, Condition::V2OffByDefault,
         "The v2 API is on by default, so clients can store and read v2 keys. With v3 authentication, only root can, unless \
          v2 authentication was once enabled: its old users then count again.",
-        "Set `enable-v2` to false where your other settings are. etcd accepts that too."),
+        "Set `ETCD_ENABLE_V2=false`, or `enable-v2: false` if you use a configuration file. etcd starts with these too."),
     difference(V3_5, Condition::V2WithAuthentication,
         "If authentication is enabled only for v3, the v2 API refuses everybody but root.",
         "Enable v2 authentication, too. Its role `guest` keeps the keys open."),
@@ -53,12 +59,6 @@ pub static DIFFERENCES: &[Difference] = &[
     difference(V3_5, Condition::Always,
         "The JSON gateway ignores an unknown enum name instead of refusing it, ends a stream with invalid JSON without an error, and answers GET with 501 instead of 405.",
         "Check the spelling of names such as `DESCEND` in new code."),
-    difference(V3_5, Condition::Authentication,
-        "As in the last releases of 3.5, status, member list, alarms and all lease calls need a login. Compaction and `alarm disarm` \
-         need the role `root`. A lease needs permission for all its keys, and `prev_kv` needs read permission.",
-        "Give monitoring and lease holders a user, and maintenance jobs that role. First replace each `etcd grpc-proxy` with \
-         Quorate's, since older ones renew leases without a login. Patroni lists the members without its user, and \
-         would lose its leader key: first upgrade it to 4.0.8 or 4.1.1, or set `use_proxies: true`."),
     difference(V3_4, Condition::DefaultLog,
         "The log is JSON, unless you choose text.",
         "`--logger=capnslog` does so, also in etcd 3.4. Check your log filters."),
