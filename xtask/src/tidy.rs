@@ -31,7 +31,7 @@ const EDGES: [(&str, &[&str]); 37] = [
     (TESTING, &["quorate-proto", "quorate-disk", "quorate-store"]),
     ("quorate-consensus", &["quorate-proto", "quorate-store"]),
     // etcd's backend file is made of the store, and read into one.
-    ("quorate-etcd-files", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
+    ("quorate-etcd-files", &["quorate-etcd-releases", "quorate-go-compat", "quorate-proto", "quorate-store"]),
     // A data directory is a store, a log and their places; both the server and the offline tools need it.
     (
         "quorate-datadir",

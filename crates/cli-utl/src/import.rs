@@ -48,13 +48,6 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
             imported.uncommitted
         );
     }
-    if imported.denied > 0 {
-        println!(
-            "Left out: {} entries of its log, for lack of permissions. Older releases of etcd check fewer of them. If etcd was killed, it may have \
-             acknowledged them: start it, stop it with SIGTERM, and import again.",
-            imported.denied
-        );
-    }
     if imported.has_other_voters {
         println!(
             "The old cluster had other members. If clients wrote while the members were being stopped, the others have more data: import \

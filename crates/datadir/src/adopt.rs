@@ -24,7 +24,7 @@ use anyhow::{Context, ensure};
 use checks::{data_bytes, ensure_free_space, ensure_usable, lock_out};
 use prost::Message;
 use quorate_etcd_files::import::take_records;
-use quorate_etcd_files::members::{self, MemberTable};
+use quorate_etcd_files::members::{self, Correction, MemberTable};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::{AlarmType, Member};
 use quorate_proto::quoratepb::TakeoverCandidate;
@@ -82,6 +82,8 @@ pub struct Adoption {
     pub cluster_version: String,
     /// Whether etcd has authentication enabled.
     pub has_auth: bool,
+    /// The members about which etcd's list is wrong.
+    pub corrections: Vec<Correction>,
     data_bytes: u64,
     /// The time that goes into the name of the kept files.
     began: Timestamp,
@@ -120,14 +122,14 @@ impl Adoption {
         let EtcdFiles { reader, content, v2, tail } = &source;
         ensure!(tail.member_id != 0, "there is no log in {}: is this the --wal-dir that etcd ran with?", log.display());
 
-        let MemberTable { members, is_changing } = members::table(content, v2, tail);
+        let MemberTable { members, is_changing, corrections } = members::table(content, v2, tail);
         let member = EtcdMember {
             cluster_id: tail.cluster_id,
             log: TakeoverCandidate { term: tail.end.0, index: tail.end.1, member_id: tail.member_id },
             revision: take_records(reader, &mut |_| {}, |_, _, _| Ok(()))?.revision,
             members,
             is_changing_members: is_changing,
-            has_corrupt_alarm: content.checkpoint.alarms.iter().any(|raised| raised.alarm() == AlarmType::Corrupt),
+            has_corrupt_alarm: source.alarms().iter().any(|raised| raised.alarm() == AlarmType::Corrupt),
         };
 
         let cluster_version = content.checkpoint.cluster_version.clone();
@@ -141,6 +143,7 @@ impl Adoption {
             member,
             cluster_version,
             has_auth,
+            corrections,
             data_bytes,
             began,
             lock,
@@ -179,16 +182,7 @@ impl Adoption {
         let import = || {
             ensure_free_space(&self.directories, self.data_bytes)?;
             self.link()?;
-            let imported =
-                source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)?;
-            ensure!(
-                imported.disputed == 0,
-                "its log ends with {} transactions that some releases of etcd permit and others refuse, so their outcome is unknown. \
-                 Start etcd on the members again, give their user the permissions that Quorate needs (docs/migration.md), write \
-                 any key, and stop etcd with SIGTERM",
-                imported.disputed
-            );
-            Ok(imported)
+            source.import(&staged(&self.directories), &self.cluster(members), timeline_start, progress)
         };
         import().inspect_err(|_| drop(self.discard()))
     }

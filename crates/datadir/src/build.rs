@@ -35,6 +35,8 @@ pub type ReplayStep<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>
 pub struct BuildPlan<'a> {
     /// Runs on the store after its records are written.
     pub replay_step: Option<ReplayStep<'a>>,
+    /// Alarms to add after that step.
+    pub alarms: Vec<AlarmMember>,
     /// The index and term at which the new log begins. `None` keeps those of the store's last applied entry.
     pub position: Option<(u64, u64)>,
     /// How the new timeline begins. Its `parent_term` is raised to the store's applied term if that is higher.
@@ -212,6 +214,7 @@ fn make<'a>(
             .timeline
             .iter_mut()
             .for_each(|timeline| timeline.first_term = timeline.first_term.max(checkpoint.applied_term));
+        checkpoint.alarms.extend(&plan.alarms);
         if plan.clears_corrupt_alarms {
             for alarms in [&mut checkpoint.alarms, &mut checkpoint.automatic_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);

@@ -167,7 +167,7 @@ impl RestorePoint {
                         replay_step: Some(Box::new(replay_step)),
                         position,
                         timeline_start,
-                        clears_corrupt_alarms: false,
+                        ..BuildPlan::default()
                     },
                 ))
             });

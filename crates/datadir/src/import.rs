@@ -3,8 +3,7 @@
 //! The import copies etcd's backend file, and then replays the entries of etcd's log that the file lacks. Invariants:
 //! every entry that etcd recorded as committed is imported, and the old directory is not changed.
 
-use crate::build::{BuildPlan, Built, build};
-use crate::etcd_replay::{Denials, replay};
+use crate::build::{BuildPlan, Built, ReplayStep, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::lock::ensure_unused;
@@ -14,9 +13,11 @@ use anyhow::{Context, bail};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::import::load_records;
+use quorate_etcd_files::members;
+use quorate_etcd_files::replay::Replay;
 use quorate_etcd_files::v2::{Snapshot, SnapshotError};
 use quorate_etcd_files::wal::{WalFile, WalTail, read_tail};
-use quorate_proto::quoratepb::Checkpoint;
+use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_store::meta::timeline::TimelineStart;
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -33,11 +34,6 @@ pub struct Imported {
     pub replayed: u64,
     /// Number of replayed entries that were not known to be committed. They may have been acknowledged.
     pub uncommitted: u64,
-    /// Number of replayed commands that were refused for lack of permissions. Older releases of etcd check less, and may have
-    /// carried them out.
-    pub denied: u64,
-    /// How many of those the release that wrote the log may in fact have carried out.
-    pub disputed: u64,
     /// Whether the old cluster had other voters, which may have gone on without this member.
     pub has_other_voters: bool,
     /// Whether keys of the v2 API may be lost, because a snapshot or a part of the log is missing.
@@ -130,6 +126,11 @@ impl EtcdFiles {
         Ok(Self { reader, content, v2, tail })
     }
 
+    /// Returns the alarms that are active at the end of the log.
+    pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
+        Replay::new(&self.content).alarms_after(&self.tail.entries)
+    }
+
     /// Builds a new member's directory.
     pub(crate) fn import(
         self,
@@ -138,9 +139,11 @@ impl EtcdFiles {
         timeline_start: TimelineStart,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Imported> {
+        let alarms = self.alarms();
         let Self { reader, content, v2, tail } = self;
         // The only voter's log is all committed: it alone decides.
-        let has_other_voters = voters(&content.checkpoint) > 1;
+        let table = members::table(&content, &v2, &tail);
+        let has_other_voters = table.members.iter().any(|member| !member.is_learner && member.id != tail.member_id);
         let uncommitted =
             tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
         let v2 = tail
@@ -149,8 +152,9 @@ impl EtcdFiles {
         // Releases from 3.6 on have no v2 API, and 3.8 writes no `.snap` files.
         let lacks_v2 = v2.is_none() && content.is_before_3_6();
 
-        let may_be_lenient = content.is_before_3_6() || content.checkpoint.cluster_version.starts_with("3.6.");
-        let (mut records, denials) = (0, Denials::default());
+        let replay = Replay::new(&content);
+        let replay_step: ReplayStep<'_> = Box::new(|store| Ok(replay.run(store, &tail.entries)?));
+        let mut records = 0;
         let replayed = tail.entries.len() as u64;
         let built = build(directories, cluster, |builder| {
             let taken = load_records(&reader, builder, progress)?;
@@ -162,16 +166,12 @@ impl EtcdFiles {
             checkpoint.applied_term = checkpoint.applied_term.max(1);
             checkpoint.applied_index = checkpoint.applied_index.max(1);
             checkpoint.v2 = v2.or(checkpoint.v2);
+            checkpoint.alarms.clear();
             Ok((
                 checkpoint,
-                BuildPlan { replay_step: Some(replay(tail.entries, &denials)), timeline_start, ..BuildPlan::default() },
+                BuildPlan { replay_step: Some(replay_step), alarms, timeline_start, ..BuildPlan::default() },
             ))
         })?;
-        let (denied, disputed) = (denials.all.get(), if may_be_lenient { denials.disputed.get() } else { 0 });
-        Ok(Imported { built, records, replayed, uncommitted, denied, disputed, has_other_voters, lacks_v2 })
+        Ok(Imported { built, records, replayed, uncommitted, has_other_voters, lacks_v2 })
     }
-}
-
-fn voters(file: &Checkpoint) -> usize {
-    file.conf_state.as_ref().map_or(file.members.len(), |conf_state| conf_state.voters.len())
 }

@@ -8,7 +8,6 @@ pub mod build;
 pub mod check;
 pub mod defragment;
 pub mod disk;
-mod etcd_replay;
 mod fingerprint;
 pub mod follow;
 pub mod from_backup;

@@ -192,9 +192,9 @@ impl Survivor {
             };
             let plan = BuildPlan {
                 replay_step: Some(Box::new(replay_step)),
-                position: None,
                 timeline_start,
                 clears_corrupt_alarms: true,
+                ..BuildPlan::default()
             };
 
             let mut old = self.store.checkpoint().clone();

@@ -8,6 +8,7 @@ use crate::schema;
 use crate::v2::bucket as v2_bucket;
 use bytes::Bytes;
 use prost::Message;
+use quorate_etcd_releases::Release;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, UserRecord, V2Record};
@@ -54,6 +55,11 @@ pub struct Content {
 }
 
 impl Content {
+    /// Returns the release that the cluster has agreed on. During an upgrade, some members run the next one.
+    pub(crate) fn release(&self) -> Option<Release> {
+        Release::parse(&self.checkpoint.cluster_version)
+    }
+
     /// Returns whether etcd 3.5 or older has last run on the file. Those keep the storage version of a snapshot that they restore.
     pub fn is_before_3_6(&self) -> bool {
         self.storage_version.is_empty()

@@ -13,6 +13,7 @@ pub mod members;
 mod membership_change;
 mod messages;
 mod passwords;
+pub mod replay;
 pub mod schema;
 pub mod status;
 pub mod v2;

@@ -10,6 +10,7 @@ use quorate_proto::etcdserverpb::{
     AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, CompactionRequest, DeleteRangeRequest,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
+use quorate_proto::quoratepb::ConfState;
 
 /// A lease in its bucket.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -120,9 +121,12 @@ pub(crate) struct RaftSnapshot {
     pub(crate) metadata: Option<SnapshotMetadata>,
 }
 
-/// Where a snapshot was taken.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+/// Where a snapshot was taken, and Raft's configuration there.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct SnapshotMetadata {
+    /// Our message has the same fields as etcd's.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) conf_state: Option<ConfState>,
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
 }

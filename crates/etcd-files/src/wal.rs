@@ -5,12 +5,9 @@
 
 use crate::membership_change::MembershipChange;
 use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot, is_known_request};
-use crate::passwords::hashed;
 use crate::v2::{Step, step_of};
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
 use quorate_store::storage::disk::{DiskFile, read_exact_at};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,8 +100,8 @@ pub struct WalEntry {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// The entry's commands in the format of our log, or `None` if it does not affect the imported data.
-    pub batch: Option<Bytes>,
+    /// The encoded request, which is empty if the entry has none.
+    pub request: Bytes,
 }
 
 /// The part of the log that the data file lacks.
@@ -174,8 +171,8 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
             if !is_known_request(&request) {
                 return Err(WalError::UnknownRequest(index));
             }
-            entries.push(WalEntry { index, term, batch: batch_of(&request) });
             lease_remainders_s.extend(lease_remainders(&request));
+            entries.push(WalEntry { index, term, request });
         }
         if index > v2_applied {
             v2_steps.extend(step);
@@ -362,60 +359,11 @@ fn is_torn(data: &[u8], start: u64) -> bool {
     parts.any(|part| !part.is_empty() && part.iter().all(|&byte| byte == 0))
 }
 
-/// Converts an entry's request, with its user, into a batch of our commands.
-fn batch_of(request: &Bytes) -> Option<Bytes> {
-    if request.is_empty() {
-        return None;
-    }
-    // A request of the v2 API is none of these.
-    let mut request = InternalRequest::decode(&request[..]).ok()?;
-    let header = request.header.take();
-    let hash = |hashed_password, password: &mut String, name: &str| {
-        hashed(hashed_password, &std::mem::take(password), name, header.as_ref())
-    };
-    if let Some(add) = &mut request.auth_user_add {
-        add.hashed_password = hash(std::mem::take(&mut add.hashed_password), &mut add.password, &add.name);
-    }
-    if let Some(change) = &mut request.auth_user_change_password {
-        change.hashed_password = hash(std::mem::take(&mut change.hashed_password), &mut change.password, &change.name);
-    }
-    let operation = None
-        .or(request.put.map(Operation::Put))
-        .or(request.delete_range.map(Operation::DeleteRange))
-        .or(request.txn.map(Operation::Txn))
-        .or(request.compaction.map(Operation::Compact))
-        .or(request.lease_grant.map(Operation::LeaseGrant))
-        .or(request.lease_revoke.map(Operation::LeaseRevoke))
-        .or(request.alarm.map(Operation::Alarm))
-        .or(request.auth_enable.map(Operation::AuthEnable))
-        .or(request.auth_disable.map(Operation::AuthDisable))
-        .or(request.auth_user_add.map(Operation::AuthUserAdd))
-        .or(request.auth_user_delete.map(Operation::AuthUserDelete))
-        .or(request.auth_user_change_password.map(Operation::AuthUserChangePassword))
-        .or(request.auth_user_grant_role.map(Operation::AuthUserGrantRole))
-        .or(request.auth_user_revoke_role.map(Operation::AuthUserRevokeRole))
-        .or(request.auth_role_add.map(Operation::AuthRoleAdd))
-        .or(request.auth_role_delete.map(Operation::AuthRoleDelete))
-        .or(request.auth_role_grant_permission.map(Operation::AuthRoleGrantPermission))
-        .or(request.auth_role_revoke_permission.map(Operation::AuthRoleRevokePermission))?;
-    let header = header.filter(|header| header.auth_revision != 0);
-    let caller = match operation {
-        // Older releases grant a lease to anybody, and a put may depend on it. One that etcd has refused merely expires.
-        Operation::LeaseGrant(_) => Some(Caller { cluster: true, ..Caller::default() }),
-        _ => header.map(|header| Caller { user: header.username, auth_revision: header.auth_revision, cluster: false }),
-    };
-    // The store reports the outcome only of a command with an id. etcd 3.4 does not note that it has applied AuthEnable,
-    // so that entry may come a second time, and its refusal means nothing.
-    let id = u64::from(!matches!(operation, Operation::AuthEnable(_)));
-    let command = Command { id, operation: Some(operation), caller, ..Command::default() };
-    Some(CommandBatch { commands: vec![command] }.encode_to_vec().into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::{LeaseCheckpoint, LeaseCheckpoints, RequestHeader};
-    use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
+    use crate::messages::{LeaseCheckpoint, LeaseCheckpoints};
+    use quorate_proto::etcdserverpb::PutRequest;
     use quorate_store::storage::disk::Disk;
     use quorate_testing::{MemoryDisk, SeededRandom};
 
@@ -498,7 +446,7 @@ mod tests {
     fn what_follows_the_data_file_is_told_as_it_ended_up() {
         let found = tail(&sample(), 2).expect("valid");
         let entries: Vec<_> =
-            found.entries.iter().map(|entry| (entry.index, entry.term, entry.batch.is_some())).collect();
+            found.entries.iter().map(|entry| (entry.index, entry.term, !entry.request.is_empty())).collect();
         assert_eq!(entries, [(3, 1, true), (4, 2, false), (5, 2, true)]);
         assert_eq!((found.commit, found.term), (5, 2));
         assert!(tail(&sample(), 5).expect("valid").entries.is_empty());
@@ -616,21 +564,5 @@ mod tests {
                 assert!(found.entries.len() <= 5, "seed {seed}");
             }
         }
-    }
-
-    #[test]
-    fn changes_of_users_and_their_callers_arrive() {
-        let mut log = Writing::default();
-        log.record(KIND_CRC, Vec::new());
-        let header = RequestHeader { username: "root".to_owned(), auth_revision: 4, ..RequestHeader::default() };
-        let add = AuthUserAddRequest { name: "u".to_owned(), ..AuthUserAddRequest::default() };
-        let request =
-            InternalRequest { auth_user_add: Some(add.clone()), header: Some(header), ..InternalRequest::default() };
-        log.entry(1, 1, Some(request));
-        let found = tail(&log.bytes, 0).expect("valid");
-        let batch = CommandBatch::decode(found.entries[0].batch.clone().expect("a command")).expect("ours");
-        assert_eq!(batch.commands[0].operation, Some(Operation::AuthUserAdd(add)));
-        let caller = Caller { user: "root".to_owned(), auth_revision: 4, cluster: false };
-        assert_eq!(batch.commands[0].caller, Some(caller));
     }
 }

@@ -66,8 +66,8 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
     #[error(
-        "its log ends with a membership change that may not be committed. Start etcd on it again, wait until `etcdctl member list` \
-         succeeds, and then change this member"
+        "its log ends with a membership change that may not be committed or accepted. Start etcd on it again, wait until \
+         `etcdctl member list` succeeds, stop it with SIGTERM, and then change this member"
     )]
     ChangingMembers,
     #[error(

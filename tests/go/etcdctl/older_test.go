@@ -145,7 +145,7 @@ func TestWhatAKilledEtcd34HasAllowedIsKept(t *testing.T) {
 	// The files do not tell whether etcd has carried out the transaction. The remedy is to let etcd finish its work.
 	c := ClusterOf(t, s)
 	c.Change(s, syscall.SIGKILL, Programs(t).Server)
-	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "1 transactions that some releases of etcd permit") {
+	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "only etcd can decide") {
 		t.Fatal("Quorate guesses")
 	}
 	c.Change(s, syscall.SIGKILL, Releases(t)[0])

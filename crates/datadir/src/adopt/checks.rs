@@ -85,8 +85,7 @@ pub(super) fn data_bytes(source: &EtcdFiles) -> anyhow::Result<u64> {
     for bucket in source.reader.buckets()? {
         source.reader.measure(&bucket, &mut usage)?;
     }
-    let logged: usize =
-        source.tail.entries.iter().filter_map(|entry| entry.batch.as_ref()).map(|batch| batch.len()).sum();
+    let logged: usize = source.tail.entries.iter().map(|entry| entry.request.len()).sum();
     Ok(usage.leaves.used_bytes + usage.inline.used_bytes + logged as u64)
 }
 

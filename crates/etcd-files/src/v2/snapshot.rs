@@ -1,10 +1,10 @@
 //! etcd's snapshot files: the v2 tree as JSON, in two envelopes, the outer one with a checksum.
 
-use crate::messages::{RaftSnapshot, SnapshotFile};
+use crate::messages::{RaftSnapshot, SnapshotFile, SnapshotMetadata};
 use prost::Message;
 use quorate_go_compat::parse_time;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{V2Event, V2Node, V2Record};
+use quorate_proto::quoratepb::{ConfState, V2Event, V2Node, V2Record};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -31,6 +31,8 @@ pub struct Snapshot {
     pub(crate) members: BTreeMap<u64, Member>,
     /// Ids of those that were removed.
     pub(crate) removed: BTreeSet<u64>,
+    /// Raft's voters and learners.
+    pub(crate) conf_state: ConfState,
 }
 
 #[derive(Deserialize)]
@@ -119,21 +121,19 @@ impl Snapshot {
             return Err(SnapshotError::Damaged);
         }
         let RaftSnapshot { data, metadata } = RaftSnapshot::decode(data).map_err(damaged)?;
-        let index = metadata.unwrap_or_default().index;
-        if data.is_empty() {
-            return Ok(Self { index, ..Self::default() });
-        }
-        Self::read_tree(index, &data).map_err(SnapshotError::Unknown)
+        let SnapshotMetadata { index, conf_state } = metadata.unwrap_or_default();
+        let tree = if data.is_empty() { Ok(Self::default()) } else { Self::read_tree(&data) };
+        Ok(Self { index, conf_state: conf_state.unwrap_or_default(), ..tree.map_err(SnapshotError::Unknown)? })
     }
 
-    fn read_tree(index: u64, json: &[u8]) -> Result<Self, String> {
+    fn read_tree(json: &[u8]) -> Result<Self, String> {
         let Tree { root, watcher_hub, current_index } = serde_json::from_slice(json).map_err(|error| {
             let text = error.to_string();
             // Each directory level nests JSON objects, and the parser's recursion limit allows about sixty levels.
             let is_deep = text.starts_with("recursion limit");
             if is_deep { "keys in more than 60 directories: use `quorate ctl --v2 copy`".to_owned() } else { text }
         })?;
-        let mut snapshot = Self { index, ..Self::default() };
+        let mut snapshot = Self::default();
         snapshot.record.index = current_index;
         for (name, node) in root.children.into_iter().flatten() {
             match name.as_str() {

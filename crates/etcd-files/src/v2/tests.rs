@@ -23,7 +23,7 @@ const TREE: &str = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"Ex
 
 fn file(json: &str, index: u64) -> Vec<u8> {
     let data = json.as_bytes().to_vec().into();
-    let data = RaftSnapshot { data, metadata: Some(SnapshotMetadata { index }) }.encode_to_vec();
+    let data = RaftSnapshot { data, metadata: Some(SnapshotMetadata { index, conf_state: None }) }.encode_to_vec();
     SnapshotFile { crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec()
 }
 

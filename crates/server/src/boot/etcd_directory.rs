@@ -25,6 +25,9 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
         };
 
         log_differences(config, &adoption);
+        for correction in &adoption.corrections {
+            tracing::warn!("member-id" = format!("{:x}", correction.id), "{}", correction.text);
+        }
 
         let own = adoption.member();
         let is_alone = matches!(&own.members[..], [only] if only.id == own.log.member_id);

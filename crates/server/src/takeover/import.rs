@@ -32,8 +32,5 @@ pub(crate) fn import(adoption: &mut Adoption, members: Vec<Member>) -> anyhow::R
             "the keys of the v2 API are left out, if there were any: etcd's snapshot of them is missing or corrupt"
         );
     }
-    if imported.denied > 0 {
-        tracing::info!(entries = imported.denied, "entries of etcd's log are left out for lack of permissions");
-    }
     Ok(())
 }
