@@ -32,6 +32,9 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
         };
 
         log_differences(config, &adoption);
+        for correction in &adoption.corrections {
+            tracing::warn!("member-id" = format!("{:x}", correction.id), "{}", correction.text);
+        }
 
         let lock = adoption.share_lock()?;
         let adopted = |role| Some(Adopted { role, _lock: lock });

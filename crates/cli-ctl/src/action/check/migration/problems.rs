@@ -27,7 +27,8 @@ pub(super) fn problems(surveyed: &[Surveyed], comparison: &Comparison, alarms: &
 
     for id in raft_members(surveyed).into_iter().filter(|id| surveyed.iter().all(|each| each.member.id != *id)) {
         problems.push(format!(
-            "Run this check at another member. Raft has the member {id:x}, which this one does not list."
+            "Run this check at another member. Raft has the member {id:x}, which this one does not list. If no \
+             member lists it, restore the cluster from a snapshot."
         ));
     }
     if answers().any(|answer| answer.is_v2_open && answer.may_need_login) {
