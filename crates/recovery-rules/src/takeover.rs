@@ -297,10 +297,10 @@ impl Takeover {
         }
 
         let with_data = || self.running().filter(|(_, state)| state.first_revision > 0);
-        // The source has every entry of a member that voted for it, so further revisions of that member are no writes of the cluster.
-        let has_elected =
-            with_data().any(|(report, _)| self.vote.is_some_and(|vote| vote.member_id == report.member_id));
-        if !has_elected
+        // A takeover that was decided after this member left etcd has all of etcd's writes, so further revisions here are a fault.
+        let has_waited_with =
+            |id| self.comparison.was_confirmed(id) || self.vote.is_some_and(|vote| vote.member_id == id);
+        if !with_data().any(|(report, _)| has_waited_with(report.member_id))
             && let Some((report, state)) = with_data().find(|(_, state)| state.first_revision < self.own.revision)
         {
             let (own, other, first) = (self.own.revision, report.member_id, state.first_revision);

@@ -95,6 +95,11 @@ impl Comparison {
         }
     }
 
+    /// Returns whether a member had its data confirmed while this one waited.
+    pub(super) fn was_confirmed(&self, id: u64) -> bool {
+        matches!(self.others.get(&id), Some(Evidence::Quorate(report)) if report.is_confirmed)
+    }
+
     /// etcd may still be applying entries, so it is asked until it agrees.
     pub(super) fn etcd_question(&self, id: u64) -> Option<i64> {
         let Some(Evidence::Etcd(answers)) = self.others.get(&id) else { return Some(0) };

@@ -61,7 +61,8 @@ impl Takeover {
         let is_disputed = comparisons.any(|other| !other.differing.is_empty())
             || others().any(|finding| matches!(finding, Finding::Differs(_)));
 
-        if self.vote.is_some() || self.import.is_none() || others().any(|finding| finding == Finding::Pending) {
+        let has_source = self.vote.is_some() || self.preference().is_some_and(|best| best != self.own.log);
+        if has_source || self.import.is_none() || others().any(|finding| finding == Finding::Pending) {
             "which compare their data and choose the newest log. They must all reach each other".to_owned()
         } else if is_disputed {
             format!("but the members' data differs, and no majority confirms that of the newest log. {REMEDY}")

@@ -234,3 +234,10 @@ fn a_failed_import_ends_only_the_member_with_the_newest_log() {
     members.iter_mut().for_each(|member| member.imported(Import::Failed, data(9, 10)));
     assert_eq!((members[0].step(), members[1].step()), (Step::Wait, Step::Fail));
 }
+
+#[test]
+fn a_diverged_member_with_more_revisions_follows_the_takeover_that_it_saw() {
+    let diverged = &mut compared(&[(data(9, 8), SOUND), (data(9, 8), SOUND), (data(9, 10), SOUND)])[2];
+    tell(diverged, running(table(3), 8, &[]));
+    assert_eq!(diverged.step(), Step::Follow(table(3)));
+}
