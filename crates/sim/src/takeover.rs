@@ -108,6 +108,9 @@ struct World {
     divergence: Divergence,
     /// The number of entries between two compactions.
     compaction_interval: usize,
+    polls_per_step: u64,
+    /// How many of etcd's proposals change its members.
+    change_permille: u64,
     /// A machine's member id is its index plus one.
     machines: Vec<Machine>,
     /// The longest log that etcd has committed.
@@ -134,7 +137,9 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
     let divergence = *random.pick(&[Divergence::Never, Divergence::Never, Divergence::AtStart, Divergence::AtEnd]);
     let mut world = World {
         divergence: if voters < 3 { Divergence::Never } else { divergence },
-        compaction_interval: *random.pick(&[2, 10, usize::MAX]),
+        compaction_interval: *random.pick(&[2, 10, usize::MAX, usize::MAX]),
+        polls_per_step: *random.pick(&[1, 2, 4]),
+        change_permille: *random.pick(&[0, 60, 400]),
         random,
         plant,
         machines: (0..voters + learners).map(machine).collect(),

@@ -39,7 +39,7 @@ fn each_planted_bug_is_found_by_its_checker() {
         (Plant::Hurry, "majority", 0),
     ] {
         let is_found = |seed| run(seed, Some(plant)).violation.is_some_and(|(broken, _)| broken == guarantee);
-        let seed = (first_seed..first_seed + 20_000).find(|&seed| is_found(seed));
+        let seed = (first_seed..first_seed + 90_000).find(|&seed| is_found(seed));
         println!("{plant:?}: seed {seed:?}");
         assert!(seed.is_some(), "{plant:?} is not found");
     }

@@ -65,16 +65,22 @@ func TestCheckMigration(t *testing.T) {
 	})
 }
 
-// A request that etcd 3.4 does not know would make that member crash.
+// A request that etcd 3.4 does not know would make that member crash. etcd 3.5 and 3.6 describe the role root differently.
 func TestTheCheckOfAMixedClusterWithLogins(t *testing.T) {
 	t.Parallel()
-	c := StartCluster(t, oldEtcd(t), 3, "--bcrypt-cost=4")
+	next := map[string]string{oldEtcd(t): Of35(t, "etcd"), Of35(t, "etcd"): Of36(t, "etcd")}
+	onEach(t, Releases(t)[:2], func(t *testing.T, etcd string) { checkMixedCluster(t, etcd, next[etcd]) })
+}
+
+func checkMixedCluster(t *testing.T, etcd, next string) {
+	c := StartCluster(t, etcd, 3, "--bcrypt-cost=4")
 	newer, diverged := c.Followers()[0], c.Followers()[1]
 	addRoot(t, newer)
 	client, ctx := Connect(t, newer)
 	_, err := client.UserAdd(ctx, "reader", "secret")
 	Must(t, err)
-	c.Change(newer, syscall.SIGTERM, Of35(t, "etcd"))
+	awaitClusterVersion(t, newer)
+	c.Change(newer, syscall.SIGTERM, next)
 	c.AwaitReady()
 	enableAuth(t, diverged)
 

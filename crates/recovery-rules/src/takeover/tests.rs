@@ -196,7 +196,7 @@ fn a_lagging_member_decides_only_a_difference_that_it_can_see() {
     for (fault, wanted) in [(4, Some(2)), (8, None)] {
         let members = compared(&[(data(4, 5), SOUND), (data(9, 10), SOUND), (data(9, 10), fault)]);
         assert_eq!(source(&members), wanted);
-        assert!(members[0].reason().contains("data differs"), "{}", members[0].reason());
+        assert_eq!(members[0].reason().contains("data differs"), wanted.is_none(), "{}", members[0].reason());
     }
 }
 

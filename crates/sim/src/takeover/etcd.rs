@@ -91,7 +91,8 @@ impl World {
     /// Appends a write, or now and then a promotion or a removal.
     fn propose(&mut self, index: usize) {
         // A diverged member must stay a minority.
-        let (wants_change, other) = (self.divergence == Divergence::Never && self.random.permille(60), self.any());
+        let (wants_change, other) =
+            (self.divergence == Divergence::Never && self.random.permille(self.change_permille), self.any());
         let disk = &mut self.machines[index].disk;
         let may_change = !is_changing_members(disk) && disk.log[disk.commit - 1].term == disk.term && other != index;
 

@@ -63,7 +63,7 @@ impl World {
         }
 
         let peers = self.process(index).takeover.peer_count() as u64;
-        if peers > 0 {
+        for _ in 0..self.polls_per_step.min(2 * peers) {
             let peer = self.random.below(peers) as usize;
             self.poll(index, peer, has_faults);
         }
@@ -72,10 +72,12 @@ impl World {
             self.process(index).takeover.await_silent_voters(false);
         }
 
-        let step = self.process(index).takeover.step();
-        if let Step::Hash(_) = step {
+        let mut step = self.process(index).takeover.step();
+        while matches!(step, Step::Import | Step::Hash(_)) && self.random.permille(900) {
             self.carry_out(index, step);
-        } else if step != Step::Wait {
+            step = self.process(index).takeover.step();
+        }
+        if step != Step::Wait {
             self.trace(format!("m{}: {step:?}", index + 1));
             self.carry_out(index, step);
             if has_faults && self.random.permille(150) {

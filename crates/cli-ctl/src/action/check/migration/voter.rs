@@ -114,8 +114,9 @@ impl Voter {
     ) -> Result<Facts, Failed> {
         let Some(names) = self.items(list).await? else { return Ok(Facts { is_partial: true, ..Facts::default() }) };
         let describe = async |name: Bytes| {
-            // The request goes through Raft, and etcd 3.7 cannot decode an entry with such a name.
             let items = match String::from_utf8(name.to_vec()) {
+                // The role root permits everything, and releases show that in different ways.
+                Ok(text) if Get::METHOD == Method::RoleGet && text == "root" => Some(BTreeSet::new()),
                 Ok(text) => match self.items(get(text)).await {
                     // A client has deleted it meanwhile.
                     Err(Failed { error, .. }) if is_user_not_found(&error) || is_role_not_found(&error) => {
@@ -123,6 +124,7 @@ impl Voter {
                     }
                     items => items?,
                 },
+                // The request goes through Raft, and etcd 3.7 cannot decode an entry with such a name.
                 Err(_) => None,
             };
             Ok((hash_of((Get::METHOD as usize, name, &items)), items.is_none()))
