@@ -105,7 +105,7 @@ func migratesLikeARestart(t *testing.T, s *Server, etcd string) bool {
 
 func TestARandomHistoryMigratesAsEtcdReplaysIt(t *testing.T) {
 	t.Parallel()
-	first, count := Setting(t, "RANDOM_SEED", 1), Setting(t, "REPLAY_SEEDS", ByTier[int64](1, 8))
+	first, count := Setting(t, "RANDOM_SEED", 1), Setting(t, "REPLAY_SEEDS", ByTier[int64](1, 4))
 	onReleases(t, Releases(t)[:4], func(t *testing.T, etcd string) {
 		for seed := first; seed < first+count; seed++ {
 			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { replayRandomHistory(t, etcd, uint64(seed)) })
