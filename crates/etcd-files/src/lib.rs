@@ -4,7 +4,6 @@
 //! The caller opens the files. Invariant: no file's content makes this crate panic, loop forever, or take memory beyond
 //! a named bound.
 
-mod auth_index;
 pub mod bbolt;
 pub mod content;
 pub mod export;
@@ -15,6 +14,7 @@ pub mod members;
 mod membership_change;
 mod messages;
 mod passwords;
+pub mod recent_changes;
 pub mod replay;
 pub mod schema;
 pub mod status;

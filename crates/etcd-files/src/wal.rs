@@ -3,9 +3,9 @@
 //! The log consists of length-prefixed records with a running CRC-32C. Only bytes that a checksum covers are used. As
 //! in etcd, a sector of zeros distinguishes a torn last write from damage.
 
-use crate::auth_index::auth_index_after;
 use crate::membership_change::MembershipChange;
 use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot, is_known_request};
+use crate::recent_changes::RecentChanges;
 use crate::v2::{Step, step_of};
 use bytes::Bytes;
 use prost::Message;
@@ -120,8 +120,8 @@ pub struct WalTail {
     pub term: u64,
     /// The term and the index of the last entry or snapshot.
     pub end: (u64, u64),
-    /// No entry after this index changes users or roles.
-    pub auth_index: u64,
+    /// The last changes of users, roles and leases.
+    pub recent: RecentChanges,
     /// The membership changes after the v2 snapshot or the data file, whichever is older.
     pub(crate) membership_changes: Vec<MembershipChange>,
     /// The id of the member that wrote the log; 0: the log does not say.
@@ -138,7 +138,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         applied,
         entries: Vec::new(),
         last_entry: (0, 0),
-        auth_index: 0,
+        recent: RecentChanges::default(),
         snapshots: Vec::new(),
         state: HardState::default(),
         ids: WalMetadata::default(),
@@ -160,7 +160,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         }
         // The snapshot has replaced all entries.
         log.entries.clear();
-        log.auth_index = end.1;
+        log.recent = RecentChanges::after(end.1);
     }
     if let Some(first) = log.entries.first()
         && first.index > applied + 1
@@ -194,7 +194,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         commit,
         term,
         end,
-        auth_index: log.auth_index,
+        recent: log.recent,
         membership_changes,
         member_id,
         cluster_id,
@@ -226,7 +226,7 @@ struct Log {
     entries: Vec<RetainedEntry>,
     /// The term and the index of the latest entry.
     last_entry: (u64, u64),
-    auth_index: u64,
+    recent: RecentChanges,
     /// The term and the index of each snapshot.
     snapshots: Vec<(u64, u64)>,
     state: HardState,
@@ -311,7 +311,7 @@ impl Log {
     }
 
     fn take_entry(&mut self, entry: Entry) -> Result<(), &'static str> {
-        self.auth_index = auth_index_after(self.auth_index, self.last_entry.1, &entry);
+        self.recent.take(&entry);
         self.last_entry = (entry.term, entry.index);
         if entry.index <= self.start {
             self.entries.clear();

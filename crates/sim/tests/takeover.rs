@@ -27,19 +27,19 @@ fn a_seed_gives_the_same_run() {
 fn each_planted_bug_is_found_by_its_checker() {
     // A rare bug's search begins at a seed that finds it. If the simulator changes, the search goes on from there.
     for (plant, guarantee, first_seed) in [
-        (Plant::Minority, "kept", 0),
+        (Plant::Minority, "kept", 162),
         (Plant::IgnoreTerms, "kept", 0),
         (Plant::AnyLog, "kept", 0),
-        (Plant::ForgetVote, "one source", 0),
+        (Plant::ForgetVote, "one source", 344),
         (Plant::StayOpen, "kept", 0),
-        (Plant::IgnoreChanges, "kept", 0),
+        (Plant::IgnoreChanges, "kept", 3_975),
         (Plant::ForgetFollowers, "once", 0),
         (Plant::IgnoreValues, "majority", 0),
         (Plant::IgnoreUsers, "majority", 0),
-        (Plant::Hurry, "majority", 0),
+        (Plant::Hurry, "majority", 6_939),
     ] {
         let is_found = |seed| run(seed, Some(plant)).violation.is_some_and(|(broken, _)| broken == guarantee);
-        let seed = (first_seed..first_seed + 90_000).find(|&seed| is_found(seed));
+        let seed = (first_seed..first_seed + 20_000).find(|&seed| is_found(seed));
         println!("{plant:?}: seed {seed:?}");
         assert!(seed.is_some(), "{plant:?} is not found");
     }

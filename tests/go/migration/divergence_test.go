@@ -93,10 +93,6 @@ func TestADivergedMemberIsNamedAndPassedOver(t *testing.T) {
 					checkSays(t, s.ClientURL, 1, "Do this first:\n- Replace "+diverged.Name+". Its "+fault.part+" differ")
 				}
 
-				// The reads give all logs the same end, which the comparison of leases needs.
-				for _, s := range c.Members {
-					state(t, s)
-				}
 				changeTogether(t, c, c.Members...)
 				c.AwaitReady()
 				SameText(t, "the data", state(t, diverged), want)
@@ -110,13 +106,14 @@ func TestADivergedMemberIsNamedAndPassedOver(t *testing.T) {
 
 func TestADivergedMemberWithTheNewestLogClosesNothing(t *testing.T) {
 	t.Parallel()
-	for name, edit := range map[string]func(*bbolt.Tx) error{"keys": changeLastValue, "users or roles": raiseAuthRevision} {
+	for name, edit := range map[string]func(*bbolt.Tx) error{"keys": changeLastValue, "users or roles": raiseAuthRevision, "leases": dropLast("lease")} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := divergedCluster(t, Programs(t).Peer, edit)
 			first, last, diverged := c.Members[0], c.Members[1], c.Members[2]
 			waits(t, c, first)
 			last.AwaitReady()
+			grant(t, last, 8, 3600)
 			PutKey(t, last, "later", "not in the first member's log")
 			want := state(t, last)
 

@@ -3,6 +3,7 @@ package migration
 import (
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -288,12 +289,19 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 	etcd, flags := Programs(t).Peer, []string{"--heartbeat-interval=30", "--election-timeout=300"}
 	original := StartCluster(t, etcd, 3, flags...)
 	behind, ahead := original.Followers()[0], original.Leader()
+	third := original.Followers()[1]
 	behind.Kill()
 	PutKey(t, ahead, "key", "only in one of the two logs")
 	want := hashOf(t, ahead)
 	for _, s := range original.Members {
 		Stop(s)
 	}
+
+	// The third member answers like an etcd without a hash. If it were silent, each takeover would give it time to start.
+	listener, err := net.Listen("tcp", strings.TrimPrefix(third.PeerURL, "http://"))
+	Must(t, err)
+	defer listener.Close()
+	go http.Serve(listener, http.NotFoundHandler())
 
 	closed := map[bool]int{}
 	for step, more := 1, true; more && !t.Failed(); step++ {

@@ -10,9 +10,12 @@ use quorate_proto::authpb::User;
 use quorate_proto::quoratepb::{AuthRecord, Checkpoint, TakeoverPoint, TakeoverSummary, UserRecord};
 use quorate_store::storage::export::PointInTime;
 use quorate_store::store::Store;
+use std::collections::BTreeMap;
 
 /// The number of last entries whose revisions a summary has. Each takes at most 35 bytes of a report.
 const POINTS_MAX: u64 = 4_096;
+/// The number of leases that are compared. Each takes 8 bytes.
+const LEASES_MAX: usize = 16_384;
 
 /// Notes the revision after each entry that an import replays.
 pub(super) struct Recorder {
@@ -31,7 +34,12 @@ impl Recorder {
             revision: 0,
         }));
         summary.commit = tail.commit.min(tail.end.1).max(content.checkpoint.applied_index);
-        summary.auth_index = tail.auth_index;
+        summary.auth_index = tail.recent.auth_index;
+
+        summary.lease_index = tail.recent.lease_index;
+        let mut last_changes = BTreeMap::new();
+        last_changes.extend(tail.recent.leases.iter().copied());
+        (summary.changed_leases, summary.change_indexes) = last_changes.into_iter().unzip();
         Self { summary, observed: 0, end: None }
     }
 
@@ -58,7 +66,11 @@ impl Recorder {
             .points
             .retain(|point| point.index == first || point.index == summary.commit || point.index + POINTS_MAX > last);
         (summary.auth_revision, summary.auth_hash) = auth_of(end.checkpoint());
-        summary.lease_hash = lease_hash(end.checkpoint());
+
+        summary.lease_ids = end.checkpoint().leases.iter().map(|lease| lease.id).collect();
+        summary.lease_ids.sort_unstable();
+        summary.has_more_leases = summary.lease_ids.len() > LEASES_MAX;
+        summary.lease_ids.truncate(LEASES_MAX);
         Ok((summary, history.finish(end.checkpoint().bump_marker)))
     }
 }
@@ -85,7 +97,8 @@ fn outline(EtcdFiles { content, tail, .. }: &EtcdFiles) -> TakeoverSummary {
         points: vec![TakeoverPoint { term, index: file.applied_index, revision: 0 }],
         commit: file.applied_index,
         compact_revision: file.compact_revision.max(0),
-        auth_index: tail.auth_index.min(file.applied_index),
+        auth_index: tail.recent.auth_index.min(file.applied_index),
+        lease_index: u64::MAX,
         ..TakeoverSummary::default()
     }
 }
@@ -107,9 +120,7 @@ fn auth_of(checkpoint: &Checkpoint) -> (u64, u64) {
     };
 
     let compared = AuthRecord { enabled, users: users.into_iter().map(bare).collect(), roles, ..AuthRecord::default() };
-    (revision.max(1), hash_of(&[&compared.encode_to_vec()]))
-}
 
-fn lease_hash(checkpoint: &Checkpoint) -> u64 {
-    checkpoint.leases.iter().map(|lease| hash_of(&[&lease.id.to_be_bytes()])).fold(1, u64::wrapping_add)
+    // The comparison needs a number that each change raises, and enabling authentication does not raise etcd's revision.
+    (revision.max(1).saturating_mul(2) | u64::from(enabled), hash_of(&[&compared.encode_to_vec()]))
 }

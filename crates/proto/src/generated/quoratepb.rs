@@ -1604,9 +1604,20 @@ pub struct TakeoverSummary {
     /// A hash of the users and roles at the last point, without passwords.
     #[prost(fixed64, tag = "6")]
     pub auth_hash: u64,
-    /// A hash of the lease ids at the last point; 0 if they are unknown.
-    #[prost(fixed64, tag = "7")]
-    pub lease_hash: u64,
+    /// The lowest ids of the leases at the last point, in ascending order.
+    #[prost(sfixed64, repeated, tag = "7")]
+    pub lease_ids: ::prost::alloc::vec::Vec<i64>,
+    #[prost(bool, tag = "8")]
+    pub has_more_leases: bool,
+    /// The next two fields cover all entries after this index.
+    #[prost(uint64, tag = "9")]
+    pub lease_index: u64,
+    /// The ids of the leases that were granted or revoked, in ascending order.
+    #[prost(sfixed64, repeated, tag = "10")]
+    pub changed_leases: ::prost::alloc::vec::Vec<i64>,
+    /// The index of the last such entry for each of them.
+    #[prost(uint64, repeated, tag = "11")]
+    pub change_indexes: ::prost::alloc::vec::Vec<u64>,
 }
 /// The revision of an etcd member after an entry of its log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,7 +1,8 @@
 //! Compares a member's data with that of the other voters, and decides whether a majority confirms it.
 //!
 //! Members stop at different entries and compactions. So two of them compare at the newest entry that both logs have: the revision
-//! there, the hash of the history that both still have, and the users and roles. A voter that runs etcd gives only a hash.
+//! there, the hash of the history that both still have, and the users, roles and leases that no later entry changes. A voter
+//! that runs etcd gives only a hash.
 //!
 //! A voter that agrees at or after the end of this member's data file confirms all of its data, since the rest follows from the log.
 //! A majority has every applied entry, so sound voters always confirm the newest log once they all run Quorate.
@@ -190,9 +191,10 @@ impl Comparison {
         let span = common_span(point, own, other);
         let theirs =
             hashes.iter().find(|it| (it.revision, it.compact_revision) == (span.revision, span.compact_revision));
-        let is_whole = own.points.first().is_some_and(|file| file.index <= point.index);
+        let is_whole =
+            applied_index(own) <= point.index && auth(own) == auth(other) && leases_differ(own, other).is_some();
         match self.compare_keys(own, span, theirs.map(|it| it.hash)) {
-            Finding::PartlyEqual if is_whole && auth(own) == auth(other) => Finding::Equal,
+            Finding::PartlyEqual if is_whole => Finding::Equal,
             finding => finding,
         }
     }
@@ -261,18 +263,35 @@ fn difference_at(point: Point, one: &Summary, other: &Summary) -> Option<Differe
         it.index <= point.index && it.revision > point.revision
             || it.index >= point.index && it.revision < point.revision
     };
-    // A member whose users and roles are those of the common entry cannot have had more changes than the other one.
+    // A member whose users and roles are those of the common entry can differ from the other one only by fewer changes.
     let is_settled = |it: &Summary| it.auth_index <= point.index;
-    let has_surplus = |it: &Summary, later: &Summary| is_settled(it) && it.auth_revision > later.auth_revision;
-    let has_leases = |it: &Summary| it.lease_hash != 0 && end(it).index == point.index;
+    let must_agree = |it: &Summary, later: &Summary| {
+        is_settled(it) && (is_settled(later) || it.auth_revision >= later.auth_revision)
+    };
 
     let differences = [
         (one.points.iter().chain(&other.points).any(contradicts), Difference::Revision),
-        (is_settled(one) && is_settled(other) && auth(one) != auth(other), Difference::Auth),
-        (has_surplus(one, other) || has_surplus(other, one), Difference::Auth),
-        (has_leases(one) && has_leases(other) && one.lease_hash != other.lease_hash, Difference::Leases),
+        (auth(one) != auth(other) && (must_agree(one, other) || must_agree(other, one)), Difference::Auth),
+        (leases_differ(one, other) == Some(true), Difference::Leases),
     ];
     differences.into_iter().find_map(|(holds, difference)| holds.then_some(difference))
+}
+
+/// Compares the leases that no entry after the older data file grants or revokes. Returns `None` if those entries are unknown.
+fn leases_differ(one: &Summary, other: &Summary) -> Option<bool> {
+    let since = applied_index(one).min(applied_index(other));
+    let has_changed = |it: &Summary, id: &i64| {
+        it.changed_leases.binary_search(id).is_ok_and(|position| it.change_indexes.get(position) > Some(&since))
+    };
+    let lacks = |it: &Summary, id: &i64| {
+        it.lease_ids.binary_search(id).is_err_and(|position| position < it.lease_ids.len() || !it.has_more_leases)
+    };
+    let has_surplus = |it: &Summary, peer: &Summary| {
+        it.lease_ids.iter().any(|id| lacks(peer, id) && !has_changed(it, id) && !has_changed(peer, id))
+    };
+
+    let is_known = one.lease_index.max(other.lease_index) <= since;
+    is_known.then(|| one.lease_ids != other.lease_ids && (has_surplus(one, other) || has_surplus(other, one)))
 }
 
 /// Returns whether a member has the records to hash a span.
@@ -283,6 +302,10 @@ fn holds(summary: &Summary, span: Span) -> bool {
 
 fn auth(summary: &Summary) -> (u64, u64) {
     (summary.auth_revision, summary.auth_hash)
+}
+
+fn applied_index(summary: &Summary) -> u64 {
+    summary.points.first().map_or(0, |file| file.index)
 }
 
 fn end(summary: &Summary) -> Point {

@@ -38,7 +38,7 @@ fn data(index: u64, revision: i64) -> TakeoverSummary {
     TakeoverSummary {
         points: vec![TakeoverPoint { term: 1, index, revision }],
         commit: index,
-        lease_hash: 1,
+        lease_ids: vec![7],
         ..TakeoverSummary::default()
     }
 }
@@ -181,9 +181,9 @@ fn a_diverged_member_is_passed_over() {
         ((data(9, 9), SOUND), "its revision differs"),
         ((data(12, 9), SOUND), "its revision differs"),
         ((data(12, 13), 3), "its keys differ"),
-        ((TakeoverSummary { auth_hash: 1, ..data(9, 10) }, SOUND), "its users or roles differ"),
+        ((TakeoverSummary { auth_hash: 1, auth_index: 11, ..data(12, 13) }, SOUND), "its users or roles differ"),
         ((TakeoverSummary { auth_revision: 1, ..data(12, 13) }, SOUND), "its users or roles differ"),
-        ((TakeoverSummary { lease_hash: 2, ..data(9, 10) }, SOUND), "its leases differ"),
+        ((TakeoverSummary { lease_ids: Vec::new(), ..data(12, 13) }, SOUND), "its leases differ"),
     ] {
         let members = compared(&[(data(9, 10), SOUND), (data(9, 10), SOUND), diverged]);
         assert_eq!(source(&members), Some(2), "{text}");
@@ -202,7 +202,14 @@ fn a_lagging_member_decides_only_a_difference_that_it_can_see() {
 
 #[test]
 fn a_lagging_member_confirms_once_the_others_had_time_to_start() {
-    let later = TakeoverSummary { auth_index: 7, auth_revision: 2, ..data(9, 10) };
+    let later = TakeoverSummary {
+        auth_index: 7,
+        auth_revision: 2,
+        lease_ids: vec![8],
+        changed_leases: vec![7, 8],
+        change_indexes: vec![5, 6],
+        ..data(9, 10)
+    };
     let newest = &mut compared(&[(data(4, 5), SOUND), (later, SOUND)])[1];
     assert!(!newest.is_confirmed());
     newest.await_silent_voters(false);

@@ -189,6 +189,15 @@ mod tests {
     }
 
     #[test]
+    fn a_member_with_more_revisions_is_not_discarded_unseen() {
+        let (mut surveyed, comparison) =
+            (healthy(), Comparison { groups: vec![vec![1, 3], vec![2]], ..Comparison::default() });
+        assert!(!problems(&surveyed, &comparison, &[])[0].contains("first save its snapshot"));
+        surveyed[1].answer.as_mut().unwrap().status.header.get_or_insert_default().revision = 9;
+        assert!(problems(&surveyed, &comparison, &[])[0].contains("first save its snapshot"));
+    }
+
+    #[test]
     fn a_silent_member_is_a_zombie_only_if_raft_lacks_it() {
         for (raft_members, is_zombie) in [(vec![], false), (vec![1, 2, 3], false), (vec![1, 2], true)] {
             let mut surveyed = healthy();

@@ -11,6 +11,9 @@ use super::voter::Failed;
 /// A member that is more entries behind than this does not keep up.
 pub(super) const LAG_MAX: u64 = 5_000;
 
+const MAY_HAVE_MORE: &str = ". It may have acknowledged writes that they lack, so first save its snapshot, and compare the keys. If \
+     its data is the right one, restore the cluster from that snapshot instead";
+
 /// The list is empty only if all voters were compared, and are equal.
 pub(super) fn problems(surveyed: &[Surveyed], comparison: &Comparison, alarms: &[pb::AlarmMember]) -> Vec<String> {
     let answers = || surveyed.iter().flat_map(|each| &each.answer);
@@ -57,7 +60,11 @@ fn of_data(surveyed: &[Surveyed], comparison: &Comparison) -> Vec<String> {
         [] | [_] => Vec::new(),
         [largest, others @ ..] if is_majority(surveyed, largest) => {
             let reason = format!("Its {parts} differ from those of {}", names(surveyed, largest));
-            others.iter().flatten().map(|&id| replace(surveyed, id, &reason)).collect()
+            let advise = |&id: &u64| {
+                let caution = if may_have_more(surveyed, id, largest) { MAY_HAVE_MORE } else { "" };
+                replace(surveyed, id, &format!("{reason}{caution}"))
+            };
+            others.iter().flatten().map(advise).collect()
         }
         groups => vec![format!(
             "Find out which member has the right data, and restore the cluster from its snapshot. No majority agrees: the {parts} \
@@ -65,6 +72,19 @@ fn of_data(surveyed: &[Surveyed], comparison: &Comparison) -> Vec<String> {
             groups.iter().map(|group| names(surveyed, group)).collect::<Vec<_>>().join(") and (")
         )],
     }
+}
+
+/// Returns whether a member may be the only one with some writes. After `--force-new-cluster`, the others are copies that can lack them.
+fn may_have_more(surveyed: &[Surveyed], id: u64, majority: &[u64]) -> bool {
+    let answer = |id: u64| surveyed.iter().find(|each| each.member.id == id).and_then(|each| each.answer.as_ref().ok());
+    let revision = |id: u64| answer(id).and_then(|answer| answer.status.header).map(|header| header.revision);
+    answer(id).is_some_and(|answer| is_forced(&answer.flags))
+        || majority.iter().all(|&other| revision(other) < revision(id))
+}
+
+fn is_forced(flags: &[(String, String)]) -> bool {
+    let last = flags.iter().rfind(|(flag, _)| flag == "force-new-cluster");
+    last.is_some_and(|(_, value)| !["0", "f", "false"].contains(&value.to_lowercase().as_str()))
 }
 
 /// A user that only some voters refuse is a difference in their data.
@@ -96,8 +116,8 @@ fn of_access(surveyed: &[Surveyed], comparison: &Comparison) -> Vec<String> {
 
 fn replace(surveyed: &[Surveyed], id: u64, reason: &str) -> String {
     format!(
-        "Replace {}. {reason}. Run `etcdctl member remove {id:x}`, and move its data directory away. Add it again when no \
-         differing member is left.",
+        "Replace {}. {reason}. To replace it, run `etcdctl member remove {id:x}`, and move its data directory away. Add it again \
+         when no differing member is left.",
         names(surveyed, &[id])
     )
 }
@@ -110,7 +130,7 @@ fn of_absence(name: &str, absence: &Absence) -> Option<String> {
         )),
         Absence::NoClientUrl | Absence::Silent(_) => Some(format!(
             "Start {name}, unless you have changed it and it waits. If it runs etcd, add an address that reaches it to --endpoints. \
-             Its data was not compared."
+             If it is lost for good, and no zombie, remove it. Its data was not compared."
         )),
     }
 }
@@ -123,8 +143,7 @@ fn of_member(name: &str, Answer { status, flags, .. }: &Answer, commit: u64) -> 
         }
     }
 
-    let forced = flags.iter().rfind(|(flag, _)| flag == "force-new-cluster");
-    if forced.is_some_and(|(_, value)| !["0", "f", "false"].contains(&value.to_lowercase().as_str())) {
+    if is_forced(flags) {
         problems.push(format!(
             "Remove --force-new-cluster from {name}, and restart it. Any start with that flag makes it a cluster of its own."
         ));
