@@ -45,6 +45,7 @@ fn own_writes(summary: &DataSummary) -> String {
     // The timeline of a recovery or a restore has a parent, and does not begin at the takeover.
     let timeline = summary.timeline.filter(|timeline| timeline.parent == 0 && timeline.parted_revision > 0);
     let stored = match timeline.map(|timeline| timeline.parted_revision) {
+        Some(taken) if taken + 1 == revision => format!("This member has revision {revision} of them"),
         Some(taken) if taken < revision => format!("This member has revisions {} to {revision} of them", taken + 1),
         Some(_) => format!("This member's store is still at the takeover's revision {revision}"),
         None => format!("This member's store is at revision {revision}"),
