@@ -87,8 +87,11 @@ func checkMixedCluster(t *testing.T, etcd, next string) {
 	checkSays(t, newer.ClientURL, 0, checkPassed, "--user=root:secret")
 	checkSays(t, newer.ClientURL, 1, "Run this check with the role root", "--user=reader:secret")
 
-	editDataFile(t, c, diverged, dropLast("authUsers"))
-	checkSays(t, newer.ClientURL, 1, "Replace "+diverged.Name+". It refuses a user", "--user=root:secret")
+	// Later releases fail their health check without the user root.
+	if etcd == oldEtcd(t) {
+		editDataFile(t, c, diverged, dropLast("authUsers"))
+		checkSays(t, newer.ClientURL, 1, "Replace "+diverged.Name+". It refuses a user", "--user=root:secret")
+	}
 }
 
 func TestTheCheckOfAnOddCluster(t *testing.T) {
