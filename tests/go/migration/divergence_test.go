@@ -106,7 +106,8 @@ func TestADivergedMemberIsNamedAndPassedOver(t *testing.T) {
 
 func TestADivergedMemberWithTheNewestLogClosesNothing(t *testing.T) {
 	t.Parallel()
-	for name, edit := range map[string]func(*bbolt.Tx) error{"keys": changeLastValue, "users or roles": raiseAuthRevision, "leases": dropLast("lease")} {
+	faults := map[string]func(*bbolt.Tx) error{"keys": changeLastValue, "users or roles": raiseAuthRevision, "leases": dropLast("lease")}
+	for name, edit := range faults {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := divergedCluster(t, Programs(t).Peer, edit)
