@@ -140,3 +140,20 @@ func TestAQuietWatchOutlivesACompactionAndARestart(t *testing.T) {
 		t.Errorf("the watch shows answers that nobody has asked for: %s", said)
 	}
 }
+
+// A member answers no progress request while a watch is ahead of its store. With growing pauses, the mirror would learn too late
+// that other keys have changed, and would resume behind a compaction.
+func TestAQuietMirrorKeepsAskingForProgress(t *testing.T) {
+	s := newScene(t)
+	var requests atomic.Int64
+	progressRequest := []byte{0, 0, 0, 0, 2, 0x1a, 0}
+	p := s.prepare("make-mirror", "--prefix=quiet/", "--dest-prefix=copy/", s.server.Endpoint())
+	p.Args[3] = s.relay(func(piece []byte) { requests.Add(int64(bytes.Count(piece, progressRequest))) }, func([]byte) {})
+	p.launch()
+	Eventually(t, ReadyLimit, "six requests", func() error {
+		if requests.Load() < 6 {
+			return Wanted("%d: %s", requests.Load(), p.said.Text())
+		}
+		return nil
+	})
+}

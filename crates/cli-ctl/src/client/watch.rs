@@ -25,8 +25,6 @@ use quorate_net::client::watch_cursor::WatchCursor;
 const REQUESTS_WAITING_MAX: usize = 4;
 /// A watch that tracks progress requests a progress notification after so long without a reply.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// That time doubles up to this while no reply comes, because etcd's gRPC proxy logs an error for each such request.
-const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The id in the answer to a request for progress.
 const ALL_WATCHES: i64 = -1;
 /// The reason for a watch that begins below the compaction.
@@ -136,12 +134,11 @@ impl Watch {
         }
 
         let (requests, replies) = self.stream.as_mut().expect("opened above");
-        let mut progress_interval = PROGRESS_INTERVAL;
         let reply = loop {
             tokio::select! {
                 reply = replies.next::<pb::WatchResponse>() => break reply,
                 () = next_progress_request(&mut self.progress_requests) => self.unanswered = self.unanswered.saturating_add(1),
-                () = sleep(progress_interval), if self.tracks_progress => progress_interval = (progress_interval * 2).min(PROGRESS_INTERVAL_MAX),
+                () = sleep(PROGRESS_INTERVAL), if self.tracks_progress => {}
             }
             let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             // A stream that has ended is noticed, and made again, by the next reading.
