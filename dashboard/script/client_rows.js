@@ -42,6 +42,15 @@ const clientCell = (address, ...details) => [bytesText(address), small(details.f
 const figureCell = text => [text, "number"];
 
 /**
+ * Returns whether a name of the ranking has this browser's user agent, which a member may have shortened.
+ * @param {Base64} name
+ */
+function isDashboard(name) {
+  const [, , library] = (decoded(bytesOf(name)) ?? "").split("\0");
+  return place.by === "clients" && Boolean(library) && navigator.userAgent.startsWith(library);
+}
+
+/**
  * Returns the first cell and the remedies for a name of the ranking.
  * @param {Base64} name
  * @returns {[Cell, Cell]}
@@ -50,7 +59,7 @@ function rankedCells(name) {
   const text = decoded(bytesOf(name)) ?? "";
   if (place.by === "clients") {
     const [address, user = "", library] = text.split("\0");
-    return [clientCell(address, user, library), remedyCell(targetsOf(user, address))];
+    return [clientCell(address, user, isDashboard(name) ? "dashboard" : library), remedyCell(targetsOf(user, address))];
   }
 
   const label = bytesText(shown(bytesOf(name)) || (place.by === "users" ? "(no user)" : "(empty)"));
@@ -76,6 +85,8 @@ function showHeaviest(replies) {
   }
 
   const heaviest = [...sums].sort(([, one], [, other]) => measure(other) - measure(one)).slice(0, CLIENT_ROWS_MAX);
+  // On a quiet cluster, the polls of this page would lead the ranking.
+  heaviest.sort(([one], [other]) => Number(isDashboard(one)) - Number(isDashboard(other)));
   const rows = heaviest.map(([name, figures]) => {
     const [first, last] = rankedCells(name);
     const share = `${Math.round((100 * measure(figures)) / (measure(total) || 1))}%`;

@@ -2,8 +2,6 @@
 
 /** A poll waits this long for slow members before it shows the others. */
 const LOOK_WAIT_MS = 1500;
-/** The header shows this many digits of the cluster's ID. */
-const SHORT_ID_DIGITS = 8;
 
 /** @type {Record<string, string>} */
 const GONE = {
@@ -59,7 +57,7 @@ function showClusterName() {
   if (!timeline && !clusterId) return;
 
   const [url] = urlsOf(members.get(homeId)?.member);
-  say("cluster-name", `${url?.host ?? location.host} · ${clusterName().slice(0, SHORT_ID_DIGITS)}`);
+  say("cluster-name", `${url?.host ?? location.host}\n${timeline ? "Timeline" : "Cluster ID"} ${clusterName()}`);
   $("cluster-name").title = `Commands name this cluster with ${onlyCluster()}`;
 }
 

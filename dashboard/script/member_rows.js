@@ -33,6 +33,8 @@ function stateOf(seen, leader) {
     return [failure === "unreachable" ? "running; URLs unreachable" : "running; URLs not confirmed", "good"];
   }
   if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
+  if (status.errors?.some(error => error.startsWith("quorate: "))) return ["cannot write", "bad"];
+  if (seen.last?.metrics.sums.quorate_quarantined) return ["quarantined", "bad"];
   if (member.isReplica) return ["replica", knowsLeader(seen) && !isLagging(seen) ? "good" : "warn"];
   if (status.isLearner) return ["learner", "warn"];
   return member.ID === leader ? ["leader", "leader"] : ["follower", "good"];
