@@ -157,7 +157,7 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
             2
         }
         unknown => {
-            eprint!("{}", help::unknown_command(unknown));
+            quorate_cli_common::eprint!("{}", help::unknown_command(unknown));
             2
         }
     }

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
+use quorate_go_compat::secrets::redact;
 use quorate_go_compat::word;
 
 /// The most lines that wait for their reader.
@@ -49,7 +50,7 @@ fn send(task: Task) {
             for task in tasks {
                 match task {
                     Task::Output(line) => drop(crate::output::write(&word::bytes(&line))),
-                    Task::Error(line) => drop(std::io::stderr().write_all(&word::bytes(&line))),
+                    Task::Error(line) => drop(std::io::stderr().write_all(&word::bytes(&redact(&line)))),
                     Task::Flush(flushed) => drop(flushed),
                 }
             }

@@ -11,6 +11,7 @@ use std::fmt::Arguments;
 use std::io::{Error, ErrorKind, Write};
 use std::panic::PanicHookInfo;
 
+use quorate_go_compat::secrets::redact;
 use quorate_go_compat::word;
 
 /// The exit code that a shell reports for a program that SIGPIPE has killed.
@@ -56,9 +57,9 @@ pub fn print(text: Arguments<'_>) {
     }
 }
 
-/// Writes to the standard error, where there is one.
+/// Writes to the standard error, where there is one. Secrets are hidden.
 pub fn eprint(text: Arguments<'_>) {
-    let written = std::io::stderr().lock().write_all(&word::bytes(&text.to_string()));
+    let written = std::io::stderr().lock().write_all(&word::bytes(&redact(&text.to_string())));
     if written.is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
         std::process::exit(READER_GONE);
     }

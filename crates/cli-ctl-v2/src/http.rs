@@ -9,6 +9,7 @@ use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Request, StatusCode};
 use quorate_go_compat::alert_text;
+use quorate_go_compat::secrets::HIDDEN;
 use quorate_net::client::dial::{DialError, dial_for_http1};
 use quorate_net::client::http1;
 use quorate_net::client::target::Endpoints;
@@ -145,6 +146,17 @@ pub(crate) struct Client {
     pub(super) debug: bool,
 }
 
+/// Returns the body of a request as `--debug` may show it.
+fn without_password(body: &str) -> String {
+    match serde_json::from_str::<Value>(body) {
+        Ok(mut user) if user.get("password").is_some() => {
+            user["password"] = HIDDEN.into();
+            user.to_string()
+        }
+        _ => body.to_owned(),
+    }
+}
+
 /// Returns the path of an endpoint's URL. Behind a reverse proxy, it precedes the path of each request.
 fn path_prefix(endpoint: &str) -> &str {
     match endpoint.split_once("://") {
@@ -183,7 +195,11 @@ impl Client {
         let mut failures = Vec::new();
         for endpoint in &self.endpoints {
             if self.debug {
-                let data = request.body.as_ref().map(|(_, text)| format!(" -d {text:?}")).unwrap_or_default();
+                let data = request
+                    .body
+                    .as_ref()
+                    .map(|(_, text)| format!(" -d {:?}", without_password(text)))
+                    .unwrap_or_default();
                 eprintln!("cURL Command: curl -X {} {endpoint}{}{data}", request.method, request.path);
             }
             let head = (!request.is_long_poll && !self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
@@ -274,7 +290,9 @@ impl Client {
             let scheme = endpoint.split(':').next().unwrap_or_default();
             return Err(other(format!("unsupported protocol scheme {scheme:?}")));
         }
-        let route = Endpoints::read(&[with_port(endpoint)], self.tls.as_ref()).map_err(other)?;
+        // In this API only the scheme decides on TLS, whatever the flags are.
+        let tls = self.tls.as_ref().filter(|_| !endpoint.starts_with("unix:"));
+        let route = Endpoints::read(&[with_port(endpoint)], tls).map_err(other)?;
         let target = route.targets.first().expect("one endpoint was read");
         let stream = dial_for_http1(target, route.tls.as_ref()).await.map_err(|error| match &error {
             DialError::Socket { address, reason, .. } => {

@@ -13,6 +13,7 @@ use quorate_cli_common::password;
 use quorate_cli_common::print::Printer;
 use quorate_dns::look_up;
 use quorate_go_compat::flags::Values;
+use quorate_go_compat::secrets::HIDDEN;
 
 /// The command path under this program's own name.
 pub(crate) const QUORATE_PROGRAM: &str = "quorate ctl";
@@ -104,10 +105,11 @@ impl Invocation {
 
 /// Warns of `ETCDCTL_` variables that match no flag, in the log format of etcd's client.
 fn warn_of_unknown_variables(values: &Values) {
-    for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+    // The value is not shown, because the name may be a misspelling of `ETCDCTL_PASSWORD`.
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
         if settings::is_unknown_variable(&name, &values.inherited) {
-            let text = serde_json::Value::from(format!("{name}={value}"));
+            let text = serde_json::Value::from(format!("{name}={HIDDEN}"));
             eprintln!(
                 "{{\"level\":\"warn\",\"msg\":\"unrecognized environment variable\",\"environment-variable\":{text}}}"
             );

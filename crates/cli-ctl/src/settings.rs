@@ -10,6 +10,7 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_cli_common::release::{self, Release};
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
+use quorate_go_compat::secrets::shown_value;
 use quorate_go_compat::{duration_text, parse_duration};
 use quorate_net::client::tls::{Tls, TlsFiles, Verification};
 
@@ -230,7 +231,7 @@ fn print_debug_flags(values: &Values) {
                 let (sign, amount) = text.strip_prefix('-').map_or(("", text), |amount| ("-", amount));
                 format!("{sign}{}", parse_duration(amount).map(duration_text).unwrap_or_default())
             }
-            Kind::Uint | Kind::Uint32 | Kind::Text => values.text(flag.name).to_owned(),
+            Kind::Uint | Kind::Uint32 | Kind::Text => shown_value(flag.name, values.text(flag.name)).into_owned(),
         };
         eprintln!("{}={value}", variable(flag));
     }

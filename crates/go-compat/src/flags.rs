@@ -3,6 +3,7 @@
 //! This module does not know which command a flag belongs to. Invariant: a value in [`Values`] has passed its flag's check, so
 //! reading it cannot fail.
 
+use crate::secrets::HIDDEN;
 use crate::{parse_bool, parse_duration, parse_int, parse_list, parse_uint, quote, word};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,7 +189,10 @@ impl Values {
         while let Some(letter) = letters.chars().next() {
             let after = &letters[letter.len_utf8()..];
             let Some(flag) = flags.iter().find(|flag| flag.shorthand == Some(letter)) else {
-                return Err(ParseError::Message(format!("unknown shorthand flag: '{letter}' in -{letters}")));
+                // Other tools take `-pSECRET` and `-uNAME:SECRET`.
+                let is_long_flag = flags.iter().any(|flag| letters.split('=').next() == Some(flag.name));
+                let after = if "pPu".contains(letter) && !after.is_empty() && !is_long_flag { HIDDEN } else { after };
+                return Err(ParseError::Message(format!("unknown shorthand flag: '{letter}' in -{letter}{after}")));
             };
             if let Some(value) = after.strip_prefix('=').filter(|value| !value.is_empty()) {
                 return self.set(flag, value.to_owned());

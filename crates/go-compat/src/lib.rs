@@ -15,6 +15,7 @@ mod number;
 pub mod percent;
 mod quote;
 mod rfc3339;
+pub mod secrets;
 mod timestamp;
 pub mod urls;
 pub mod user_file;

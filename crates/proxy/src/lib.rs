@@ -11,6 +11,7 @@ use quorate_daemon::ignore_signals;
 use quorate_dns::Srv;
 use quorate_go_compat::flags::{Flag, Kind, ParseError, Values};
 use quorate_go_compat::flags_help;
+use quorate_go_compat::secrets::redact;
 use quorate_go_compat::urls::host_and_port;
 use quorate_telemetry::logging;
 use std::net::ToSocketAddrs;
@@ -91,7 +92,7 @@ fn start_flags(
     };
     match &fault {
         ParseError::Help => print!("{about}\n\n{usage}"),
-        ParseError::Message(message) => eprint!("Error: {message}\n{usage}\n{message}\n"),
+        ParseError::Message(message) => eprint!("Error: {0}\n{usage}\n{0}\n", redact(message)),
     }
     Err(i32::from(fault != ParseError::Help))
 }
@@ -114,7 +115,7 @@ fn command_index(arguments: &[String]) -> Option<usize> {
 fn gateway(called_as: &str, arguments: &[String]) -> Result<(), i32> {
     let flags = start_flags(called_as, "gateway", "start the gateway", &GATEWAY_FLAGS, arguments)?;
     logging::start_default("info").inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)?;
-    block_on(start_gateway(&flags)).inspect_err(|message| println!("{message}")).map_err(|_| 1)
+    block_on(start_gateway(&flags)).inspect_err(|message| println!("{}", redact(message))).map_err(|_| 1)
 }
 
 async fn start_gateway(flags: &Values) -> Result<(), String> {

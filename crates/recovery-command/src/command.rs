@@ -7,6 +7,7 @@ use super::terminal::{self, print_line, print_lines, printable};
 use futures::future::join_all;
 use quorate_backup::restore_plan::format_time;
 use quorate_backup::target::Target;
+use quorate_go_compat::secrets::redact;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
 use quorate_proto::quoratepb::{Destination, LivenessRequest, RecoveryPlan, RecoverySource};
@@ -52,7 +53,7 @@ pub fn main(arguments: &[String]) -> i32 {
             return 0;
         }
         Err(reason) => {
-            eprintln!("Error: {reason}\nSee quorate recover --help.");
+            eprintln!("Error: {}\nSee quorate recover --help.", redact(&reason.to_string()));
             return 2;
         }
     };
@@ -65,7 +66,7 @@ pub fn main(arguments: &[String]) -> i32 {
         })
     };
     let Err(error) = run() else { return 0 };
-    let _ = writeln!(std::io::stderr(), "Error: {}", printable(&error.to_string()));
+    let _ = writeln!(std::io::stderr(), "Error: {}", printable(&redact(&error.to_string())));
     1
 }
 

@@ -88,8 +88,8 @@ pub(super) enum StepError {
     #[error("it has a leader, so a quorum serves")]
     HasLeader,
     #[error(
-        "its data directory was removed, moved or replaced while it ran. Put the directory back, or save a snapshot from it if you \
-         need its data, and restart it"
+        "its data directory was removed, moved, replaced or made inaccessible while it ran. Put the directory back, or \
+         save a snapshot from it if you need its data, and restart it"
     )]
     Displaced,
     /// A job cannot begin, because another one is running or was polled recently.

@@ -106,7 +106,7 @@ fn registry(flags: &FlagValues<'_>, token: &str, endpoints: &str) -> Result<Regi
     }
 
     if token.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return Err(format!("--discovery-token: {token:?} is no part of a key's path"));
+        return Err("--discovery-token is no part of a key's path".to_owned());
     }
     let or_seconds = |name, seconds| flags.positive_duration(name).unwrap_or(Duration::from_secs(seconds));
     let keep_alive = flags.positive_duration("discovery-keepalive-time");

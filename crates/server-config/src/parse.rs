@@ -7,7 +7,7 @@ use super::retired::{self, RetiredSetting};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use super::value::{check, quoted};
 use quorate_go_compat::go_flags::{Reader, bool_value};
-use quorate_go_compat::{io_text, parse_bool, parse_uint, urls, user_file};
+use quorate_go_compat::{io_text, parse_bool, parse_uint, secrets, urls, user_file};
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -98,6 +98,8 @@ fn configure(
 
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<(Values, Vec<RetiredSetting>), String> {
     let bytes = user_file::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+    secrets::note_file(&String::from_utf8_lossy(&bytes));
+
     let (mut values, mut retired) = (Values::new(), Vec::new());
     for (flag, text) in file::read(&bytes, &mut retired, notes).map_err(|reason| format!("{path}: {reason}"))? {
         values.insert(flag.name, normalize(flag, text));
@@ -158,8 +160,15 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
         }
     }
 
-    if let Some(extra) = reader.rest().first() {
-        return Err(ConfigError::Settings(format!("{extra:?} is not a valid flag")));
+    if let rest @ [extra, ..] = reader.rest() {
+        let before = &arguments[..arguments.len() - rest.len()];
+        return Err(ConfigError::Settings(match secrets::may_follow_as_secret(before) {
+            true => format!(
+                "argument {} is not a valid flag. It is not shown, because it may be a secret",
+                before.len() + 1
+            ),
+            false => format!("{extra:?} is not a valid flag"),
+        }));
     }
     Ok(if version { Arguments::Version } else { Arguments::Values { values, retired, config_file } })
 }

@@ -2,6 +2,7 @@
 
 use crate::boot::{self, Greeting};
 use quorate_daemon::{raise_open_files, reason};
+use quorate_go_compat::secrets::redact;
 use quorate_net::version;
 use quorate_server_config::{Config, ConfigError, Parsed};
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
@@ -52,6 +53,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
             return 0;
         }
         Err(ConfigError::Usage { message, flag }) => {
+            let message = redact(&message);
             match (called, flag) {
                 (Called::AsQuorate, Some(flag)) => {
                     eprintln!("{message}\n{}", quorate_server_config::expectation_text(flag))
@@ -86,7 +88,7 @@ fn check(config: Result<Config, String>) -> i32 {
     match config.and_then(|config| boot::check(config).map_err(|error| reason(&error))) {
         Ok(warnings) => {
             for warning in warnings {
-                eprintln!("Warning: {warning}");
+                eprintln!("Warning: {}", redact(&warning));
             }
             println!("The configuration is valid.");
             if quota_bytes > 0 {
@@ -96,7 +98,7 @@ fn check(config: Result<Config, String>) -> i32 {
             0
         }
         Err(message) => {
-            eprintln!("Error: {message}");
+            eprintln!("Error: {}", redact(&message));
             1
         }
     }

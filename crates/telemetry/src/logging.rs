@@ -17,6 +17,7 @@ use journal::Journal;
 use pipe::PipeOutput;
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text;
+use quorate_go_compat::secrets::redact;
 pub use rotation::RotatingFile;
 use sampling::Sampler;
 use std::borrow::Cow;
@@ -312,13 +313,10 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        if field.name() == "message" {
-            self.message.push_str(&truncate(&format!("{value:?}")));
-        } else {
-            self.add(field, &json_text(&truncate(&format!("{value:?}"))));
-        }
+        self.record_str(field, &format!("{value:?}"));
     }
     fn record_str(&mut self, field: &Field, value: &str) {
+        let value = &redact(value);
         if field.name() == "message" {
             self.message.push_str(&truncate(value));
         } else {

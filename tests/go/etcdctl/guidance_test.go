@@ -133,3 +133,25 @@ func TestCommandsEndBehindALoadBalancerWithoutMembers(t *testing.T) {
 		})
 	}
 }
+
+func TestHabitsFromOtherToolsGetAHint(t *testing.T) {
+	t.Parallel()
+	for line, hint := range map[string]string{
+		"ls": "get --prefix", "list": "get --prefix", "delete a": "ctl del", "status": "endpoint status",
+		"cluster-health": "ETCDCTL_API=2", "set a b": "ETCDCTL_API=2",
+		"lock x --ttl=30s": "without a unit (timeout for session, in seconds)", "lock x ls -l": "put -- before",
+	} {
+		says(t, "ctl "+line, 1, hint)
+	}
+	says(t, "ctl members", 128, "member list")
+}
+
+func TestCommandsOfV2ReachAUnixSocket(t *testing.T) {
+	t.Parallel()
+	s := NewServer(t, Programs(t).Server, "m0")
+	socket := "unix://" + s.DataDir + ".sock"
+	s.AddFlags("--listen-client-urls=" + s.ClientURL + "," + socket)
+	s.Start("", "new")
+	s.AwaitReady()
+	says(t, "ctl --v2 --no-sync --timeout=30s --total-timeout=30s --endpoints="+socket+" set a hello", 0, "hello")
+}

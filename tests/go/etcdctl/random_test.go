@@ -108,6 +108,9 @@ const globals = `--hex --hex --debug=false --debug=true --dial-timeout=DURATION 
 	--keepalive-time=DURATION --keepalive-timeout=DURATION --max-request-bytes=NUMBER --max-recv-bytes=NUMBER
 	--insecure-discovery --user=LOGIN --password=pw --endpoints=ENDPOINTS --endpoints=ENDPOINTS`
 
+// debugSecrets matches the secrets that only etcdctl prints with --debug.
+var debugSecrets = regexp.MustCompile(`(?m)^(ETCDCTL_PASSWORD=\b|ETCDCTL_USER=[^:\n]*:).*`)
+
 // pools are what a word in capitals stands for. In braces: what only the session knows.
 var pools = map[string][]string{
 	"KEY": {
@@ -481,7 +484,7 @@ func (s *session) execute(binary string, l line) shown {
 		told = slices.DeleteFunc(told, func(line string) bool {
 			return !strings.HasPrefix(line, "ETCDCTL_") && !strings.HasPrefix(line, "Error: ")
 		})
-		complaint = strings.Join(told, "")
+		complaint = debugSecrets.ReplaceAllString(strings.Join(told, ""), "$1(hidden)")
 	}
 	if strings.Contains(complaint, "Did you mean this?") {
 		// The proposals come in another order: ours is that of the help.

@@ -8,6 +8,7 @@ use super::tree::Command;
 use super::usage;
 use quorate_etcd_releases::retired;
 use quorate_go_compat::flags::{Flag, Kind, ParseError, Values};
+use quorate_go_compat::secrets::{HIDDEN, may_follow_as_secret};
 use quorate_go_compat::word;
 use quorate_go_compat::{backquote, quote};
 use strsim::levenshtein;
@@ -15,8 +16,15 @@ use strsim::levenshtein;
 /// How far a misspelt word may be from a command's name to be suggested, in edits.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
-/// Commands that people look for in the wrong tool.
-const ELSEWHERE: [((&str, &str), &str); 8] = [
+/// Commands that people look for in the wrong tool, or under another name.
+const ELSEWHERE: [((&str, &str), &str); 15] = [
+    (("etcdctl", "delete"), "quorate ctl del KEY"),
+    (("etcdctl", "rm"), "quorate ctl del KEY"),
+    (("etcdctl", "list"), "quorate ctl get --prefix --keys-only PREFIX"),
+    (("etcdctl", "ls"), "quorate ctl get --prefix --keys-only PREFIX"),
+    (("etcdctl", "set"), "quorate ctl put KEY VALUE"),
+    (("etcdctl", "status"), "quorate ctl endpoint status --cluster -w table"),
+    (("etcdctl", "cluster-health"), "quorate ctl health --cluster"),
     (("backup", "export"), "quorate backup export"),
     (("backup", "list"), "quorate backup list"),
     (("backup", "prune"), "quorate backup prune"),
@@ -26,6 +34,10 @@ const ELSEWHERE: [((&str, &str), &str); 8] = [
     (("backup", "stop"), "quorate ctl backup stop"),
     (("snapshot", "save"), "quorate ctl snapshot save"),
 ];
+
+/// The commands that etcdctl has only for the v2 API.
+const V2_COMMANDS: [&str; 11] =
+    ["cluster-health", "exec-watch", "ls", "mk", "mkdir", "rm", "rmdir", "set", "setdir", "update", "updatedir"];
 
 /// The result of parsing a command line.
 pub enum Selection<Action: 'static> {
@@ -63,6 +75,7 @@ pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: 
         Ok(values) => values,
         Err(ParseError::Help) => return Selection::Help(usage::help(&path, program)),
         Err(ParseError::Message(message)) => {
+            let message = if program == root.name() { message } else { explained(command, &flags, message) };
             return Selection::Refuse(Refusal { message, advice: usage::usage(&path, program) });
         }
     };
@@ -71,9 +84,24 @@ pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: 
     match (&command.action, values.words.first()) {
         (Some(action), _) => Selection::Run(action, values),
         // An empty word, or one after `--`, is not looked up as a command.
-        (None, Some(word)) => Selection::Refuse(unknown_command(&path, program, word)),
+        (None, Some(word)) => Selection::Refuse(unknown_command(&path, program, &[], word)),
         (None, None) => Selection::Help(usage::help(&path, program)),
     }
+}
+
+/// Adds the next step to the error of a flag, which has Go's text.
+fn explained<Action>(command: &Command<Action>, flags: &[&Flag], message: String) -> String {
+    if message.starts_with("unknown ") && command.usage.contains("command") {
+        return format!("{message}. If the flag belongs to the command that is to run, put -- before that command");
+    }
+
+    let number_advice =
+        flags.iter().filter(|flag| matches!(flag.kind, Kind::Int | Kind::Uint | Kind::Uint32)).find_map(|flag| {
+            let (start, reason) = message.split_once(&format!("--{}\" flag: ", flag.name))?;
+            let advice = format!("{start}--{}\" flag: give a whole number without a unit ({})", flag.name, flag.help);
+            reason.ends_with("invalid syntax").then_some(advice)
+        });
+    number_advice.unwrap_or(message)
 }
 
 /// Answers `help WORDS`: the help of the command that the words name.
@@ -137,7 +165,9 @@ pub(super) fn find<Action>(
                 arguments.remove(position);
                 path.push(child);
             }
-            None if command.action.is_none() => return Err(unknown_command(&path, program, word)),
+            None if command.action.is_none() => {
+                return Err(unknown_command(&path, program, &arguments[..position], word));
+            }
             None => return Ok((path, arguments)),
         }
     }
@@ -145,12 +175,18 @@ pub(super) fn find<Action>(
 
 /// Refuses a word that names no subcommand. Below its root, etcd's tool prints the help and succeeds, which hides the mistake from
 /// a script.
-fn unknown_command<Action>(path: &[&'static Command<Action>], program: &str, word: &str) -> Refusal {
+fn unknown_command<Action>(path: &[&'static Command<Action>], program: &str, before: &[String], word: &str) -> Refusal {
     let (root, parent) = (path[0], path[path.len() - 1]);
-    let (called, unknown) = (usage::words(path, program), quote(&word::bytes(word)));
-    let message = retired::refusal(&format!("{} {word}", usage::words(path, root.name()))).unwrap_or_else(|| {
-        format!("unknown command {unknown} for \"{called}\"{}", suggestions(parent, program == root.name(), word))
-    });
+    let mut hints = suggestions(parent, program == root.name(), word);
+    if parent.name() == "etcdctl" && V2_COMMANDS.contains(&word) {
+        hints +=
+            &format!("\n`{word}` is a command of the v2 API, which has its own keys. Set ETCDCTL_API=2 to use it.");
+    }
+
+    let shown = if hints.is_empty() && may_follow_as_secret(before) { HIDDEN } else { word };
+    let (called, unknown) = (usage::words(path, program), quote(&word::bytes(shown)));
+    let message = retired::refusal(&format!("{} {word}", usage::words(path, root.name())))
+        .unwrap_or_else(|| format!("unknown command {unknown} for \"{called}\"{hints}"));
     Refusal { message, advice: format!("Run '{called} --help' for usage.") }
 }
 

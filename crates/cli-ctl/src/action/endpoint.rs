@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use quorate_go_compat::secrets::redact;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
@@ -54,8 +55,8 @@ struct Probe {
 
 impl Probe {
     fn health(&self) -> EndpointHealth {
-        let error = self.result.as_ref().err().map(HealthError::to_string);
-        EndpointHealth { endpoint: self.endpoint.clone(), took: self.took, error }
+        let error = self.result.as_ref().err().map(|error| redact(&error.to_string()).into_owned());
+        EndpointHealth { endpoint: redact(&self.endpoint).into_owned(), took: self.took, error }
     }
 }
 
@@ -128,7 +129,7 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
     loop {
         let probes = futures::future::join_all(endpoints.iter().map(|endpoint| {
             // A connection error is logged when an endpoint goes down, and not again in each round.
-            let was_down = shown.iter().flatten().any(|(known, is_healthy)| known == endpoint && !is_healthy);
+            let was_down = shown.iter().flatten().any(|(known, is_healthy)| *known == redact(endpoint) && !is_healthy);
             probe(if was_down { &quiet } else { &settings }, endpoint)
         }));
         let listing = async { if follows_members { members(&quiet, &endpoints).await } else { None } };
@@ -267,7 +268,7 @@ pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
                 if invocation.program == QUORATE_PROGRAM && settings.format == Format::Table {
                     reply.version.push_str(&release(&settings, &endpoint).await);
                 }
-                replies.push((endpoint, reply));
+                replies.push((redact(&endpoint).into_owned(), reply));
             }
             Err(failure) => {
                 eprintln!("Failed to get the status of endpoint {endpoint} ({})", failure.message);
@@ -295,7 +296,7 @@ pub(crate) async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
     let mut last_failure = None;
     for endpoint in endpoints(&invocation, &settings).await? {
         match call_endpoint(&settings, &endpoint, pb::HashKvRequest { revision }).await {
-            Ok(reply) => replies.push((endpoint, reply)),
+            Ok(reply) => replies.push((redact(&endpoint).into_owned(), reply)),
             Err(failure) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({})", failure.message);
                 last_failure = Some(failure);
@@ -321,7 +322,7 @@ pub(crate) async fn defragment(mut invocation: Invocation) -> Result<(), Failure
         match result {
             Ok(_) => {
                 let time = if settings.release >= Release::V3_6 { format!(". took {took}") } else { String::new() };
-                write_out(format!("Finished defragmenting etcd member[{endpoint}]{time}\n").as_bytes())?;
+                write_out(format!("Finished defragmenting etcd member[{}]{time}\n", redact(&endpoint)).as_bytes())?;
             }
             Err(failure) => {
                 let reason = failure.message;

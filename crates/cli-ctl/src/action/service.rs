@@ -39,7 +39,8 @@ pub(crate) async fn discover(invocation: Invocation) -> Result<(), Failure> {
 
 /// `members`
 pub(crate) async fn members(invocation: Invocation) -> Result<(), Failure> {
-    let [group] = invocation.exact_arguments("members takes a group")?;
+    let [group] = invocation
+        .exact_arguments("members takes a group. For the members of the cluster, run `quorate ctl member list`")?;
     Listing::new(&group, false, Vec::new()).show(invocation).await
 }
 

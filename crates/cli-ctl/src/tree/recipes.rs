@@ -5,7 +5,7 @@ use crate::action::{elect, lock, register, render, service};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
-const TTL: Flag = Flag::new("ttl", Kind::Int, "timeout for session").or("10");
+const TTL: Flag = Flag::new("ttl", Kind::Int, "timeout for session, in seconds").or("10");
 
 const LISTEN: Flag = Flag::new("listen", Kind::Bool, "observation mode").short('l');
 
@@ -109,7 +109,7 @@ pub(super) const LOCK: Command<Action> =
     leaf("lock <lockname> [exec-command arg1 arg2 ...]", "Acquires a named lock", &lock::lock)
         .completing(Lookup::Key)
         .group(CONCURRENCY)
-        .flags(&[TTL])
+        .flags(&[Flag { help: "timeout for session", ..TTL }])
         .example("PROGRAM lock backup\nPROGRAM lock backup -- tar -czf /backup/data.tgz /data");
 
 pub(super) const QUORATE_ELECT: Command<Action> = Command {

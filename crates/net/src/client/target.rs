@@ -117,7 +117,9 @@ fn host_name(name: &str) -> &str {
 
 /// Returns the host and port in the text that follows a URL's scheme.
 fn host(rest: &str) -> &str {
-    rest.split(['/', '?', '#']).next().unwrap_or(rest)
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
+    // etcd's client ignores credentials here, and they must not reach the resolver.
+    authority.rsplit('@').next().unwrap_or(authority)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Turns the server's [`Config`] into the settings of its parts, and logs it at the start.
 
 use quorate_go_compat::duration_text;
+use quorate_go_compat::secrets::HIDDEN;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::Token;
 use quorate_member::{Limits, MemberConfig};
@@ -79,7 +80,7 @@ pub(super) fn log(config: &Config) {
         InitialClusterState::Auto => "auto",
     };
     let is_auto = config.cluster.initial_cluster_state == InitialClusterState::Auto;
-    let is_token_secret = is_auto && Token::new(&config.cluster.initial_cluster_token).is_secret();
+    let is_token_secret = Token::new(&config.cluster.initial_cluster_token).is_secret();
     let urls = |list: &[Address]| list.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
 
     tracing::info!(
@@ -105,7 +106,7 @@ pub(super) fn log(config: &Config) {
         "listen-client-http-urls" = urls(&config.clients.listen_http_urls),
         "initial-cluster" = config.cluster.initial_cluster_text(),
         "initial-cluster-state" = state,
-        "initial-cluster-token" = if is_token_secret { "(hidden)" } else { &config.cluster.initial_cluster_token },
+        "initial-cluster-token" = if is_token_secret { HIDDEN } else { &config.cluster.initial_cluster_token },
         "v2-deprecation" = "write-only",
         "force-new-cluster" = config.cluster.force_new_cluster,
         "max-learners" = config.cluster.max_learners as u64,

@@ -72,7 +72,7 @@ impl Registry<'_> {
 
         let put = PutRequest { key: own_key.clone().into(), value: own.clone().into(), ..PutRequest::default() };
         let _: PutResponse = self.call_with_retries(Method::Put, &put).await?;
-        tracing::info!("memberKey" = own_key, "memberInfo" = own, "register member itself successfully");
+        tracing::info!("member-id" = id, "memberInfo" = own, "register member itself successfully");
         loop {
             let Registered { size, members, position } = self.registered_members(&own_key, is_auto(config)).await?;
             if members.len() >= size {
@@ -122,13 +122,13 @@ impl Registry<'_> {
     /// Returns the registered members. Fails if the cluster is full without this member, unless it `may_join_later`.
     async fn registered_members(&self, own_key: &str, may_join_later: bool) -> anyhow::Result<Registered<i64>> {
         let size_key = format!("{}/_config/size", self.prefix);
-        let request = RangeRequest { key: size_key.clone().into(), ..RangeRequest::default() };
+        let request = RangeRequest { key: size_key.into(), ..RangeRequest::default() };
         let response: RangeResponse = self.call_with_retries(Method::Range, &request).await?;
         let size = response.kvs.first().with_context(|| {
-            format!("discovery: size key not found: put the number of members at {size_key} of the discovery service")
+            format!("discovery: size key not found: put the number of members at {REGISTRY_PREFIX}/TOKEN/_config/size of the discovery service")
         })?;
         let size = std::str::from_utf8(&size.value).ok().and_then(parse_size).with_context(|| {
-            format!("discovery: size key is bad: {size_key} must hold a number from 1 to {SIZE_MAX}")
+            format!("discovery: size key is bad: _config/size must hold a number from 1 to {SIZE_MAX}")
         })?;
 
         let (key, range_end) = self.members_range();
@@ -206,7 +206,7 @@ fn is_member(entry: &KeyValue) -> bool {
     if !is_valid {
         let (key, value) = (String::from_utf8_lossy(&entry.key), String::from_utf8_lossy(&entry.value));
         tracing::warn!(
-            "memberKey" = &*key,
+            "member-id" = key.rsplit('/').next(),
             "memberInfo" = &*value,
             "invalid peer info returned from discovery service"
         );

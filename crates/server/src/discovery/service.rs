@@ -34,7 +34,11 @@ pub(super) async fn join(
     if !(is_auto(config) && found.members.contains(&own)) {
         service.register(&id, &own).await?;
     }
-    tracing::info!("discovery-url" = url, "member-id" = id, "registered with the discovery service");
+    tracing::info!(
+        "discovery-url" = service.url.address.to_string(),
+        "member-id" = id,
+        "registered with the discovery service"
+    );
     loop {
         let Registered { size, members, position } = service.registered_members(&id, is_auto(config)).await?;
         if members.len() >= size {
@@ -56,7 +60,7 @@ struct ServiceUrl {
 }
 
 fn parse_service(url: &str) -> anyhow::Result<ServiceUrl> {
-    let invalid = || anyhow!("--discovery: {url:?} is no URL of the form http://host:port/v2/keys/PATH");
+    let invalid = || anyhow!("--discovery is no URL of the form http://host:port/v2/keys/PATH");
     let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
     ensure!(matches!(scheme, "http" | "https"), invalid());
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
