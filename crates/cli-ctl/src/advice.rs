@@ -5,6 +5,7 @@
 use crate::action::endpoint::NO_LEADER_ENDPOINT;
 use quorate_cli_common::failure::NO_ANSWER;
 use quorate_go_compat::flags::Values;
+use quorate_net::client::dial::WITHDRAWN;
 
 /// The error for a compacted revision.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -13,6 +14,7 @@ const COMPACTED_MEANWHILE: &str = "that part of the history was compacted. If yo
 
 /// Substrings of connection errors, each with its hint. The more specific ones come first.
 const UNREACHABLE: &[(&[&str], &str)] = &[
+    (&[WITHDRAWN], "name the other members in --endpoints. This member's log says what it needs"),
     (&["connection refused"], "start a member with `quorate server`, or name those of your cluster with --endpoints"),
     (&["no such file or directory"], "no member listens on that socket: check its path in --endpoints"),
     (&["permission denied"], "this user may not open that socket: check its owner and mode"),
@@ -211,6 +213,9 @@ pub(super) fn advice(message: &str, command: CommandTraits) -> Option<&'static s
     }
     if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
         return Some(NOT_A_MEMBER);
+    }
+    if message.starts_with("bad TTL") {
+        return Some("give the TTL as a number of seconds, without a unit");
     }
     if message.starts_with(NO_LEADER_ENDPOINT) {
         return Some("the leader must get this request: name all members in --endpoints");

@@ -5,6 +5,8 @@ package etcdctl
 import (
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -50,7 +52,7 @@ func TestEveryOneShotCommandEnds(t *testing.T) {
 
 func TestRequestsLeaveAnEndpointThatStaysSilent(t *testing.T) {
 	s := Single(t, Programs(t).Server)
-	ctl := "ctl --endpoints=" + silentServer(t) + "," + s.ClientURL
+	ctl := "ctl --endpoints=" + silentServer(t) + "," + s.ClientURL + " --dial-timeout=10s"
 	says(t, ctl+" put greeting hello", 0, "OK")
 	says(t, ctl+" get greeting", 0, "hello")
 }
@@ -111,4 +113,32 @@ func TestAWriteLeavesAProxyThatReachesNoMember(t *testing.T) {
 		writer.Header().Set("Grpc-Message", "no endpoint can be reached: connection refused")
 	})
 	says(t, "ctl --endpoints="+cutOff+","+s.ClientURL+" put greeting hello", 0, "OK")
+}
+
+func TestLoadBalancersNeedNotPassTheProbe(t *testing.T) {
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	transport := &http.Transport{Protocols: &http.Protocols{}}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Endpoint()})
+	forward.Transport = transport
+	withoutMembers := cleartextServer(t, func(writer http.ResponseWriter, _ *http.Request) { writer.WriteHeader(http.StatusServiceUnavailable) })
+
+	for _, refuse := range []http.HandlerFunc{
+		http.NotFound,
+		func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		func(_ http.ResponseWriter, request *http.Request) { <-request.Context().Done() },
+	} {
+		balancer := cleartextServer(t, func(writer http.ResponseWriter, request *http.Request) {
+			if !strings.HasPrefix(request.UserAgent(), "quorate/") {
+				t.Errorf("%s has no user agent", request.URL)
+			}
+			if strings.HasPrefix(request.URL.Path, "/etcdserverpb.") {
+				forward.ServeHTTP(writer, request)
+			} else {
+				refuse(writer, request)
+			}
+		})
+		says(t, "ctl --dial-timeout=6s --command-timeout=30s --endpoints="+withoutMembers+","+balancer+" put a b", 0, "OK")
+	}
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a request that a server may have received is sent again only if its caller declares that harmless.
 
-use super::channel::{Channel, ChannelSettings};
+use super::channel::{Channel, ChannelSettings, Responsiveness};
 use super::channel_error::is_refused_stream;
 use super::failover::connect_first;
 use super::http2::{
@@ -155,9 +155,21 @@ impl Balancer {
                 let channel = channel.clone();
                 tokio::spawn(async move { channel.connect().await.map(drop) });
             }
-            channels.sort_by_key(|channel| (channel.has_failed_within(BACKOFF), channel.connected().is_none()));
+            let is_doubtful = |channel: &&Channel| channel.responsiveness() > Responsiveness::Refused;
+            for channel in channels.iter().filter(is_doubtful).filter(|channel| !channel.has_failed_within(BACKOFF)) {
+                tokio::spawn(channel.clone().probe_again());
+            }
+            channels.sort_by_cached_key(|channel| (channel.has_failed_within(BACKOFF), rank(channel)));
         }
         channels
+    }
+
+    /// Probes all connected servers in the background. Calls avoid each of them until it has answered.
+    pub fn avoid_silent_servers(&self) {
+        for server in self.endpoints.lock().iter() {
+            tokio::spawn(server.calls.clone().probe_again());
+            tokio::spawn(server.streams.clone().probe_again());
+        }
     }
 
     /// Connects to any server.
@@ -177,7 +189,7 @@ impl Balancer {
         let mut channels = self.ordered_channels(matches!(method, Method::Watch | Method::Observe));
         if channels.len() > 1 && channels[0].connected().is_none() {
             connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
-            channels.sort_by_key(|channel| channel.connected().is_none());
+            channels.sort_by_cached_key(rank);
         }
 
         let mut last = NO_ENDPOINT.to_owned();
@@ -269,6 +281,11 @@ impl Balancer {
         let response = tokio::time::timeout(timeout, call).await.map_err(timed_out)??;
         A::decode(response).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
     }
+}
+
+/// Orders channels by their prospect of an answer. Servers that have refused the probe share the calls with the others.
+fn rank(channel: &Channel) -> (bool, Responsiveness) {
+    (channel.connected().is_none(), channel.responsiveness().max(Responsiveness::Refused))
 }
 
 /// Tries all channels at once, until one has connected.

@@ -28,11 +28,28 @@ use super::target::{NO_HOST, Target};
 use super::tls::Tls;
 use crate::grpc::request::framed;
 
+const OWN_USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
+
 /// With smaller windows, a server that answers many small calls closes a tool's connection.
 const TOOL_WINDOWS: Windows = Windows { stream_bytes: 16 << 20, connection_bytes: 16 << 20 };
 
 /// A server that sends this much is not silent. A load balancer's own pings and acknowledgements are less.
 const SIGN_OF_LIFE_BYTES: u64 = 512;
+
+/// The probe of a new connection may take half of the dial timeout, but no longer than this.
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// The result of a channel's last probe, from the best to the worst. It only orders channels, and excludes none: a load balancer
+/// may refuse the probe, and pass the real calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Responsiveness {
+    #[default]
+    Answered,
+    Refused,
+    Silent,
+    /// A load balancer has said that it has no server.
+    Unavailable,
+}
 
 /// How a channel opens and keeps its connection.
 #[derive(Clone, Debug)]
@@ -42,7 +59,7 @@ pub struct ChannelSettings {
     pub dial_timeout: Duration,
     pub pings: Option<Pings>,
     pub windows: Windows,
-    /// Whether a new connection counts only after the server has answered a call.
+    /// Whether a new connection is probed with a call. A load balancer without a backend also accepts connections.
     pub probes: bool,
     /// Whether TCP's timeouts end a connection to a dead server. A service needs this, since its calls may have no deadline. A
     /// tool leaves the limits to its user's flags.
@@ -71,12 +88,14 @@ struct Shared {
     state: Mutex<State>,
     /// Held by the caller that connects, so that the others wait and share its result.
     connecting: tokio::sync::Mutex<()>,
+    probing: tokio::sync::Mutex<()>,
     received_bytes: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     sender: Option<Sender>,
+    responsiveness: Responsiveness,
     /// The time and the error of the latest failure. A new connection clears it.
     failure: Option<(Instant, DialError)>,
 }
@@ -85,8 +104,8 @@ impl Channel {
     /// Creates the channel without connecting. `label` names the server in the log.
     pub fn new(target: Target, label: String, settings: ChannelSettings) -> Self {
         let origin = origin(&target, if settings.tls.is_some() { "https" } else { "http" });
-        let (state, connecting) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self(Arc::new(Shared { target, label, settings, origin, state, connecting, received_bytes: Arc::default() }))
+        let (state, connecting, probing, received_bytes) = Default::default();
+        Self(Arc::new(Shared { target, label, settings, origin, state, connecting, probing, received_bytes }))
     }
 
     /// Sends one framed request, and returns its encoded reply of at most `bytes_max`.
@@ -131,8 +150,7 @@ impl Channel {
     }
 
     async fn send(&self, mut request: Request<RequestBody>) -> Result<Response<Incoming>, ChannelError> {
-        let user_agent = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
-        request.headers_mut().insert(USER_AGENT, user_agent);
+        request.headers_mut().insert(USER_AGENT, OWN_USER_AGENT);
         let mut sender = self.connect().await.map_err(ChannelError::Dial)?;
         sender.try_send_request(request).await.map_err(|mut failure| {
             if failure.take_message().is_some() || is_refused_stream(failure.error()) {
@@ -153,16 +171,40 @@ impl Channel {
 
             // On a slow link, the answer waits behind a large reply.
             let before = self.0.received_bytes.load(Relaxed);
-            let is_answered = timeout(limit, sender.send_request(self.probe())).await.is_ok();
+            let is_answered = timeout(limit, sender.send_request(self.probe_beside_calls())).await.is_ok();
             if !is_answered && self.0.received_bytes.load(Relaxed) - before < SIGN_OF_LIFE_BYTES {
                 return;
             }
         }
     }
 
-    /// Returns a request that any gRPC server answers, if only with an error.
-    fn probe(&self) -> Request<RequestBody> {
-        self.request(Method::HealthCheck, HeaderMap::new(), message_body(framed(&())))
+    /// Counts the server as silent until it has answered a probe. Does nothing while another such probe waits.
+    pub(super) async fn probe_again(self) {
+        let (Some(mut sender), Ok(_probing)) = (self.connected(), self.0.probing.try_lock()) else { return };
+        self.set_responsiveness(Responsiveness::Silent);
+        if sender.send_request(self.probe_beside_calls()).await.is_ok_and(|response| response.status().is_success()) {
+            self.set_responsiveness(Responsiveness::Answered);
+        } else {
+            self.record_failure("the probe has failed");
+        }
+    }
+
+    /// Returns a read without a key, which a member refuses at once. A load balancer may close the whole connection after a call
+    /// to another service than etcd's.
+    fn probe_beside_calls(&self) -> Request<RequestBody> {
+        self.probe(Method::Range)
+    }
+
+    fn probe(&self, method: Method) -> Request<RequestBody> {
+        self.request(method, HeaderMap::from_iter([(USER_AGENT, OWN_USER_AGENT)]), message_body(framed(&())))
+    }
+
+    pub(super) fn responsiveness(&self) -> Responsiveness {
+        self.0.state.lock().responsiveness
+    }
+
+    fn set_responsiveness(&self, responsiveness: Responsiveness) {
+        self.0.state.lock().responsiveness = responsiveness;
     }
 
     /// Returns the open connection, or opens one.
@@ -210,6 +252,32 @@ impl Channel {
     }
 
     async fn dial(&self) -> Result<Sender, DialError> {
+        let (mut sender, greeting) = self.open_connection().await?;
+        // The probe is sent before the greeting arrives, and costs no further round trip.
+        let probe = self.0.settings.probes.then(|| sender.send_request(self.probe(Method::HealthCheck)));
+        greeting.await?;
+        let Some(probe) = probe else { return Ok(sender) };
+
+        let responsiveness = match timeout(PROBE_TIMEOUT_MAX.min(self.0.settings.dial_timeout / 2), probe).await {
+            Ok(Ok(response)) if response.status().is_success() => Responsiveness::Answered,
+            Ok(Ok(response)) if response.status().is_server_error() => Responsiveness::Unavailable,
+            Ok(_) => Responsiveness::Refused,
+            Err(_) => Responsiveness::Silent,
+        };
+        self.set_responsiveness(responsiveness);
+        if responsiveness == Responsiveness::Answered {
+            return Ok(sender);
+        }
+
+        // A load balancer may have dropped the connection together with the probe.
+        let (sender, greeting) = self.open_connection().await?;
+        greeting.await.map(|()| sender)
+    }
+
+    /// Returns a new connection, and a future that waits for the server's greeting.
+    async fn open_connection(
+        &self,
+    ) -> Result<(Sender, impl Future<Output = Result<(), DialError>> + use<>), DialError> {
         let Shared { target, label, settings, .. } = &*self.0;
         let limit = if settings.has_tcp_timeouts { CONNECT_TIMEOUT } else { Duration::MAX };
         let socket = timeout(limit, open_socket(target, Proxy::FromEnvironment)).await;
@@ -221,16 +289,8 @@ impl Channel {
         let stream = start_tls(socket, target, settings.tls.as_ref()).await?;
         let (stream, greeted) = Greeted::new(stream, self.0.received_bytes.clone());
         let sender = http2::start_with(Box::new(stream), label.clone(), settings.windows, settings.pings).await;
-        let mut sender = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
-
-        // A load balancer without a backend also greets, so only a response proves that there is a server. The probe is sent before
-        // the greeting arrives, and costs no further round trip.
-        let probe = settings.probes.then(|| sender.send_request(self.probe()));
-        greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned())))?;
-        if let Some(probe) = probe {
-            probe.await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
-        }
-        Ok(sender)
+        let sender = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
+        Ok((sender, async { greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned()))) }))
     }
 
     /// Returns the connection if it is open.

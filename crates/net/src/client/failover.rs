@@ -1,37 +1,48 @@
 //! Connects to the first of several servers that answers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::channel::Channel;
+use super::channel::{Channel, Responsiveness};
 use super::dial::DialError;
+
+/// How long the remaining attempts may take once a server has refused its probe, and so is probably usable.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// Tries the channels in order, and returns the position of the first one that connects. If all fail, returns their positions
 /// and errors in the order in which they failed.
 ///
 /// The next channel is tried at once after a failure, and beside the others after `head_start`. So a silent server costs no
-/// more than that time.
+/// more than that time. A channel whose probe has failed is chosen only if there is no better one.
 pub async fn connect_first(channels: &[Channel], head_start: Duration) -> Result<usize, Vec<(usize, DialError)>> {
     let mut untried = 0..channels.len();
     let mut attempts = FuturesUnordered::new();
     let mut errors = Vec::new();
+    let mut doubtful = BTreeSet::new();
 
     loop {
         match untried.next() {
             Some(position) => attempts.push(async move { (position, channels[position].connect().await) }),
-            None if attempts.is_empty() => return Err(errors),
+            None if attempts.is_empty() => break,
             None => {}
         }
 
+        let has_usable = matches!(doubtful.first(), Some((Responsiveness::Refused, _)));
         tokio::select! {
             attempt = attempts.select_next_some() => match attempt {
-                (position, Ok(_)) => return Ok(position),
+                (position, Ok(_)) => match channels[position].responsiveness() {
+                    Responsiveness::Answered => return Ok(position),
+                    responsiveness => doubtful.extend([(responsiveness, position)]),
+                },
                 (position, Err(error)) => errors.push((position, error)),
             },
             () = tokio::time::sleep(head_start), if !untried.is_empty() => {}
+            () = tokio::time::sleep(GRACE), if untried.is_empty() && has_usable => break,
         }
     }
+    doubtful.first().map(|&(_, position)| position).ok_or(errors)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Forwards lease renewals.
 //!
-//! If a member fails before it answers, the renewal is sent to another member. A duplicate renewal is harmless, and a lease
+//! If a member fails or stays silent, the renewal is sent to another member. A duplicate renewal is harmless, and a lease
 //! must not expire because one member failed.
 
 use super::{Proxy, Stopping, is_retryable};
@@ -18,6 +18,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The maximum number of unanswered renewals on one stream, as at a member. Further renewals are not read until one is
 /// answered.
@@ -25,6 +26,10 @@ const UNANSWERED_MAX: usize = 256;
 /// The maximum number of responses that wait for the client to read them.
 const RESPONSES_MAX: usize = 64;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A member may stay silent for this long before the next one is asked. The time is twice the last wait, so that a
+/// slow cluster can answer at all.
+const SILENCE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
 /// Serves a stream of renewals until the client leaves or the proxy stops.
 pub(super) fn keep_alive(
@@ -41,6 +46,7 @@ pub(super) fn keep_alive(
             responses: responses.clone(),
             unanswered: VecDeque::new(),
             is_half_closed: false,
+            silence_timeout: SILENCE_TIMEOUT_MIN,
         };
         let end = tokio::select! {
             end = renewals.run(&mut reader) => end,
@@ -64,6 +70,7 @@ struct Renewals {
     unanswered: VecDeque<Bytes>,
     /// Whether the client has closed its sending side.
     is_half_closed: bool,
+    silence_timeout: Duration,
 }
 
 impl Renewals {
@@ -78,9 +85,11 @@ impl Renewals {
             }
             let first = self.unanswered[0].clone();
             let connecting = self.proxy.balancer.open_stream(Method::LeaseKeepAlive, &self.metadata, first);
-            let outcome = match connecting.await {
-                Ok(connection) => self.serve(connection, reader).await,
-                Err(status) => Err(status),
+            let connected = timeout(self.silence_timeout, connecting).await;
+            let outcome = match connected {
+                Ok(Ok(connection)) => self.serve(connection, reader).await,
+                Ok(Err(status)) => Err(status),
+                Err(_) => Err(self.leave_silent_member()),
             };
             match outcome {
                 Ok(()) => return Ok(()),
@@ -94,6 +103,7 @@ impl Renewals {
     async fn serve(&mut self, mut member: StreamingCall, reader: &mut MessageReader<Incoming>) -> Result<(), Status> {
         // The number of unanswered renewals that this member has been sent.
         let mut sent = 1;
+        let mut waiting_since = Instant::now();
         loop {
             if self.is_half_closed && self.unanswered.is_empty() {
                 return Ok(());
@@ -103,8 +113,12 @@ impl Renewals {
                 slot = member.requests.reserve(), if sent < self.unanswered.len() => {
                     let gone = |_| Status::new(Code::Unavailable, "the member ended the call");
                     slot.map_err(gone)?.send(self.unanswered[sent].clone());
+                    if sent == 0 {
+                        waiting_since = Instant::now();
+                    }
                     sent += 1;
                 }
+                () = sleep_until(waiting_since + self.silence_timeout), if sent > 0 => return Err(self.leave_silent_member()),
                 renewal = poll_fn(|cx| reader.poll_message(cx)), if can_read => self.read(renewal)?,
                 response = member.answers.next() => {
                     let silent = || Status::new(Code::Unavailable, "the member ended the call");
@@ -113,9 +127,18 @@ impl Renewals {
                     sent = sent.saturating_sub(1);
                     // If the client has left, `keep_alive` drops this future.
                     let _ = self.responses.send(Ok(Chunk { bytes: response, messages: 1 })).await;
+                    self.silence_timeout = (2 * waiting_since.elapsed()).clamp(SILENCE_TIMEOUT_MIN, SILENCE_TIMEOUT_MAX);
+                    waiting_since = Instant::now();
                 }
             }
         }
+    }
+
+    /// Returns the error after which the renewals are sent to another member.
+    fn leave_silent_member(&mut self) -> Status {
+        self.proxy.balancer.avoid_silent_servers();
+        self.silence_timeout = (2 * self.silence_timeout).min(SILENCE_TIMEOUT_MAX);
+        Status::new(Code::Unavailable, "the member does not answer")
     }
 
     fn read(&mut self, renewal: Option<Result<Bytes, Status>>) -> Result<(), Status> {
