@@ -51,10 +51,23 @@ pub(super) fn check_txn(request: &TxnRequest, operations_max: usize) -> Result<(
     Ok(())
 }
 
+/// Returns the lowest `--max-txn-ops` that allows a transaction.
+pub(super) fn counted_operations(request: &TxnRequest) -> usize {
+    let nested = request.success.iter().chain(&request.failure).filter_map(|operation| match &operation.request {
+        Some(Request::RequestTxn(txn)) => Some(counted_operations(txn)),
+        _ => None,
+    });
+    longest_list(request) + nested.max().unwrap_or(0)
+}
+
+fn longest_list(request: &TxnRequest) -> usize {
+    request.compare.len().max(request.success.len()).max(request.failure.len())
+}
+
 /// Checks the number of operations and each single operation. The limit for a nested transaction is `operations_max`
 /// minus the length of its parent's longest list (comparisons, success or failure).
 fn check_operations(request: &TxnRequest, operations_max: usize) -> Result<(), Status> {
-    let operations = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let operations = longest_list(request);
     if operations > operations_max {
         return Err(TOO_MANY_OPERATIONS);
     }

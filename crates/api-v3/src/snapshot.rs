@@ -37,8 +37,8 @@ const CHUNK_BYTES: usize = 8 * BLOB_BYTES;
 /// Maximum number of chunks that wait for the client.
 const QUEUED_CHUNKS_MAX: usize = 2;
 
-const BEHIND_LEADER: &str = "quorate: this member's snapshot would be stale, because its data directory was removed, moved or \
-                             replaced while it ran; save the snapshot from the leader";
+const BEHIND_LEADER: &str = "quorate: this member's snapshot would be stale, because its data directory was removed, moved, \
+                             replaced or made inaccessible while it ran; save the snapshot from the leader";
 
 /// A chunk, and whether it is the last one.
 type QueuedChunk = (Result<Chunk, Status>, bool);

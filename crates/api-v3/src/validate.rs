@@ -2,12 +2,17 @@
 //!
 //! Validation has no access to the store. So an error that is returned before authorization cannot reveal stored data.
 
-use super::checks::{check_delete, check_put, check_range, check_size, check_txn, is_read_only_txn, is_serializable};
+use super::checks::{
+    check_delete, check_put, check_range, check_size, check_txn, counted_operations, is_read_only_txn, is_serializable,
+};
 use super::cluster::checked_urls;
 use quorate_api_core::auth::Passwords;
 use quorate_api_core::{Freshness, Request};
-use quorate_net::grpc::failure::{KEY_NOT_PROVIDED, MEMBER_BAD_URLS, NAME_TOO_LONG, NOT_FOR_LEARNERS};
+use quorate_net::grpc::failure::{
+    KEY_NOT_PROVIDED, MEMBER_BAD_URLS, NAME_TOO_LONG, NOT_FOR_LEARNERS, TOO_MANY_OPERATIONS,
+};
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::log_throttle::LogThrottle;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
@@ -139,9 +144,27 @@ impl RequestMessage for DeleteRangeRequest {
     }
 }
 
+/// The client's error has etcd's text, which names neither the count nor the limit.
+fn log_too_many_operations(txn: &TxnRequest, request: &Request) {
+    static WARNINGS: LogThrottle = LogThrottle::new();
+    if WARNINGS.is_due() {
+        tracing::warn!(
+            operations = counted_operations(txn) as u64,
+            limit = request.api().limits().txn_operations_max as u64,
+            "remote-addr" = request.connection().address().unwrap_or_default(),
+            advice = "split the transaction, or raise --max-txn-ops on all members (docs/limits.md)",
+            "refused a transaction with too many operations"
+        );
+    }
+}
+
 impl RequestMessage for TxnRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
-        check_txn(self, incoming.request.api().limits().txn_operations_max)?;
+        check_txn(self, incoming.request.api().limits().txn_operations_max).inspect_err(|status| {
+            if *status == TOO_MANY_OPERATIONS {
+                log_too_many_operations(self, incoming.request);
+            }
+        })?;
         if !is_read_only_txn(self) {
             incoming.check_size(self)?;
             return Ok((AuthAction::Txn(self), Freshness::Provisional));

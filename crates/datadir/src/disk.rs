@@ -9,10 +9,13 @@
 mod directories;
 #[cfg(target_os = "linux")]
 mod page_cache;
+mod reserve;
 
 pub use directories::{create_directory_durably, create_new_directory_durably};
+pub use reserve::{RESTART_BYTES, Reserve};
 
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
+use reserve::with_reserve;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -56,6 +59,7 @@ pub struct RealDisk {
     root: Root,
     durability: Durability,
     times: Option<Arc<dyn DiskTimer>>,
+    reserve: Option<Arc<Reserve>>,
 }
 
 /// How the paths of a disk lead to files.
@@ -70,17 +74,27 @@ enum Root {
 impl RealDisk {
     /// A disk below `root`, which need not exist yet.
     pub fn new(root: impl Into<PathBuf>, durability: Durability) -> Self {
-        Self { root: Root::Path(root.into()), durability, times: None }
+        Self { root: Root::Path(root.into()), durability, times: None, reserve: None }
     }
 
     /// Creates a disk that never leaves an open directory. Its paths begin with `name`, which may be empty.
     pub(crate) fn within(directory: File, name: &Path, durability: Durability) -> Self {
-        Self { root: Root::Open { directory, name: name.to_owned() }, durability, times: None }
+        Self { root: Root::Open { directory, name: name.to_owned() }, durability, times: None, reserve: None }
     }
 
     /// Makes the disk report the durations of its writes and syncs to `times`.
     pub fn timed(self, times: Arc<dyn DiskTimer>) -> Self {
         Self { times: Some(times), ..self }
+    }
+
+    /// Makes the disk spend `reserve` when it is full.
+    pub(crate) fn spending(self, reserve: Option<Arc<Reserve>>) -> Self {
+        Self { reserve, ..self }
+    }
+
+    /// Runs a call that adds a name to a directory, which may need a new block.
+    fn add_name<T>(&self, call: impl Fn() -> rustix::io::Result<T>) -> io::Result<T> {
+        with_reserve(self.reserve.as_deref(), 0, || Ok(call()?))
     }
 
     /// Returns the directory from which the results of [`Self::path`] lead to their files.
@@ -111,13 +125,20 @@ impl RealDisk {
 
     /// Opens a file for reading and writing, with further `flags`.
     pub(crate) fn open_file(&self, path: &str, flags: OFlags) -> io::Result<File> {
-        Ok(openat(self.base(), self.path(path), flags | OFlags::RDWR | OFlags::CLOEXEC, FILE_MODE)?.into())
+        let flags = flags | OFlags::RDWR | OFlags::CLOEXEC;
+        self.add_name(|| openat(self.base(), self.path(path), flags, FILE_MODE)).map(File::from)
     }
 
     pub(crate) fn opened(&self, file: File) -> io::Result<Arc<dyn DiskFile>> {
         let id = file_id(&file)?;
         *handles().entry(id).or_default() += 1;
-        Ok(Arc::new(RealFile { file: Some(file), id, durability: self.durability, times: self.times.clone() }))
+        Ok(Arc::new(RealFile {
+            file: Some(file),
+            id,
+            durability: self.durability,
+            times: self.times.clone(),
+            reserve: self.reserve.clone(),
+        }))
     }
 }
 
@@ -154,10 +175,10 @@ impl Disk for RealDisk {
         directories::create(self.base(), &self.path(directory), self.durability)
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        Ok(renameat(self.base(), self.path(from), self.base(), self.path(to))?)
+        self.add_name(|| renameat(self.base(), self.path(from), self.base(), self.path(to)))
     }
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        Ok(linkat(self.base(), self.path(from), self.base(), self.path(to), AtFlags::empty())?)
+        self.add_name(|| linkat(self.base(), self.path(from), self.base(), self.path(to), AtFlags::empty()))
     }
     fn remove(&self, path: &str) -> io::Result<()> {
         Ok(unlinkat(self.base(), self.path(path), AtFlags::empty())?)
@@ -170,10 +191,11 @@ impl Disk for RealDisk {
         directories::sync(self.base(), &self.path(directory), self.durability)
     }
     fn free_bytes(&self) -> Option<u64> {
-        match &self.root {
+        let free = match &self.root {
             Root::Path(root) => free_bytes(root),
             Root::Open { directory, .. } => rustix::fs::fstatvfs(directory).ok().map(available_bytes),
-        }
+        };
+        Some(free?.saturating_add(self.reserve.as_deref().map_or(0, Reserve::spendable_bytes)))
     }
 }
 
@@ -215,6 +237,7 @@ struct RealFile {
     id: FileId,
     durability: Durability,
     times: Option<Arc<dyn DiskTimer>>,
+    reserve: Option<Arc<Reserve>>,
 }
 
 impl Drop for RealFile {
@@ -320,7 +343,8 @@ impl DiskFile for RealFile {
         page_cache::forget(self.file());
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;
+        let write = || self.file().write_all_at(data, offset);
+        self.time(|times, took| times.wrote(took), || with_reserve(self.reserve.as_deref(), data.len() as u64, write))?;
         if data.len() >= WRITE_BACK_BYTES_MIN && self.durability == Durability::Synced {
             start_write_back(self.file(), offset, data.len());
         }

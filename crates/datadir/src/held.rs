@@ -12,13 +12,13 @@
 
 mod deferred;
 
-use crate::disk::{Durability, FileId, RealDisk, file_id, is_open, read_at};
+use crate::disk::{Durability, FileId, RealDisk, Reserve, file_id, is_open, read_at};
 use crate::layout::{DataDirectories, RESERVE, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
 use deferred::DeferredFile;
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer, waits_while_busy};
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -51,6 +51,7 @@ pub struct Locks {
 pub struct HeldDirectories {
     member: HeldDisk,
     wal: HeldDisk,
+    reserve: Arc<Reserve>,
 }
 
 impl HeldDirectories {
@@ -67,15 +68,21 @@ impl HeldDirectories {
             None => member.clone(),
         };
 
+        let reserve = Arc::new(Reserve::in_directory(member.handle.try_clone()?));
+        let is_one_file_system = wal.handle.metadata()?.dev() == member.handle.metadata()?.dev();
+
         let (wal_root, _) = directories.wal_parts();
         let wal_name = wal.path.strip_prefix(wal_root).context("the log lies outside its directory")?;
-        let wal_disk = RealDisk::within(wal.handle.try_clone()?, wal_name, durability).timed(wal_times);
-        let member_disk = RealDisk::within(member.handle.try_clone()?, Path::new(""), durability);
+        let wal_disk = RealDisk::within(wal.handle.try_clone()?, wal_name, durability)
+            .timed(wal_times)
+            .spending(is_one_file_system.then(|| reserve.clone()));
+        let member_disk =
+            RealDisk::within(member.handle.try_clone()?, Path::new(""), durability).spending(Some(reserve.clone()));
 
         let state = Arc::<State>::default();
         let held =
             |disk, directory| HeldDisk { disk: Arc::new(disk), directory, files: Arc::default(), state: state.clone() };
-        Ok(Self { member: held(member_disk, member), wal: held(wal_disk, wal) })
+        Ok(Self { member: held(member_disk, member), wal: held(wal_disk, wal), reserve })
     }
 
     /// Returns the disk of the directory `member`.
@@ -106,11 +113,14 @@ impl HeldDirectories {
         lock(&self.member.state.change).clone()
     }
 
-    /// Allocates the file that reserves disk space. A failure leaves no file.
-    pub fn reserve(&self, bytes: u64) -> io::Result<()> {
+    pub fn reserve(&self) -> &Reserve {
+        &self.reserve
+    }
+
+    /// Creates the file that reserves disk space, or grows it to `bytes`.
+    pub fn grow_reserve(&self, bytes: u64) -> io::Result<()> {
         let file = self.member.call(&[], None, |_files| self.member.disk.open_file(RESERVE, OFlags::CREATE))?;
-        let allocated = fallocate(&file, FallocateFlags::empty(), 0, bytes);
-        Ok(allocated.inspect_err(|_| drop(self.member.remove(RESERVE)))?)
+        self.reserve.grow(&file, bytes)
     }
 
     /// Records durably that a recovery has replaced the member's cluster.

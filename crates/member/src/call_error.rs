@@ -19,16 +19,17 @@ pub enum CallError {
     /// The call timed out. Its command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
-    /// Someone has removed, moved or replaced this member's files. Nothing was changed. Released versions of `ctl` know that
+    /// This member has lost access to its files. Nothing was changed. Released versions of `ctl` know that
     /// from the first words of the text, and try another member.
     #[error(
-        "quorate: this member refuses writes and most other calls, because its data directory was removed, moved or \
-         replaced while it ran"
+        "quorate: this member refuses writes and most other calls, because its data directory was removed, moved, \
+         replaced or made inaccessible (chmod, chown) while it ran"
     )]
     Displaced,
     /// The same has happened while a command was under way.
     #[error(
-        "quorate: the write may still take effect, but this member's data directory was removed, moved or replaced"
+        "quorate: the write may still take effect, but this member's data directory was removed, moved, replaced or made \
+         inaccessible"
     )]
     DisplacedMeanwhile,
     /// The command is too new for the cluster's feature level, so a member with an older release might not understand

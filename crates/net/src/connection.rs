@@ -18,6 +18,7 @@ mod metered;
 mod ping_pacer;
 mod stop;
 mod streaming_response;
+mod withdrawn;
 
 use crate::grpc::body::ReplyBody;
 use crate::memory::{CALL_BYTES, ConnectionHandle, MemoryPermit, MemoryPool, Registration, Resource};
@@ -46,6 +47,7 @@ use tokio::sync::watch;
 
 pub use draining_body::DrainingBody;
 pub use half_close::HALF_CLOSE_GRACE;
+pub use withdrawn::serve_withdrawn;
 
 /// The preface with which every HTTP/2 connection starts.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -2,12 +2,15 @@
 //!
 //! Invariant: the number of connections is bounded, and a slow TLS handshake delays no other connection.
 
+mod limit;
+
+pub use limit::{ConnectionLimit, ensure_files};
+
 use crate::client_threads::ClientThreads;
 use crate::socket::{ListenAddr, ListeningSocket, UnixSocketFile};
-use crate::tls::{Accepted, Security, TlsAcceptor, handshakes_max};
+use crate::tls::{Accepted, Security, TlsAcceptor};
 use anyhow::Context;
 use quorate_go_compat::urls::Address;
-use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use std::borrow::Borrow;
 use std::io;
@@ -16,14 +19,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
-/// Maximum number of client connections. Further clients wait to be accepted.
-const CLIENT_CONNECTIONS_MAX: u64 = 65_536;
-/// File descriptors that are reserved for the member's log, its peers and its monitoring.
-const RESERVED_FILES: u64 = 256;
-/// A member refuses to start with a lower limit of open files. It needs two dozen for itself, and more for clients.
-const FILES_MIN: u64 = 64;
 /// Connections waiting to be accepted.
 const LISTEN_BACKLOG: u32 = 4_096;
 /// The idle time before the first TCP keepalive probe, and the interval between probes, as in etcd.
@@ -33,33 +30,6 @@ const IN_USE_WAIT: Duration = Duration::from_secs(1);
 const IN_USE_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a failed accept (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-fn files_max() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
-}
-
-/// Fails if the limit of open files is so low that a member would stop at its first burst of work.
-pub fn ensure_files() -> anyhow::Result<()> {
-    let files = files_max();
-    anyhow::ensure!(
-        files >= FILES_MIN,
-        "only {files} files may be open: a member needs {FILES_MIN} at the least; raise the limit (`ulimit -n`, `LimitNOFILE=`)"
-    );
-    Ok(())
-}
-
-/// Returns how many clients may be connected at once: at most `configured` (`--quorate-max-connections`). A member stops if
-/// it cannot open a file, so file descriptors are set aside for its store (`store_files`) and for handshakes.
-pub fn client_connections_max(configured: u64, store_files: u64) -> u32 {
-    let configured = u32::try_from(configured.max(1)).unwrap_or(u32::MAX);
-    connections_for_files(files_max(), store_files).min(configured)
-}
-
-fn connections_for_files(files: u64, store_files: u64) -> u32 {
-    let own = RESERVED_FILES + store_files.min(files / 4) + handshakes_max(files);
-    let connections = files.saturating_sub(own).max(files / 4).min(CLIENT_CONNECTIONS_MAX);
-    u32::try_from(connections).expect("bounded above")
-}
 
 /// `--socket-reuse-port`: whether several processes may listen on one port.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -234,12 +204,26 @@ fn is_address_in_use(error: &io::Error) -> bool {
 }
 
 /// Accepts connections until the server stops, and serves each in its own task on one of `threads`. Each connection
-/// holds a permit of `connection_limit`.
+/// counts toward `limit`.
 pub async fn accept_all<F>(
     listener: impl Borrow<Listener>,
-    connection_limit: Arc<Semaphore>,
+    limit: ConnectionLimit,
+    threads: &ClientThreads,
+    stopped: watch::Receiver<bool>,
+    serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
+    accept_or_withdraw(listener, limit, threads, stopped, || false, serve).await;
+}
+
+/// Works like [`accept_all`], but uses [`Security::accept_withdrawn`] while `is_withdrawn` says so.
+pub async fn accept_or_withdraw<F>(
+    listener: impl Borrow<Listener>,
+    limit: ConnectionLimit,
     threads: &ClientThreads,
     mut stopped: watch::Receiver<bool>,
+    is_withdrawn: impl Fn() -> bool,
     serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
 ) where
     F: Future<Output = ()> + Send + 'static,
@@ -249,7 +233,7 @@ pub async fn accept_all<F>(
         // Handshakes have their own limit. A TLS connection takes its permit after the handshake, so that a slow handshake
         // does not use up the connection limit.
         let held = match security.is_plain() {
-            true => Some(connection_limit.clone().acquire_owned().await.expect("the semaphore is never closed")),
+            true => Some(limit.acquire().await),
             false => None,
         };
         let accepted = tokio::select! {
@@ -268,22 +252,28 @@ pub async fn accept_all<F>(
                 continue;
             }
         };
+        if !limit.has_files_for(&connection) {
+            continue;
+        }
+
         // With Nagle's algorithm, a call takes 44 ms. A socket that refuses the option is broken, and soon fails anyway.
         let _ = connection.set_nodelay();
-        let (serve, security, connection_limit) = (serve.clone(), security.clone(), connection_limit.clone());
-        let mut stopped = stopped.clone();
+        let (serve, security, limit) = (serve.clone(), security.clone(), limit.clone());
+        let (mut stopped, is_withdrawn) = (stopped.clone(), is_withdrawn());
         let serve_socket = |connection| async move {
             // Box the future, so that the connection does not keep the memory of its handshake.
-            let accepting = Box::pin(security.accept(connection, remote));
+            let accepting = Box::pin(async {
+                match is_withdrawn {
+                    true => security.accept_withdrawn(connection, remote).await,
+                    false => security.accept(connection, remote).await,
+                }
+            });
             let accepted = tokio::select! {
                 accepted = accepting => accepted,
                 _ = stopped.wait_for(|stopped| *stopped) => None,
             };
             let Some(accepted) = accepted else { return };
-            let Some(permit) = held.or_else(|| connection_limit.try_acquire_owned().ok()) else {
-                tracing::debug!("remote-addr" = remote.to_string(), "closed a connection: too many clients");
-                return;
-            };
+            let Some(permit) = held.or_else(|| limit.try_acquire()) else { return };
             serve(accepted).await;
             drop(permit);
         };
@@ -321,14 +311,5 @@ mod tests {
         let address = Address { scheme: "http".to_owned(), host: "localhost".to_owned(), port };
         let reason = bind_all(&[address], None, ReusePort::No).map(drop).expect_err("it is taken").to_string();
         assert!(reason.starts_with("cannot listen on http://localhost:"), "{reason}");
-    }
-
-    #[test]
-    fn clients_leave_files_for_the_member() {
-        const STORE_FILES: u64 = 384;
-        for (files, connections) in [(u64::MAX, 65_536), (1 << 20, 65_536), (20_000, 18_336), (1_024, 256), (0, 0)] {
-            assert_eq!(connections_for_files(files, STORE_FILES), connections, "{files} files");
-        }
-        assert_eq!(connections_for_files(20_000, 1 << 20), 13_720, "a store that no files would suffice");
     }
 }

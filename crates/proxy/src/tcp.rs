@@ -1,18 +1,20 @@
 //! The gateway, a TCP proxy that forwards each connection to one endpoint.
 //!
-//! It chooses the next endpoint, and skips those that do not answer. It does not look at the bytes. A client's connection
-//! is closed only when no endpoint is left, or when one side has closed it.
+//! It chooses the next endpoint, and skips those that are down. It avoids those that hang or have withdrawn from their clients. It
+//! does not look at a client's bytes, and sends them only once. A client's connection is closed
+//! only when no endpoint is left, or when one side has closed it.
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
+use quorate_net::withdrawal_check;
 use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 /// The maximum number of concurrent connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -22,19 +24,57 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// If other endpoints have weights, those with weight 0 get one in this many connections, as in etcd.
 const UNWEIGHTED_ONE_IN: u32 = 100;
 
+/// How long an endpoint may take to answer a check, and for how long its answer counts.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The result of an endpoint's check, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Serving,
+    Silent,
+    Withdrawn,
+}
+
 /// An endpoint.
 pub(super) struct Remote {
     record: Srv,
     is_active: AtomicBool,
+    /// The last check. The lock is held during a check, so that new clients share it.
+    checked: Mutex<Option<(Instant, Condition)>>,
 }
 
 impl Remote {
     pub(super) fn new(record: Srv) -> Self {
-        Self { record, is_active: AtomicBool::new(true) }
+        Self { record, is_active: AtomicBool::new(true), checked: Mutex::default() }
     }
 
     fn address(&self) -> String {
         quorate_dns::authority(&self.record.target, self.record.port)
+    }
+
+    /// Checks the endpoint, unless that was just done. A silent endpoint delays its check, so it is left alone for `retry_delay`.
+    async fn condition(&self, retry_delay: Duration) -> Condition {
+        let mut checked = self.checked.lock().await;
+        let before = match *checked {
+            Some((at, Condition::Silent)) if at.elapsed() < retry_delay => return Condition::Silent,
+            Some((at, condition)) if at.elapsed() < CHECK_INTERVAL => return condition,
+            Some((_, condition)) => condition,
+            None => Condition::Serving,
+        };
+
+        let asking = async { io::Result::Ok(withdrawal_check::ask(self.connect().await?).await) };
+        let condition = match tokio::time::timeout(CHECK_TIMEOUT, asking).await {
+            Ok(Ok(true)) => Condition::Withdrawn,
+            // After an error, the client's own connection fails too, and deactivates the endpoint.
+            Ok(Ok(false) | Err(_)) => Condition::Serving,
+            Err(_) => Condition::Silent,
+        };
+        if condition != before {
+            tracing::warn!(address = self.address(), ?condition, "the condition of an endpoint has changed");
+        }
+        *checked = Some((Instant::now(), condition));
+        condition
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
@@ -85,7 +125,7 @@ impl Gateway {
     }
 
     async fn serve(&self, mut client: TcpStream) {
-        while let Some(remote) = self.pick() {
+        while let Some(remote) = self.pick_best().await {
             match remote.connect().await {
                 Ok(mut upstream) => {
                     // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
@@ -107,9 +147,29 @@ impl Gateway {
         }
     }
 
+    /// Picks an endpoint that serves. Without one, even a withdrawn member is picked, since it tells the client its reason.
+    async fn pick_best(&self) -> Option<&Remote> {
+        let mut avoided = Vec::new();
+        while let Some(remote) = self.pick(&avoided) {
+            if self.remotes.len() == 1 {
+                return Some(remote);
+            }
+            match remote.condition(self.retry_delay).await {
+                Condition::Serving => return Some(remote),
+                condition => avoided.push((condition, remote)),
+            }
+        }
+
+        let rank = |(condition, remote): &(Condition, &Remote)| (*condition, remote.record.priority);
+        let best = avoided.iter().map(rank).min()?;
+        avoided.retain(|other| rank(other) == best);
+        avoided.choose(&mut rand::rng()).map(|(_, remote)| *remote)
+    }
+
     /// Picks one of the active endpoints with the best priority: by weight if they have weights, otherwise round robin.
-    fn pick(&self) -> Option<&Remote> {
-        let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed));
+    fn pick(&self, avoided: &[(Condition, &Remote)]) -> Option<&Remote> {
+        let is_avoided = |remote: &Remote| avoided.iter().any(|(_, other)| std::ptr::eq(*other, remote));
+        let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed) && !is_avoided(remote));
         let priority = active().map(|remote| remote.record.priority).min()?;
         let best = active().filter(|remote| remote.record.priority == priority);
         let (weighted, unweighted): (Vec<&Remote>, Vec<&Remote>) = best.partition(|remote| remote.record.weight > 0);
@@ -155,7 +215,7 @@ mod tests {
     fn picked(gateway: &Gateway, times: usize) -> BTreeMap<u16, usize> {
         let mut counts = BTreeMap::new();
         for _ in 0..times {
-            *counts.entry(gateway.pick().expect("one is active").record.port).or_default() += 1;
+            *counts.entry(gateway.pick(&[]).expect("one is active").record.port).or_default() += 1;
         }
         counts
     }
@@ -171,7 +231,7 @@ mod tests {
         }
         assert_eq!(picked(&gateway, 3), BTreeMap::from([(3, 3)]), "the next priority");
         gateway.remotes[3].is_active.store(false, Relaxed);
-        assert!(gateway.pick().is_none());
+        assert!(gateway.pick(&[]).is_none());
     }
 
     #[test]

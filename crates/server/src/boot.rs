@@ -20,6 +20,7 @@ pub use ready::Greeting;
 use crate::backup_control::UploaderControl;
 use crate::dns::DnsServer;
 use crate::state::ServerState;
+use crate::withdrawal::{SUPERSEDED, Withdrawal};
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
@@ -84,7 +85,8 @@ struct Server {
     held: HeldDirectories,
     /// Becomes true when clients are served.
     readiness: watch::Receiver<bool>,
-    /// Asks listeners and connections to end.
+    withdrawal: Arc<Withdrawal>,
+    /// Asks listeners to end.
     stop: watch::Sender<bool>,
     /// The task that publishes the member's name and addresses.
     publishing: task::JoinHandle<()>,
@@ -205,6 +207,7 @@ impl Server {
         tokio::spawn(recovery_handler.clone().monitor_leader(handle.clone()));
         tokio::spawn(notices::watch_open_files());
         tokio::spawn(disk_reserve::keep_reserve(config.directories.clone(), held.clone()));
+        tokio::spawn(disk_reserve::log_spending(config.directories.clone(), held.clone()));
         tokio::spawn(history::run_sampler(metrics.clone(), handle.reader().clone(), config.directories.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
@@ -218,7 +221,8 @@ impl Server {
         let activity = Arc::new(Activity::new(handle.clone(), memory_pool.clone(), threads.count()));
         tokio::spawn(activity.clone().run(peers.clone()));
 
-        let settings = settings::of_requests(&config, threads.count(), stopped.clone());
+        let withdrawal = Arc::<Withdrawal>::default();
+        let settings = settings::of_requests(&config, threads.count(), withdrawal.disconnects());
         let observers = Observers { metrics: metrics.clone(), tracer, activity, audit: audit.clone() };
         let api = Arc::new(ApiState::new(
             handle.clone(),
@@ -232,6 +236,7 @@ impl Server {
         let server = Arc::new(ServerState {
             api,
             handle: handle.clone(),
+            withdrawal: withdrawal.clone(),
             lag: member.lag().clone(),
             leader_priority: config.consensus.leader_priority,
             common_settings,
@@ -247,7 +252,7 @@ impl Server {
         });
 
         let (ready, readiness) = watch::channel(false);
-        let mut clients = listeners.serve((&config, &tls), &member, &server, recovery_handler, &readiness, &stopped)?;
+        let mut clients = listeners.serve(&config, &member, &server, recovery_handler, &readiness, &stopped);
         if let Some(dns) = dns {
             dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }
@@ -255,7 +260,7 @@ impl Server {
         let served = std::mem::take(&mut clients.served);
         let publishing =
             tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, permissions_are_certain));
-        Ok(Self { member, backup, clients, audit, held, readiness, stop, publishing, exporting })
+        Ok(Self { member, backup, clients, audit, held, readiness, withdrawal, stop, publishing, exporting })
     }
 
     /// Serves until a signal arrives or the cluster removes this member, and then stops.
@@ -263,6 +268,7 @@ impl Server {
         tokio::select! {
             signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
             () = displacement::monitor(&self.held, &self.member) => {}
+            () = self.withdrawal.monitor(&self.member) => {}
             () = self.member.removed() => {
                 // Clients turn to the remaining members at once.
                 self.disconnect_clients().await;
@@ -299,7 +305,8 @@ impl Server {
         }
         self.publishing.abort();
         self.backup.abandon();
-        self.disconnect_clients().await;
+        self.withdrawal.begin(SUPERSEDED);
+        self.member.refuse_callers();
 
         self.backup.await_notice_change().await;
         tracing::warn!("the notice of the recovery has changed; starting again");
@@ -332,9 +339,10 @@ impl Server {
         }
     }
 
-    /// Ends the connections of clients, and fails the calls that still wait.
+    /// Closes the client ports, ends their connections, and fails the calls that still wait.
     async fn disconnect_clients(&self) {
         let _ = self.stop.send(true);
+        self.withdrawal.disconnect();
         self.clients.closed().await;
         self.member.refuse_callers();
     }

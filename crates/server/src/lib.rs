@@ -13,3 +13,4 @@ mod port;
 mod state;
 mod takeover;
 mod wait_log;
+mod withdrawal;

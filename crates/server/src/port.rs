@@ -4,6 +4,7 @@
 
 use crate::http as plain_http;
 use crate::state::ServerState;
+use crate::withdrawal::SUPERSEDED;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_api_core::activity::Client;
@@ -14,29 +15,76 @@ use quorate_net::grpc::body::{ReplyBody, ResponseFuture, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
 use quorate_net::grpc::reply::{response, split_path, unknown};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::listen::{Listener, accept_all};
+use quorate_net::listen::{ConnectionLimit, Listener, accept_or_withdraw};
 use quorate_net::reply::refusal;
+use quorate_net::routes::{self, normalize_path};
 use quorate_net::tls::Accepted;
 use quorate_proto::method::{Method, service_exists};
 use std::future::ready;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
-/// Accepts clients until the server stops. `connection_slots` limits the number of concurrent connections.
+/// Accepts clients until the server stops.
 pub(crate) async fn accept_clients(
     listener: Listener,
     traffic: Traffic,
     server: Arc<ServerState>,
-    connection_slots: Arc<Semaphore>,
+    limit: ConnectionLimit,
+    readiness: watch::Receiver<bool>,
     stopped: watch::Receiver<bool>,
 ) {
-    let (stopping, threads) = (stopped.clone(), server.threads.clone());
-    let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone(), stopped.clone());
-    accept_all(listener, connection_slots, &threads, stopping, serve).await;
+    let (threads, withdrawal) = (server.threads.clone(), server.withdrawal.clone());
+    let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone(), readiness.clone());
+    accept_or_withdraw(listener, limit, &threads, stopped, || withdrawal.reason().is_some(), serve).await;
 }
 
-/// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
-async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerState>, shutdown: watch::Receiver<bool>) {
+/// Returns when the member serves clients, or turns them away.
+pub(crate) async fn until_ready_or_withdrawn(server: &ServerState, mut readiness: watch::Receiver<bool>) {
+    let mut disconnects = server.withdrawal.disconnects();
+    tokio::select! {
+        Ok(_) = readiness.wait_for(|is_ready| *is_ready) => {}
+        _ = disconnects.wait_for(|disconnects| *disconnects) => {}
+    }
+}
+
+/// Serves a connection to a withdrawn member.
+async fn turn_away(accepted: Accepted, traffic: Traffic, server: &Arc<ServerState>, reason: String, is_ready: bool) {
+    let (info, _registration) = ConnectionInfo::open(&accepted, traffic, &server.memory_pool);
+    let knows_users = is_ready && reason != SUPERSEDED;
+    let respond = |request: Request<Incoming>| {
+        let path = normalize_path(request.uri().path());
+        let is_served = match path.split('/').nth(1).unwrap_or_default() {
+            "health" | "livez" | "readyz" | "metrics" => true,
+            "dashboard" | "debug" | "version" | "" => knows_users,
+            // The dashboard needs these calls to show the member's state.
+            _ => {
+                knows_users
+                    && matches!(routes::find(&path), Some(Method::Status | Method::MemberList | Method::Authenticate))
+            }
+        };
+        (is_served && traffic != Traffic::Grpc).then(|| plain_http::respond(server, &info, DrainingBody::wrap(request)))
+    };
+    connection::serve_withdrawn(accepted.stream, &reason, &respond).await;
+}
+
+/// Serves a connection until the client closes it, or until the member disconnects it and the calls in flight have finished.
+async fn serve_client(
+    accepted: Accepted,
+    traffic: Traffic,
+    shared: Arc<ServerState>,
+    readiness: watch::Receiver<bool>,
+) {
+    // The port also opens for a member that withdraws before it is ready.
+    until_ready_or_withdrawn(&shared, readiness.clone()).await;
+    let is_ready = *readiness.borrow();
+    if let Some(reason) = shared.withdrawal.reason() {
+        return Box::pin(turn_away(accepted, traffic, &shared, reason, is_ready)).await;
+    }
+    if !is_ready {
+        return;
+    }
+
+    let shutdown = shared.withdrawal.disconnects();
     let (info, registration) = ConnectionInfo::open(&accepted, traffic, &shared.memory_pool);
     let activity = shared.api.activity.clone();
     activity.open(&info.connection);

@@ -3,6 +3,7 @@
 //! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
 //! only the [`ApiState`].
 
+use crate::withdrawal::Withdrawal;
 use quorate_api_core::ApiState;
 use quorate_member::peer::Trust;
 use quorate_member::{Lag, MemberHandle};
@@ -22,6 +23,7 @@ pub(crate) struct ServerState {
     pub(crate) api: Arc<ApiState>,
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) handle: MemberHandle,
+    pub(crate) withdrawal: Arc<Withdrawal>,
     /// How far this member is behind, if it is a replica.
     pub(crate) lag: Arc<Lag>,
     /// `--quorate-leader-priority`.

@@ -148,7 +148,11 @@ func TestAMemberGoesOnAfterAGapInItsPath(t *testing.T) {
 			churn(t, client, s)
 
 			Must(t, os.Rename(s.DataDir, s.DataDir+".aside"))
-			wantDisplaced(t, "a put in the gap", putUntilRefused(t, s))
+			if err := putUntilRefused(t, s); size == 1 {
+				wantDisplaced(t, "a put in the gap", err)
+			} else {
+				s.AwaitLog(withdrawn)
+			}
 			s.AwaitLog(displaced)
 			Must(t, os.Rename(s.DataDir+".aside", s.DataDir))
 			s.AwaitLog(backInPlace)
@@ -225,10 +229,11 @@ func TestARecoveryDoesNotRestartTheLastCopy(t *testing.T) {
 	}
 }
 
+// The follower stays with its clients, because the other member cannot serve them either.
 func TestADisplacedFollowerGivesTheReason(t *testing.T) {
 	needsQuorate(t)
 	t.Parallel()
-	c := StartCluster(t, Programs(t).Server, 3)
+	c := StartCluster(t, Programs(t).Server, 2)
 	s := c.Followers()[0]
 	lease, err := Client(t, s).Grant(within(t), 600)
 	Must(t, err)
@@ -257,15 +262,26 @@ func TestADisplacedFollowerGivesTheReason(t *testing.T) {
 	wantDisplaced(t, "the status", fmt.Errorf("%v", status.Errors))
 	_, text := Page(t, s.ClientURL+"/health")
 	wantDisplaced(t, "/health", fmt.Errorf("%s", text))
+}
 
-	// The follower's snapshot must be complete or refused.
-	Must(t, put(t, c.Leader(), "", "written-later"))
-	snapshot, err := Client(t, s).Snapshot(within(t))
+func TestTheSnapshotOfADisplacedFollowerIsNeverSilentlyStale(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, followers := c.Leader(), c.Followers()
+	s := followers[0]
+	Must(t, os.RemoveAll(s.DataDir))
+	s.AwaitLog(withdrawn)
+	Must(t, put(t, leader, "", "written-later"))
+	Must(t, os.RemoveAll(followers[1].DataDir))
+	s.AwaitLog(acceptsAgain)
+
+	snapshot, err := Client(t, s).SnapshotWithVersion(within(t))
 	var saved []byte
 	if err == nil {
-		saved, err = io.ReadAll(snapshot)
+		saved, err = io.ReadAll(snapshot.Snapshot)
 	}
-	if !bytes.Contains(saved, []byte("written-later")) {
+	if err != nil || !bytes.Contains(saved, []byte("written-later")) && !strings.Contains(snapshot.Version, "may-be-stale") {
 		wantDisplaced(t, "a stale snapshot", err)
 	}
 }

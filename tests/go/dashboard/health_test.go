@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/chromedp/chromedp"
+
 	. "quorate/tests/harness"
 )
 
@@ -24,4 +26,22 @@ func TestAMemberThatRefusesWritesIsNotHealthy(t *testing.T) {
 
 	Must(t, os.Rename(directory+".away", directory))
 	p.await("#state", "healthy")
+}
+
+func TestADisplacedMemberIsShownAsFailed(t *testing.T) {
+	c := StartCluster(t, Programs(t).Server, 3)
+	s := c.Followers()[0]
+	p := open(t, c.Leader(), "")
+	do(p, chromedp.EmulateViewport(1280, 900))
+	p.await("#state", "healthy")
+	p.awaitTrue(`/Timeline [0-9a-f]{16}$/.test($("cluster-name").textContent)`)
+
+	Must(t, os.RemoveAll(s.DataDir))
+	s.AwaitLog("this member withdraws from its clients, so that they use the other members")
+	p.await("#members .pill.bad", "cannot write")
+	p.await("#state", "1 of 3 cannot write")
+	p.awaitTrue(`$("pause").offsetTop < $("state").offsetTop + $("state").offsetHeight`)
+
+	p.click("#to-clients")
+	p.await("#heaviest tr:last-child", "dashboard")
 }

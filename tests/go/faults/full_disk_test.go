@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,7 +19,7 @@ import (
 
 // TestAFullDiskNeedsLittleRoomToStart fills the disk of a member until it ends, wherever that happens to be. With 4 MiB it must
 // start again and take writes, so that somebody can delete and compact; and it must have all that it acknowledged. If more was under way
-// than the member's reserve of 16 MiB holds, it needs room for that, too.
+// than the last 16 MiB of the member's reserve hold, it needs room for that, too.
 func TestAFullDiskNeedsLittleRoomToStart(t *testing.T) {
 	t.Parallel()
 	if !OursIsQuorate(t) {
@@ -69,4 +70,51 @@ func TestAFullDiskNeedsLittleRoomToStart(t *testing.T) {
 			Must(t, err)
 		})
 	}
+}
+
+func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has no reserve")
+	}
+	f := emptyField(t, 1, nemesis{})
+	s := f.prepare(0)
+	disk := filepath.Join(filepath.Dir(s.DataDir), "disk")
+	f.hosts[s].do(func() {
+		Must(t, os.MkdirAll(disk, 0o700))
+		Must(t, unix.Mount("tmpfs", disk, "tmpfs", 0, "size=160m"))
+	})
+	s.DataDir = filepath.Join(disk, "data")
+	s.Start("", "new")
+	s.AwaitReady()
+	awaitReserve := func() {
+		Eventually(t, ReadyLimit, "a full reserve", func() (err error) {
+			var file unix.Stat_t
+			f.hosts[s].do(func() { err = unix.Stat(filepath.Join(s.DataDir, "member", "reserve"), &file) })
+			if err == nil && file.Size != 48<<20 {
+				return Wanted("it has %d bytes", file.Size)
+			}
+			return err
+		})
+	}
+	awaitReserve()
+
+	var filler *os.File
+	var err error
+	f.hosts[s].do(func() { filler, err = os.Create(filepath.Join(disk, "filler")) })
+	Must(t, err)
+	defer filler.Close()
+	client, value := connect(t, f.observer, s), make([]byte, 100_000)
+	for number := range 200 {
+		for err == nil {
+			_, err = filler.Write(value)
+		}
+		rand.Read(value)
+		_, err = client.Put(limited(t), fmt.Sprint("key/", number), string(value))
+		Must(t, err)
+	}
+	s.AwaitLog("the disk is full; this member spends its reserve")
+
+	Must(t, filler.Truncate(0))
+	awaitReserve()
 }

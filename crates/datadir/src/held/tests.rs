@@ -72,7 +72,7 @@ fn nothing_is_written_after_someone_else_has_changed_the_directory() {
         assert!(disk.create("store/1/CHECKPOINT").is_err() && log.create("log/2.wal").is_err(), "{script}");
         assert!(disk.create_directory("store/2").is_err() && disk.remove_directory("store").is_err());
         assert!(disk.rename(SEGMENT, "b").is_err() && disk.link(SEGMENT, "b").is_err());
-        assert!(disk.remove(SEGMENT).is_err() && scene.held.reserve(1).is_err());
+        assert!(disk.remove(SEGMENT).is_err() && scene.held.grow_reserve(1).is_err());
         assert!(scene.held.mark_superseded().is_err());
         assert_eq!(
             disk.list("store/1").unwrap_err().kind(),
@@ -172,7 +172,7 @@ fn the_members_own_changes_and_harmless_ones_displace_nothing() {
     disk.remove_directory("store/1").unwrap();
     let _removed = disk.create("store/2/b.seg").unwrap();
     disk.remove("store/2/b.seg").unwrap();
-    scene.held.reserve(4_096).unwrap();
+    scene.held.grow_reserve(4_096).unwrap();
 
     scene.shell("cp -a data copy; chmod -R g+r data; touch data/member/lock data/member/notes; rm data/member/reserve");
     assert_eq!(scene.held.check(), None);

@@ -2,6 +2,7 @@
 
 use super::frame::{FrameError, FrameReader};
 use super::handlers::{Handlers, Services};
+use super::impairment::{IMPAIRMENT_HEADER, Impairment};
 use super::link::{Incoming, Link};
 use super::rejection::Rejection;
 use super::release::Release;
@@ -150,12 +151,13 @@ fn with_identity_headers(response: PeerResponse, transport: &Transport) -> PeerR
 
     let config = transport.config();
     let response = with_header(response, PROCESS_HEADER, &format!("{:x}", config.process));
-    let vouched = [
+    let optional = [
         (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
+        (IMPAIRMENT_HEADER, Impairment::of(config).map(|impairment| impairment.name().to_owned())),
         (KEY_HEADER, config.keyring.as_ref().map(|keyring| keyring.public_key())),
         (LISTED_HEADER, config.trust.vouched_urls(&config.reader.cluster().members())),
     ];
-    let response = vouched.into_iter().fold(response, |response, (name, value)| match value {
+    let response = optional.into_iter().fold(response, |response, (name, value)| match value {
         Some(value) => with_header(response, name, &value),
         None => response,
     });

@@ -11,6 +11,7 @@ use crate::tasks::snapshots::SnapshotSlots;
 use quorate_net::tls::TlsDialer;
 use quorate_store::meta::timeline::TimelineId;
 use quorate_store::reader::StoreReader;
+use quorate_store::storage::disk::Disk;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -33,6 +34,8 @@ pub struct PeerConfig {
     pub mailbox: Arc<Mailbox>,
     /// The source of this member's answers about the cluster.
     pub reader: StoreReader,
+    /// The disk of the store, which knows whether this member is displaced.
+    pub disk: Arc<dyn Disk>,
     /// The queue of the apply thread.
     pub apply: Sender<ApplyTask>,
     /// Snapshots that are sent or received.

@@ -13,6 +13,7 @@ mod frame;
 #[cfg(test)]
 mod fuzz;
 mod handlers;
+mod impairment;
 mod keyring;
 mod link;
 mod offers;
@@ -34,6 +35,7 @@ mod tests;
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
 pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
+pub use impairment::{Impairment, can_others_serve};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;
 pub use release::Release;

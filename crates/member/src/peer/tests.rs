@@ -95,6 +95,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let transport = Transport::new(PeerConfig {
         trust: Arc::new(trust),
         keyring: None,
+        disk: Arc::new(MemoryDisk::default()),
         cluster_id: CLUSTER,
         first_timeline: Default::default(),
         member_id: id,

@@ -3,9 +3,9 @@
 use super::certificate::CertificateNames;
 use super::chain::Presenter;
 use super::credential::{Credential, are_related};
-use super::failure::{FailureLog, NO_COMMON_PROTOCOL, Rejected};
+use super::failure::{FailureLog, Rejected};
 use super::files::{self, CertificateAuthorities, TlsError};
-use super::handshakes::{HandshakeCancelled, Handshakes};
+use super::handshakes::{HANDSHAKE_TIMEOUT, HandshakeCancelled, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
 use super::settings::{GeneratedCertificate, TlsSettings};
@@ -14,6 +14,7 @@ use super::stream::Stream;
 use super::verify::{ClientVerifier, verify};
 use super::{generated, suites};
 use crate::socket::{RemoteAddr, Socket};
+use crate::withdrawal_check;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -35,8 +36,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
     Client,
-    /// The client port of a member that answers only health probes. It offers no HTTP/2, so gRPC clients turn to other members.
-    Probes,
     Peer,
     Metrics,
 }
@@ -45,7 +44,7 @@ impl ListenerKind {
     /// Returns the log message for a rejected connection. As in etcd, the client port and the metrics port share one.
     fn rejection(self) -> &'static str {
         match self {
-            Self::Client | Self::Probes | Self::Metrics => "rejected connection on client endpoint",
+            Self::Client | Self::Metrics => "rejected connection on client endpoint",
             Self::Peer => "rejected connection on peer endpoint",
         }
     }
@@ -54,15 +53,22 @@ impl ListenerKind {
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
             Self::Client | Self::Metrics => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-            Self::Probes | Self::Peer => vec![b"http/1.1".to_vec()],
+            Self::Peer => vec![b"http/1.1".to_vec()],
         }
     }
 
     /// Returns whether a certificate must name the address from which it connects. In etcd, only the client port skips this
     /// check.
     fn checks_addresses(self) -> bool {
-        !matches!(self, Self::Client | Self::Probes)
+        self != Self::Client
     }
+}
+
+/// The protocol that a client gets if it offers both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preference {
+    Http2,
+    Http1,
 }
 
 /// Whether a listener requires TLS.
@@ -98,7 +104,6 @@ pub struct TlsAcceptor {
     has_allowed_names: bool,
     checks_addresses: bool,
     handshakes: Handshakes,
-    kind: ListenerKind,
     failures: FailureLog,
     renewal: Option<Renewal>,
 }
@@ -160,7 +165,6 @@ impl TlsAcceptor {
             has_allowed_names: !settings.allowed_common_names.is_empty() || !settings.allowed_hostnames.is_empty(),
             checks_addresses: endpoint.checks_addresses() && !settings.skip_client_san_verification,
             handshakes: Handshakes::of_process(),
-            kind: endpoint,
             failures: FailureLog::new(endpoint.rejection()),
             renewal: settings.generated.clone().map(Renewal::new),
         })
@@ -207,30 +211,36 @@ impl TlsAcceptor {
     /// Performs the handshake and checks the client. On failure it logs the reason, closes the connection and returns
     /// `None`.
     pub async fn accept(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
+        self.accept_preferring(Preference::Http2, socket, remote).await
+    }
+
+    async fn accept_preferring(&self, preference: Preference, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         let rejection = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
-        let rejected = match self.handshakes.run(self.handshake(socket, remote)).await {
+        let rejected = match self.handshakes.run(self.handshake(preference, socket, remote)).await {
             Ok(Ok(accepted)) => return Some(accepted),
             Ok(Err(rejected)) => rejected,
             Err(HandshakeCancelled::TimedOut) => rejection("i/o timeout"),
             Err(HandshakeCancelled::Evicted) => rejection("too many handshakes began after this one"),
         };
-        // A port for probes turns gRPC clients away on purpose.
-        if !(self.kind == ListenerKind::Probes && rejected.reason == NO_COMMON_PROTOCOL) {
-            self.failures.write(remote, &rejected);
-        }
+        self.failures.write(remote, &rejected);
         None
     }
 
     /// Works like [`Self::accept`], but accepts a connection as plaintext if it does not start with a TLS record.
-    async fn accept_either(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
+    async fn accept_either(&self, preference: Preference, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         match self.handshakes.run(socket.peek()).await {
-            Ok(Ok(Some(HANDSHAKE_RECORD))) => self.accept(socket, remote).await,
+            Ok(Ok(Some(HANDSHAKE_RECORD))) => self.accept_preferring(preference, socket, remote).await,
             Ok(Ok(Some(_))) => Some(Accepted::plain(socket, remote)),
             Ok(Ok(None) | Err(_)) | Err(_) => None,
         }
     }
 
-    async fn handshake(&self, socket: Socket, remote: RemoteAddr) -> Result<Accepted, Rejected> {
+    async fn handshake(
+        &self,
+        preference: Preference,
+        socket: Socket,
+        remote: RemoteAddr,
+    ) -> Result<Accepted, Rejected> {
         let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket)
             .await
             .map_err(|error| Rejected::new("", &error))?;
@@ -238,9 +248,12 @@ impl TlsAcceptor {
         if let Some(renewal) = &self.renewal {
             renewal.renew_when_due();
         }
-        let loaded = self.sources.config();
-        let mut stream =
-            begun.into_stream(loaded.config.clone()).await.map_err(|error| Rejected::new(&server_name, &error))?;
+        let mut config = self.sources.config().config.clone();
+        if preference == Preference::Http1 {
+            Arc::make_mut(&mut config).alpn_protocols.reverse();
+        }
+
+        let mut stream = begun.into_stream(config).await.map_err(|error| Rejected::new(&server_name, &error))?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let names: Vec<CertificateNames> = presented.iter().filter_map(CertificateNames::read).collect();
         let verdict = if names.len() == presented.len() {
@@ -318,10 +331,25 @@ fn build_config(
 impl Security {
     /// Performs the TLS handshake if the listener needs one. Returns `None` if the connection was rejected.
     pub async fn accept(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
+        self.accept_preferring(Preference::Http2, socket, remote).await
+    }
+
+    /// Works like [`Self::accept`] for a member that has withdrawn from its clients. It answers the gateway's check, and prefers
+    /// HTTP/1, in which it still serves health checks.
+    pub async fn accept_withdrawn(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
+        let answering = withdrawal_check::answer(socket);
+        let socket = match self {
+            Self::Plain => tokio::time::timeout(HANDSHAKE_TIMEOUT, answering).await.ok()?,
+            Self::Tls(acceptor) | Self::Either(acceptor) => acceptor.handshakes.run(answering).await.ok()?,
+        };
+        self.accept_preferring(Preference::Http1, socket?, remote).await
+    }
+
+    async fn accept_preferring(&self, preference: Preference, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
         match self {
             Self::Plain => Some(Accepted::plain(socket, remote)),
-            Self::Tls(acceptor) => acceptor.accept(socket, remote).await,
-            Self::Either(acceptor) => acceptor.accept_either(socket, remote).await,
+            Self::Tls(acceptor) => acceptor.accept_preferring(preference, socket, remote).await,
+            Self::Either(acceptor) => acceptor.accept_either(preference, socket, remote).await,
         }
     }
 

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of log lines per second about failed handshakes, for one kind of listener.
 const LINES_PER_SECOND_MAX: u32 = 10;
-pub(super) const NO_COMMON_PROTOCOL: &str = "tls: client requested unsupported application protocols";
 
 /// A rejected connection.
 #[derive(Debug, Default)]
@@ -68,7 +67,7 @@ fn tls_text(error: &Error) -> String {
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "tls: no cipher suite supported by both client and server".to_owned()
         }
-        Error::NoApplicationProtocol => NO_COMMON_PROTOCOL.to_owned(),
+        Error::NoApplicationProtocol => "tls: client requested unsupported application protocols".to_owned(),
         other => format!("tls: {other}"),
     }
 }

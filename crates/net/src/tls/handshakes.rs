@@ -13,12 +13,7 @@ use tokio::time::timeout;
 /// Maximum number of concurrent handshakes. A low limit of open files reduces it.
 const HANDSHAKES_MAX: u64 = 1024;
 /// A handshake takes no longer than this, as in etcd.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Returns the limit on concurrent handshakes for a process that may open `files` files.
-pub fn handshakes_max(files: u64) -> u64 {
-    HANDSHAKES_MAX.min(files / 4)
-}
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a handshake was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +43,7 @@ impl Handshakes {
     /// Derives the limit from the number of files that this process may open.
     pub fn of_process() -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let max = usize::try_from(handshakes_max(files)).expect("bounded");
+        let max = usize::try_from(HANDSHAKES_MAX.min(files / 4)).expect("bounded");
         Self::with_bounds(max.max(16), HANDSHAKE_TIMEOUT)
     }
 

@@ -33,7 +33,7 @@ pub use dial::{Protocol, TlsDialer};
 pub(crate) use dial::{ToolConfig, client_handshake};
 pub use failure::handshake_text;
 pub use files::{CertificateAuthorities, TlsError, read_file};
-pub use handshakes::{Handshakes, handshakes_max};
+pub use handshakes::Handshakes;
 pub use settings::{GeneratedCertificate, TlsSettings, TlsVersion};
 pub use stream::Stream;
 pub use suites::check_names as check_suite_names;

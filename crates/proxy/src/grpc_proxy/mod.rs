@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use quorate_daemon::StopSignals;
 use quorate_daemon::notify_ready;
 use quorate_go_compat::flags::Values;
+use quorate_go_compat::secrets::redact;
 use quorate_go_compat::urls::{Address, parse_endpoint};
 use quorate_net::client::balancer::{Balancer, BalancerSettings};
 use quorate_net::client_threads::ClientThreads;
@@ -32,7 +33,7 @@ use quorate_net::grpc::failure::NO_LEADER;
 use quorate_net::grpc::head::{content_type, is_grpc};
 use quorate_net::grpc::reply::{response, unknown};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::listen::{Listener, ReusePort, accept_all, bind_all, listen_all};
+use quorate_net::listen::{ConnectionLimit, Listener, ReusePort, accept_all, bind_all, listen_all};
 use quorate_net::memory::{ConnectionHandle, MemoryPool};
 use quorate_net::reply::method_not_allowed;
 use quorate_net::tls::{Accepted, ListenerKind, Protocol, TlsAcceptor, TlsDialer};
@@ -46,10 +47,10 @@ use settings::Settings;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch as signal};
+use tokio::sync::watch as signal;
 
 /// The maximum number of concurrent client connections on a listener.
-const CONNECTIONS_MAX: usize = 65_536;
+const CONNECTIONS_MAX: u32 = 65_536;
 /// Longest wait for a connection to a member, as in etcd.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in flight may take to finish when the proxy stops.
@@ -91,7 +92,7 @@ pub(super) fn grpc_proxy(called_as: &str, arguments: &[String]) -> Result<(), i3
     let flags = start_flags(called_as, "grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments)?;
     let level = if flags.is_set("debug") { "debug" } else { "info" };
     let started = logging::start_default(level).and_then(|()| block_on(run(&flags)));
-    started.inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)
+    started.inspect_err(|message| eprintln!("{}", redact(message))).map_err(|_| 1)
 }
 
 async fn run(flags: &Values) -> Result<(), String> {
@@ -157,7 +158,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     let (stop, stopped) = signal::channel(false);
     let accepting = |listener: Listener, only_pages: bool| {
         let (proxy, stopping, connection) = (proxy.clone(), stopped.clone(), settings.connection);
-        let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let connection_slots = ConnectionLimit::fixed(CONNECTIONS_MAX);
         let serve = move |accepted: Accepted| {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {

@@ -1,17 +1,19 @@
-//! The ports of a member that waits to join. It answers other members on the peer port, and health probes on the metrics port.
+//! The ports of a member that waits to join. It answers other members on the peer port, and health probes on all others.
 
 use super::Ports;
+use crate::withdrawal::serve_while_waiting;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_go_compat::secrets::redact;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::{Caller, Claim, JOIN_PATH, RECOVERY_PATH, Trust, URLS_HEADER, read_join, read_recovery};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::listen::{Listener, accept_all};
+use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
 use quorate_net::memory::MemoryPool;
 use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
@@ -19,11 +21,11 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_recovery_command::RecoveryHandler;
 use quorate_recovery_rules::bootstrap::BootstrapPoll;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// The most connections to one port.
-const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: u32 = 256;
 
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
@@ -40,6 +42,12 @@ struct Shared {
     /// The members of `--initial-cluster`, which stand in for the member list.
     initial_members: Vec<Member>,
     stopped: watch::Receiver<bool>,
+}
+
+impl Shared {
+    fn reason(&self) -> String {
+        format!("this member has no data, and waits: {}", redact(&self.poll.lock().reason()))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -61,7 +69,12 @@ impl Server {
 
         let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
         let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
-        Self { stop, listeners: peers.chain(metrics).collect() }
+        let mut listeners: JoinSet<()> = peers.chain(metrics).collect();
+        for listener in ports.clients {
+            let shared = shared.clone();
+            listeners.spawn(serve_while_waiting(listener, move || shared.reason()));
+        }
+        Self { stop, listeners }
     }
 
     /// Returns when the ports are free for the member itself.
@@ -83,8 +96,7 @@ async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
                 connection::serve(ConnectionSettings::default(), memory_pool, accepted.stream, answer, stopped).await;
         }
     };
-    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::current_only(), stopped, serve)
-        .await;
+    accept_all(listener, ConnectionLimit::fixed(CONNECTIONS_MAX), &ClientThreads::current_only(), stopped, serve).await;
 }
 
 async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Request<Incoming>) -> Response<ReplyBody> {
@@ -113,9 +125,7 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
         }
         // A restart would not end the wait.
         (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
-        (Port::Metrics, _) => {
-            unavailable(format!("this member has no data, and waits: {}\n", shared.poll.lock().reason()))
-        }
+        (Port::Metrics, _) => unavailable(shared.reason() + "\n"),
     }
 }
 

@@ -1,27 +1,31 @@
-//! Reserves disk space, so that a member can restart after its disk was full.
-//!
-//! Such a start needs extra space, because the store replays the log, and the operator has to compact. So the member keeps
-//! a reserve file, which it deletes in that case and creates again once there is space.
+//! Keeps a member's [reserve of disk space](quorate_datadir::disk::Reserve) filled, logs its use, and releases it for a start on a
+//! full disk. Such a start needs extra space, because the store replays the log, and the operator has to compact.
 
+use quorate_datadir::disk::RESTART_BYTES;
 use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::layout::{DataDirectories, WAL_SEGMENT_BYTES};
+use quorate_net::log_throttle::LogThrottle;
 use quorate_net::ticker;
 use std::fs::{read_dir, remove_file};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The size of the reserve. The log that waits to be applied when a disk fills up is seldom larger.
-const RESERVE_BYTES: u64 = 16 << 20;
+/// The size of a full reserve.
+const RESERVE_BYTES: u64 = RESTART_BYTES + (32 << 20);
 /// The reserve is released only once the operator has freed this much, so that a supervisor's restarts do not use it up.
 const FREED_BYTES_MIN: u64 = 1 << 20;
-/// The interval at which a missing reserve is created again.
+/// The interval at which the reserve is filled again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Releases the reserve if the member's disk is nearly full. Returns whether the log's disk has space for spare segments.
 pub(super) fn release_reserve_if_full(directories: &DataDirectories) -> bool {
     let log_directory = directories.wal_directory();
-    let has_space = has_space_for(&log_directory, &log_directory, 0);
+    let spendable = directories.reserve().metadata().map_or(0, |file| file.len().saturating_sub(RESTART_BYTES));
+    let needed = bytes_to_start(&log_directory);
+    let spendable_by_log = if directories.wal.is_none() { spendable } else { 0 };
+    let has_space = free_bytes(&log_directory) >= needed.saturating_sub(spendable_by_log);
     if !has_space {
         tracing::warn!(
             "path" = log_directory.display().to_string(),
@@ -29,15 +33,31 @@ pub(super) fn release_reserve_if_full(directories: &DataDirectories) -> bool {
             "the disk is nearly full: compact, delete keys, or make room"
         );
     }
-    let member_directory = directories.member();
-    if !has_space_for(&member_directory, &log_directory, 0) && free_bytes(&member_directory) >= FREED_BYTES_MIN {
+
+    if (FREED_BYTES_MIN..needed).contains(&free_bytes(&directories.member()).saturating_add(spendable)) {
         // The reserve may be missing already.
         let _ = remove_file(directories.reserve());
     }
     has_space
 }
 
-/// Creates the reserve whenever it is missing and the disk has space for it. Never returns.
+/// Warns while writes spend the reserve. Never returns.
+pub(super) async fn log_spending(directories: DataDirectories, held: HeldDirectories) {
+    let warnings = LogThrottle::new();
+    loop {
+        ticker::tick(LOG_INTERVAL).await;
+        if let Some(left_bytes) = held.reserve().take_spent().filter(|_| warnings.is_due()) {
+            tracing::warn!(
+                path = directories.data.display().to_string(),
+                "reserve-bytes-left" = left_bytes,
+                advice = "free some disk space now, because this member exits when its reserve is used up",
+                "the disk is full; this member spends its reserve"
+            );
+        }
+    }
+}
+
+/// Fills the reserve whenever the disk has space for it. Never returns.
 pub(super) async fn keep_reserve(directories: DataDirectories, held: HeldDirectories) {
     loop {
         let (directories, held) = (directories.clone(), held.clone());
@@ -48,19 +68,31 @@ pub(super) async fn keep_reserve(directories: DataDirectories, held: HeldDirecto
 }
 
 fn reserve(directories: &DataDirectories, held: &HeldDirectories) -> io::Result<()> {
-    let is_there = directories.reserve().metadata().is_ok_and(|file| file.len() == RESERVE_BYTES);
-    if is_there || !has_space_for(&directories.member(), &directories.wal_directory(), RESERVE_BYTES) {
+    let before = held.reserve().bytes();
+    if before >= RESERVE_BYTES {
         return Ok(());
     }
-    held.reserve(RESERVE_BYTES)
+
+    let available = free_bytes(&directories.member()).saturating_add(before);
+    let bytes = reserve_bytes(before, available, bytes_to_start(&directories.wal_directory()));
+    if bytes > before { held.grow_reserve(bytes) } else { Ok(()) }
 }
 
-/// Whether a directory's disk could take the log once more, a new segment, and `more`.
-fn has_space_for(directory: &Path, log_directory: &Path, more: u64) -> bool {
+/// Returns the size for a reserve of `before` bytes, which are a part of the `available` ones. Writes cannot spend the part for a
+/// restart, so that part is created only if it leaves `needed` bytes.
+fn reserve_bytes(before: u64, available: u64, needed: u64) -> u64 {
+    if before < RESTART_BYTES && available < needed + RESTART_BYTES {
+        return before;
+    }
+    RESERVE_BYTES.min(available.saturating_sub(WAL_SEGMENT_BYTES))
+}
+
+/// Returns the space for the log once more, and for a new segment.
+fn bytes_to_start(log_directory: &Path) -> u64 {
     let files = read_dir(log_directory).into_iter().flatten().flatten();
     let log_files = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "wal"));
     let log_bytes: u64 = log_files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-    free_bytes(directory) >= log_bytes + WAL_SEGMENT_BYTES + more
+    log_bytes + WAL_SEGMENT_BYTES
 }
 
 /// Returns the bytes that this process may still write. A disk that does not report them counts as having enough.
@@ -76,6 +108,12 @@ mod tests {
     use quorate_datadir::lock::lock_directory;
     use quorate_telemetry::metrics::Metrics;
     use std::fs::File;
+
+    #[test]
+    fn a_small_disk_gets_a_smaller_reserve() {
+        let mib = |(before, available): (u64, u64)| reserve_bytes(before << 20, available << 20, 32 << 20) >> 20;
+        assert_eq!([(0, 47), (0, 48), (0, 900), (16, 40)].map(mib), [0, 32, 48, 24]);
+    }
 
     #[test]
     fn a_reserve_is_made_once_and_anew_after_half_of_it_was() {

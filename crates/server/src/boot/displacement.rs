@@ -13,9 +13,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member that stops waits for its check. The disk may hang.
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
-const ADVICE: &str = "if that was intended, as in a restore or a reset, stop this process. If not, put the directory back. If it \
-                      is gone and no other member has the data, run `etcdctl snapshot save` against this member first: its open \
-                      files may be the last copy (\"A data directory that changes under a member\" in docs/operations.md)";
+const ADVICE: &str = "if that was intended, as in a restore or a reset, stop this process. If not, put the directory back, or \
+                      restore its owner and mode. If it is gone and no other member has the data, run `etcdctl snapshot save` \
+                      against this member first: its open files may be the last copy (\"A data directory that changes under a \
+                      member\" in docs/operations.md)";
 
 /// Checks the directories for as long as the member runs. It never returns: after an exit, a supervisor would start a member on a
 /// directory that the operator is still working on.

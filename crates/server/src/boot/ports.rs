@@ -3,28 +3,31 @@
 use super::ready::{Served, is_published};
 use crate::auto;
 use crate::http::monitoring;
-use crate::port::accept_clients;
+use crate::port::{accept_clients, until_ready_or_withdrawn};
 use crate::state::ServerState;
 use crate::takeover;
+use crate::withdrawal::serve_while_waiting;
 use anyhow::Context;
 use quorate_api_v3::promotion;
 use quorate_datadir::adopt;
-use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::{Token, Trust};
 use quorate_member::{RunningMember, peer};
 use quorate_net::connection::Traffic;
-use quorate_net::listen::{BoundSocket, Listener, ReusePort, bind_all, client_connections_max, listen_all};
+use quorate_net::listen::{BoundSocket, ConnectionLimit, Listener, ReusePort, bind_all, listen_all};
 use quorate_net::tls::{ListenerKind, Protocol, TlsAcceptor, TlsDialer};
 use quorate_recovery_command::RecoveryHandler;
 use quorate_server_config::Config;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// How long a member that stops waits for its clients' connections to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Until then, clients wait in the backlog of a member whose takeover is decided, which is quicker than dialing it again.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
+const RECEIVING: &str = "the takeover is decided, and this member waits for its data or for a quorum that has it";
 
 /// The TLS settings of the listeners, and of the connections to other members.
 #[derive(Clone)]
@@ -66,12 +69,6 @@ impl Tls {
             tracing::warn!("{warning}");
         }
         Ok(Self { clients, metrics, peers, dialer, trust })
-    }
-
-    /// Returns the acceptor of a client port that answers only health probes, if any such port has TLS.
-    fn for_probes(&self, config: &Config) -> anyhow::Result<Option<Arc<TlsAcceptor>>> {
-        let create = |_| TlsAcceptor::new(ListenerKind::Probes, &config.clients.tls).map(Arc::new);
-        Ok(self.clients.as_ref().or(self.metrics.as_ref()).map(create).transpose()?)
     }
 
     /// Returns the acceptors whose certificates the metrics describe, each with its label.
@@ -127,10 +124,11 @@ impl Claims {
         tls: &Tls,
         recovery_handler: Arc<RecoveryHandler>,
     ) -> anyhow::Result<auto::Ports> {
-        let Self { peers, metrics, .. } = Self::each(config, tls)?;
+        let Listeners { clients, http, peers, metrics } = Self::each(config, tls)?.listen()?;
         Ok(auto::Ports {
-            peers: listen_all(peers)?,
-            metrics: listen_all(metrics)?,
+            clients: clients.into_iter().chain(http).collect(),
+            peers,
+            metrics,
             trust: tls.trust.clone(),
             recovery_handler,
         })
@@ -138,10 +136,7 @@ impl Claims {
 
     /// Opens the ports on which a member answers while it waits for the other members of its etcd cluster.
     pub(super) fn during_takeover(config: &Config, tls: &Tls) -> anyhow::Result<takeover::Ports> {
-        let acceptor = tls.for_probes(config)?;
-        let tls = Tls { clients: acceptor.clone(), metrics: acceptor, ..tls.clone() };
-
-        let Listeners { clients, http, peers, metrics } = Self::each(config, &tls)?.listen()?;
+        let Listeners { clients, http, peers, metrics } = Self::each(config, tls)?.listen()?;
         Ok(takeover::Ports { peers, probes: [clients, http, metrics].into_iter().flatten().collect() })
     }
 
@@ -178,9 +173,7 @@ pub(super) struct Listeners {
 
 /// The connections of clients.
 pub(super) struct Clients {
-    /// Each connection holds one permit.
-    permits: Arc<Semaphore>,
-    connections_max: u32,
+    limit: ConnectionLimit,
     /// The addresses that clients connect to.
     pub(super) served: Vec<Served>,
 }
@@ -189,13 +182,13 @@ impl Listeners {
     /// Serves peers and metrics at once, and clients as soon as `readiness` is true.
     pub(super) fn serve(
         self,
-        (config, tls): (&Config, &Tls),
+        config: &Config,
         member: &RunningMember,
         server: &Arc<ServerState>,
         recovery_handler: Arc<RecoveryHandler>,
         readiness: &watch::Receiver<bool>,
         stopped: &watch::Receiver<bool>,
-    ) -> anyhow::Result<Clients> {
+    ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
             admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
@@ -216,10 +209,8 @@ impl Listeners {
             });
         }
 
-        let connections_max =
-            client_connections_max(config.clients.connections_max, store_files_max(config.limits.quota_bytes));
-        let permits = Arc::new(Semaphore::new(connections_max as usize));
-        server.memory_pool.limit_waiters(connections_max);
+        let limit = ConnectionLimit::of_clients(config.clients.connections_max);
+        server.memory_pool.limit_waiters(limit.connections_max());
         let split = if self.http.is_empty() { Traffic::All } else { Traffic::Grpc };
         let of_grpc = self.clients.into_iter().map(|listener| (listener, split));
         let of_http = self.http.into_iter().map(|listener| (listener, Traffic::Http));
@@ -228,38 +219,34 @@ impl Listeners {
         let is_taking_over = adopt::kept(&config.directories).is_some()
             && reader.cluster().members().len() > 1
             && !is_published(reader, member.handle().identity().member_id);
-        let for_probes = is_taking_over.then(|| tls.for_probes(config)).transpose()?;
 
         let mut served = Vec::new();
-        for (mut listener, traffic) in of_grpc.chain(of_http) {
+        for (listener, traffic) in of_grpc.chain(of_http) {
             served.push(Served::new(&listener, traffic));
-            let (server, permits, stopped) = (server.clone(), permits.clone(), stopped.clone());
-            let (mut readiness, for_probes) = (readiness.clone(), for_probes.clone());
+            let (server, limit, readiness, stopped) =
+                (server.clone(), limit.clone(), readiness.clone(), stopped.clone());
             tokio::spawn(async move {
-                let mut ready = async || readiness.wait_for(|is_ready| *is_ready).await.is_ok();
-                if let Some(acceptor) = for_probes {
-                    takeover::answer_probes_until(&mut listener, acceptor, ready()).await;
+                // A snapshot may take longer than a liveness probe allows, and a restart would only begin it again.
+                let answer_probes = async {
+                    tokio::time::sleep(BACKLOG_TIMEOUT).await;
+                    serve_while_waiting(&listener, || RECEIVING.to_owned()).await;
+                };
+                tokio::select! {
+                    () = until_ready_or_withdrawn(&server, readiness.clone()) => {}
+                    () = answer_probes, if is_taking_over => {}
                 }
-                if ready().await {
-                    accept_clients(listener, traffic, server, permits, stopped).await;
-                }
+                accept_clients(listener, traffic, server, limit, readiness, stopped).await;
             });
         }
 
         tracing::info!("now serving peer/client/metrics");
-        Ok(Clients { permits, connections_max, served })
+        Clients { limit, served }
     }
 }
 
 impl Clients {
     /// Waits a short time for all connections to end. Those that do not end by themselves end with the process.
     pub(super) async fn closed(&self) {
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.permits.acquire_many(self.connections_max)).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.limit.until_unused()).await;
     }
-}
-
-/// Returns how many files the store may have open. That is three segments for each one that its quota fills, because some are being
-/// rewritten and others are mostly dead.
-fn store_files_max(quota_bytes: u64) -> u64 {
-    (quota_bytes / u64::from(REVISION_SEGMENT_BYTES)).saturating_mul(3)
 }

@@ -10,19 +10,19 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::listen::{Listener, accept_all};
+use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
 use quorate_net::memory::MemoryPool;
 use quorate_net::reply::not_found;
 use quorate_net::tls::Accepted;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// The maximum number of connections to one of these addresses.
-const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: u32 = 256;
 
 /// Serves a listener until the server stops.
 pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped: watch::Receiver<bool>) {
-    let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let connection_slots = ConnectionLimit::fixed(CONNECTIONS_MAX);
     let (stopping, memory_pool) = (stopped.clone(), MemoryPool::new());
     let serve = move |accepted: Accepted| {
         let (server, memory_pool, stopped) = (server.clone(), memory_pool.clone(), stopped.clone());

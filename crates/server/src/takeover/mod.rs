@@ -7,7 +7,7 @@ mod import;
 mod ports;
 
 pub(crate) use import::import;
-pub(crate) use ports::{Ports, answer_probes_until};
+pub(crate) use ports::Ports;
 
 use crate::wait_log::log_wait;
 use futures::StreamExt;

@@ -1,8 +1,6 @@
 //! The ports of a member that waits for a takeover. It answers polls on the peer port, and health probes on all others.
-//!
-//! To clients, the member must look as if it were down, because some of them never leave a member that answers with errors. So it
-//! speaks no HTTP/2, and closes the connection of any other request.
 
+use crate::withdrawal::serve_while_waiting;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
@@ -14,26 +12,19 @@ use parking_lot::Mutex;
 use prost::Message;
 use quorate_member::peer::TAKEOVER_PATH;
 use quorate_net::client_threads::ClientThreads;
-use quorate_net::listen::{Listener, accept_all};
-use quorate_net::query::parameters;
-use quorate_net::tls::{Accepted, Security, TlsAcceptor};
+use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
+use quorate_net::tls::Accepted;
 use quorate_recovery_rules::takeover::Takeover;
-use serde_json::json;
-use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The most connections to one port.
-const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: u32 = 256;
 /// The lifetime of a connection, which carries one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Until then, clients wait in the backlog of a member that is about to serve, which is quicker than dialing it again.
-const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
-const RECEIVING: &str = "the takeover is decided, and this member waits for its data or for a quorum that has it";
 
 /// The status and the body for a request, or `None` to close its connection.
 type Answer = Option<(StatusCode, Bytes)>;
@@ -60,11 +51,7 @@ impl Ports {
         }
         for listener in self.probes {
             let takeover = takeover.clone();
-            listeners.spawn(serve(
-                listener,
-                move |request| answer_probe(&takeover.lock().reason(), request),
-                stopped.clone(),
-            ));
+            listeners.spawn(serve_while_waiting(listener, move || takeover.lock().reason()));
         }
         Server { stop, listeners }
     }
@@ -78,34 +65,8 @@ impl Server {
     }
 }
 
-/// Answers probes on a client port from the decision of the takeover until `ready` returns. A snapshot may take longer than a
-/// liveness probe allows, and a restart would only begin it again.
-pub(crate) async fn answer_probes_until(
-    listener: &mut Listener,
-    acceptor: Option<Arc<TlsAcceptor>>,
-    ready: impl Future,
-) {
-    let security = match (&listener.security, acceptor) {
-        (Security::Tls(_), Some(acceptor)) => Security::Tls(acceptor),
-        (Security::Either(_), Some(acceptor)) => Security::Either(acceptor),
-        (security, _) => security.clone(),
-    };
-    let for_clients = std::mem::replace(&mut listener.security, security);
-
-    let (_running, stopped) = watch::channel(false);
-    let answering = async {
-        sleep(BACKLOG_TIMEOUT).await;
-        serve(&*listener, |request| answer_probe(RECEIVING, request), stopped).await;
-    };
-    tokio::select! {
-        _ = ready => {}
-        () = answering => {}
-    }
-    listener.security = for_clients;
-}
-
 async fn serve(
-    listener: impl Borrow<Listener>,
+    listener: Listener,
     answer: impl Fn(&Request<Incoming>) -> Answer + Clone + Send + 'static,
     stopped: watch::Receiver<bool>,
 ) {
@@ -122,24 +83,10 @@ async fn serve(
             let _ = timeout(CONNECTION_TIMEOUT, serving).await;
         }
     };
-    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::current_only(), stopped, serve)
-        .await;
+    accept_all(listener, ConnectionLimit::fixed(CONNECTIONS_MAX), &ClientThreads::current_only(), stopped, serve).await;
 }
 
 /// The report is public, as `/members` is. A poll changes nothing, and a member believes only the answers at its peers' URLs.
 fn answer_peer(takeover: &Takeover, request: &Request<Incoming>) -> Answer {
     (request.uri().path() == TAKEOVER_PATH).then(|| (StatusCode::OK, takeover.report().encode_to_vec().into()))
-}
-
-/// Passes liveness probes, since a restart would not end the wait, and fails readiness probes.
-fn answer_probe(reason: &str, request: &Request<Incoming>) -> Answer {
-    let is_serializable = parameters(request.uri().query().unwrap_or_default(), "serializable").next() == Some("true");
-    let (status, text) = match request.uri().path().split('/').nth(1)? {
-        "livez" => (StatusCode::OK, "ok\n".to_owned()),
-        "health" if is_serializable => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()),
-        "health" => (StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": reason}).to_string()),
-        "readyz" => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-        _ => return None,
-    };
-    Some((status, text.into()))
 }
