@@ -8,6 +8,7 @@ use super::show::print;
 use super::tree::{COMMANDS, Command, CommandKind, FLAGS, OWN_COMMANDS};
 use super::{CommandError, help};
 use quorate_cli_common::command_line::Called;
+use quorate_go_compat::secrets::redact;
 
 /// Runs etcdctl's commands of v2; `arguments` are the words behind the program's name. Returns the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
@@ -26,7 +27,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
 
 /// Prints the help page to standard output, and returns the usage error.
 fn usage_error(reason: &FlagError, page: &str) -> CommandError {
-    match print(page) {
+    match print(&redact(page)) {
         Ok(()) => CommandError::usage(reason),
         Err(error) => error,
     }

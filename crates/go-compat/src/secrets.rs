@@ -84,8 +84,8 @@ fn is_user(name: &str) -> bool {
 fn password_in(authority: &str) -> Option<&str> {
     let (user, password) = authority.rsplit_once('@')?.0.split_once(':')?;
     let after_digits = password.trim_start_matches(|letter: char| letter.is_ascii_digit());
-    let is_port = after_digits.len() < password.len() && after_digits.starts_with('/');
-    (!user.contains(['/', '[']) && !is_port && !password.is_empty()).then_some(password)
+    let is_port = after_digits.len() < password.len() && after_digits.starts_with(['/', '"', '\'', ' ']);
+    (!user.contains(['/', '[', '"', ' ']) && !is_port && !password.is_empty()).then_some(password)
 }
 
 /// Texts that hold a secret, each with its replacement. The longest come first.
@@ -120,8 +120,8 @@ impl Phrases {
         let start = setting[..setting.len() - value.len()].trim_start_matches('-');
         let shown = shown_value(name, value);
         if shown != value {
-            // A parser takes the text before the first `=` for a flag's name.
-            for value in [value, value.split('=').next().unwrap_or_default()] {
+            // A parser may take the text before `=` for a flag's name, or the text before `: ` for a key.
+            for value in ["=", ": "].into_iter().filter_map(|end| value.split(end).next()).chain([value]) {
                 self.add(&format!("{start}{value}"), &format!("{start}{shown}"));
             }
         }
@@ -220,7 +220,7 @@ mod tests {
         {
             assert_eq!(redacted(text, text), text);
         }
-        for input in ["--password=root", "http://root:root@a:1"] {
+        for input in ["--password=root", "http://root:root@a:1", "http://a:1 for the user b@c"] {
             assert_eq!(redacted(input, "root user does not exist"), "root user does not exist");
         }
     }

@@ -7,6 +7,7 @@ mod limit;
 pub use limit::{ConnectionLimit, ensure_files};
 
 use crate::client_threads::ClientThreads;
+use crate::log_throttle::LogThrottle;
 use crate::socket::{ListenAddr, ListeningSocket, UnixSocketFile};
 use crate::tls::{Accepted, Security, TlsAcceptor};
 use anyhow::Context;
@@ -229,6 +230,7 @@ pub async fn accept_or_withdraw<F>(
     F: Future<Output = ()> + Send + 'static,
 {
     let Listener { address, socket, security } = listener.borrow();
+    let warnings = LogThrottle::new();
     loop {
         // Handshakes have their own limit. A TLS connection takes its permit after the handshake, so that a slow handshake
         // does not use up the connection limit.
@@ -243,11 +245,13 @@ pub async fn accept_or_withdraw<F>(
         let (connection, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(
-                    address = address.to_string(),
-                    error = error.to_string(),
-                    "cannot accept a connection of a client"
-                );
+                if warnings.is_due() {
+                    tracing::warn!(
+                        address = address.to_string(),
+                        error = error.to_string(),
+                        "cannot accept a connection of a client"
+                    );
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }

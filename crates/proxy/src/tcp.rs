@@ -1,8 +1,8 @@
 //! The gateway, a TCP proxy that forwards each connection to one endpoint.
 //!
 //! It chooses the next endpoint, and skips those that are down. It avoids those that hang or have withdrawn from their clients. It
-//! does not look at a client's bytes, and sends them only once. A client's connection is closed
-//! only when no endpoint is left, or when one side has closed it.
+//! does not look at a client's bytes, and sends them only once. A client's connection is closed only when no endpoint is left, or
+//! when one side has closed it.
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
+use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 /// The maximum number of concurrent connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -36,12 +39,19 @@ enum Condition {
     Withdrawn,
 }
 
+struct Check {
+    at: Instant,
+    condition: Condition,
+    /// Returns whether the endpoint has withdrawn. It keeps waiting for a silent one.
+    task: JoinHandle<Result<bool, Elapsed>>,
+}
+
 /// An endpoint.
 pub(super) struct Remote {
     record: Srv,
     is_active: AtomicBool,
     /// The last check. The lock is held during a check, so that new clients share it.
-    checked: Mutex<Option<(Instant, Condition)>>,
+    checked: Mutex<Option<Check>>,
 }
 
 impl Remote {
@@ -53,35 +63,40 @@ impl Remote {
         quorate_dns::authority(&self.record.target, self.record.port)
     }
 
-    /// Checks the endpoint, unless that was just done. A silent endpoint delays its check, so it is left alone for `retry_delay`.
+    /// Checks the endpoint, unless that was just done. A silent endpoint is checked again when it answers, or after `retry_delay`.
     async fn condition(&self, retry_delay: Duration) -> Condition {
         let mut checked = self.checked.lock().await;
-        let before = match *checked {
-            Some((at, Condition::Silent)) if at.elapsed() < retry_delay => return Condition::Silent,
-            Some((at, condition)) if at.elapsed() < CHECK_INTERVAL => return condition,
-            Some((_, condition)) => condition,
-            None => Condition::Serving,
-        };
+        let before = checked.as_ref().map_or(Condition::Serving, |check| check.condition);
+        if checked.as_ref().is_some_and(|check| check.at.elapsed() < CHECK_INTERVAL || !check.task.is_finished()) {
+            return before;
+        }
 
-        let asking = async { io::Result::Ok(withdrawal_check::ask(self.connect().await?).await) };
-        let condition = match tokio::time::timeout(CHECK_TIMEOUT, asking).await {
-            Ok(Ok(true)) => Condition::Withdrawn,
+        let connecting = self.connect();
+        let asking = async {
             // After an error, the client's own connection fails too, and deactivates the endpoint.
-            Ok(Ok(false) | Err(_)) => Condition::Serving,
-            Err(_) => Condition::Silent,
+            let Ok(stream) = connecting.await else { return false };
+            withdrawal_check::ask(stream).await
+        };
+        let mut task = tokio::spawn(timeout(retry_delay.max(CHECK_TIMEOUT), asking));
+        let condition = match timeout(CHECK_TIMEOUT, &mut task).await {
+            Ok(Ok(Ok(true))) => Condition::Withdrawn,
+            Ok(Ok(Ok(false))) => Condition::Serving,
+            _ => Condition::Silent,
         };
         if condition != before {
             tracing::warn!(address = self.address(), ?condition, "the condition of an endpoint has changed");
         }
-        *checked = Some((Instant::now(), condition));
+        *checked = Some(Check { at: Instant::now(), condition, task });
         condition
     }
 
-    async fn connect(&self) -> io::Result<TcpStream> {
-        let Srv { target, port, .. } = &self.record;
-        tokio::time::timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), *port)))
-            .await
-            .map_err(|_| io::ErrorKind::TimedOut)?
+    fn connect(&self) -> impl Future<Output = io::Result<TcpStream>> + use<> {
+        let (target, port) = (self.record.target.clone(), self.record.port);
+        async move {
+            timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), port)))
+                .await
+                .map_err(|_| io::ErrorKind::TimedOut)?
+        }
     }
 }
 
@@ -232,6 +247,23 @@ mod tests {
         assert_eq!(picked(&gateway, 3), BTreeMap::from([(3, 3)]), "the next priority");
         gateway.remotes[3].is_active.store(false, Relaxed);
         assert!(gateway.pick(&[]).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_silent_endpoint_is_used_again_when_it_answers() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let remote = Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() });
+        let retry_delay = Duration::from_secs(3_600);
+        assert_eq!(remote.condition(retry_delay).await, Condition::Silent);
+
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let until_serving = async {
+            while remote.condition(retry_delay).await != Condition::Serving {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(60), until_serving).await.unwrap();
     }
 
     #[test]

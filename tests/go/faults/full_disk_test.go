@@ -114,6 +114,13 @@ func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
 		Must(t, err)
 	}
 	s.AwaitLog("the disk is full; this member spends its reserve")
+	operator := &site{field: f, folder: t.TempDir()}
+	operator.await("the warning", func() error {
+		if said, _ := operator.operate("ctl", "--endpoints", s.ClientURL, "health"); !strings.Contains(said, "the disk is full") {
+			return Wanted("%s", said)
+		}
+		return nil
+	})
 
 	Must(t, filler.Truncate(0))
 	awaitReserve()

@@ -22,6 +22,8 @@ use crate::settings::Settings;
 
 /// A certificate expires soon if it has less time left. The alert `QuorateCertificateEndsSoon` has the same limit.
 const EXPIRES_SOON_S: i64 = 14 * 24 * 3_600;
+/// With less free space, a member spends its reserve or is about to.
+const DISK_FREE_BYTES_MIN: f64 = 4e6;
 const SETTINGS_PAGE: &str = "/quorate/settings";
 
 /// What one member says about itself. A part that the member did not give is empty.
@@ -43,7 +45,9 @@ pub(super) async fn gather(settings: &Arc<Settings>, flags: &Values, endpoints: 
 
     let mut of_members: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for report in &reports {
-        for warning in report.config_warnings.iter().cloned().chain(member_certificates(report, now_s)) {
+        for warning in
+            report.config_warnings.iter().cloned().chain(member_certificates(report, now_s)).chain(full_disk(report))
+        {
             of_members.entry(warning).or_default().push(&report.endpoint);
         }
     }
@@ -114,6 +118,11 @@ fn backup(reports: &[Report]) -> Vec<String> {
 
     let problem = (!mark.problem.is_empty()).then(|| format!("the backup to {url} is not safe: {}", mark.problem));
     problem.into_iter().chain(status.warnings.iter().map(|text| format!("the backup to {url}: {text}"))).collect()
+}
+
+fn full_disk(report: &Report) -> Option<String> {
+    let free_bytes: f64 = metric(&report.metrics, "quorate_disk_free_bytes ")?.parse().ok()?;
+    (free_bytes < DISK_FREE_BYTES_MIN).then(|| "the disk is full: free some space before the member exits".to_owned())
 }
 
 fn member_certificates(report: &Report, now_s: i64) -> Vec<String> {

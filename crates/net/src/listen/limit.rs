@@ -11,6 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const CLIENT_CONNECTIONS_MAX: u64 = 65_536;
 /// A member keeps at least this many file descriptors for its log, store, peers and monitoring, as etcd does.
 const RESERVED_FILES_MIN: u64 = 150;
+/// No listener takes the last file descriptors, not even one for monitoring.
+const LAST_FILES: u64 = 40;
 /// A member refuses to start with a lower limit of open files. It needs two dozen for itself, and more for clients.
 const FILES_MIN: u64 = 64;
 
@@ -47,7 +49,8 @@ impl ConnectionLimit {
     /// Returns a limit that no setting changes.
     pub fn fixed(connections_max: u32) -> Self {
         let permits = Arc::new(Semaphore::new(connections_max as usize));
-        Self { permits, connections_max, open_files_max: u64::MAX, advice: USE_FEWER, warnings: Arc::default() }
+        let open_files_max = files_max() - LAST_FILES.min(files_max() / 16);
+        Self { permits, connections_max, open_files_max, advice: USE_FEWER, warnings: Arc::default() }
     }
 
     /// Returns the limit of a member's client ports: `configured` (`--quorate-max-connections`), or less if files are scarce.
