@@ -13,7 +13,8 @@ scrape_configs:
   # Use one job for each cluster. The rules and the dashboard select jobs whose names begin with `quorate`.
   - job_name: quorate
     static_configs:
-      # The client addresses of all members, including replicas, or the addresses of `--listen-metrics-urls`.
+      # The client addresses of all members, including replicas, or the addresses of `--listen-metrics-urls`. A
+      # superseded member responds only at the latter.
       - targets:
           - 10.0.0.1:2379
           - 10.0.0.2:2379

@@ -230,7 +230,8 @@ impl Client {
                     failures.push(EndpointError { text, is_connection: false });
                 }
             }
-            if let Some(failure) = failures.pop_if(|_| request.is_one_shot) {
+            let can_move_on = !is_sent.load(Relaxed) && failures.len() < self.endpoints.len();
+            if let Some(failure) = failures.pop_if(|_| request.is_one_shot && !can_move_on) {
                 return Err(ClientError::Refusal(failure.text));
             }
 

@@ -20,7 +20,7 @@ pub use ready::Greeting;
 use crate::backup_control::UploaderControl;
 use crate::dns::DnsServer;
 use crate::state::ServerState;
-use crate::withdrawal::{SUPERSEDED, Withdrawal};
+use crate::withdrawal::Withdrawal;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
@@ -305,8 +305,7 @@ impl Server {
         }
         self.publishing.abort();
         self.backup.abandon();
-        self.withdrawal.begin(SUPERSEDED);
-        self.member.refuse_callers();
+        self.disconnect_clients().await;
 
         self.backup.await_notice_change().await;
         tracing::warn!("the notice of the recovery has changed; starting again");

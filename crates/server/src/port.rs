@@ -4,7 +4,6 @@
 
 use crate::http as plain_http;
 use crate::state::ServerState;
-use crate::withdrawal::SUPERSEDED;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_api_core::activity::Client;
@@ -50,15 +49,16 @@ pub(crate) async fn until_ready_or_withdrawn(server: &ServerState, mut readiness
 /// Serves a connection to a withdrawn member.
 async fn turn_away(accepted: Accepted, traffic: Traffic, server: &Arc<ServerState>, reason: String, is_ready: bool) {
     let (info, _registration) = ConnectionInfo::open(&accepted, traffic, &server.memory_pool);
-    let knows_users = is_ready && reason != SUPERSEDED;
-    let respond = |request: Request<Incoming>| {
+    let respond = |request: Request<Incoming>| -> Option<ResponseFuture> {
         let path = normalize_path(request.uri().path());
         let is_served = match path.split('/').nth(1).unwrap_or_default() {
             "health" | "livez" | "readyz" | "metrics" => true,
-            "dashboard" | "debug" | "version" | "" => knows_users,
+            // Clients of v2 try the next member after this status, but cannot repeat a write that got no answer.
+            "v2" => return Some(Box::pin(ready(refusal(StatusCode::SERVICE_UNAVAILABLE, reason.clone())))),
+            "dashboard" | "debug" | "version" | "" => is_ready,
             // The dashboard needs these calls to show the member's state.
             _ => {
-                knows_users
+                is_ready
                     && matches!(routes::find(&path), Some(Method::Status | Method::MemberList | Method::Authenticate))
             }
         };

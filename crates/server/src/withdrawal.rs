@@ -1,13 +1,14 @@
 //! A member that cannot serve while others can *withdraws*: it makes its clients leave, as a dead member would.
 //!
 //! An error does not achieve that, because most clients stay with a member that answers, and Go's never repeats a write. So the
-//! member ends its connections, and on new ones answers only questions about itself ([`serve_withdrawn`]).
+//! member ends its connections. It closes its client port where it can, since only that fails the TCP check of a load balancer.
+//! An open port answers only questions about the member ([`serve_withdrawn`]).
 //!
-//! | state | withdrawn |
-//! |---|---|
-//! | waits for a takeover or a join | always, since it has nothing to serve |
-//! | superseded | always, since its data must not be read |
-//! | displaced or quarantined | only while others can serve, since it may otherwise hold the last copy |
+//! | state | withdrawn | client port |
+//! |---|---|---|
+//! | superseded, or waits to join | always | closed |
+//! | waits for a takeover | always | open for the liveness probes that were set up for etcd |
+//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy | open, since a failed liveness probe would end that copy or its repair |
 //!
 //! A member that only lacks a leader does not withdraw, and neither does etcd's.
 
@@ -30,7 +31,6 @@ use std::future::ready;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub(crate) const SUPERSEDED: &str = "quorate: a recovery has replaced this member's cluster";
 const QUARANTINED: &str = "quorate: this member is quarantined until it has replaced its corrupt data (alarm CORRUPT)";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +62,7 @@ impl Withdrawal {
         self.disconnects.send_replace(true);
     }
 
-    pub(crate) fn begin(&self, reason: &str) {
+    fn begin(&self, reason: &str) {
         if self.reason.lock().replace(reason.to_owned()).is_none() {
             self.disconnect();
             tracing::warn!(reason, "this member withdraws from its clients, so that they use the other members");
@@ -103,7 +103,7 @@ impl Withdrawal {
     }
 }
 
-/// Serves a client port of a member that waits for its data. Never returns.
+/// Serves a client port of a member that waits for a takeover. Never returns.
 pub(crate) async fn serve_while_waiting(
     listener: impl Borrow<Listener>,
     reason: impl Fn() -> String + Clone + Send + 'static,

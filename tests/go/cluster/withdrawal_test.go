@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -72,15 +73,22 @@ func quarantinedFollower(t *testing.T) ([]*Server, func()) {
 	}
 }
 
+// withMetricsPort is for the states in which the client port is closed.
+func withMetricsPort(t *testing.T, s *Server) {
+	s.PagesURL = "http://" + Address(t)
+	s.AddFlags("--listen-metrics-urls=" + s.PagesURL)
+}
+
 func supersededVoter(t *testing.T) ([]*Server, func()) {
 	a := newAutomatic(t, 1, "--initial-cluster-token=recovery")
+	withMetricsPort(t, a.Members[0])
 	a.found()
 	old, replica := a.Members[0], a.addReplicas([]string{"r0"}, "--initial-cluster-token=recovery")[0]
 	return []*Server{old, replica}, func() {
 		old.Pause()
 		a.recovers("The cluster serves again", "--yes", "--name=r0", "--initial-advertise-peer-urls="+replica.PeerURL, "--lost=m0")
 		old.Signal(syscall.SIGCONT)
-		old.AwaitLog(withdrawn)
+		old.AwaitLog(fenced)
 	}
 }
 
@@ -99,6 +107,7 @@ func waitingForTakeover(t *testing.T) ([]*Server, func()) {
 func waitingToJoin(t *testing.T) ([]*Server, func()) {
 	t.Parallel()
 	s := NewServer(t, Programs(t).Server, "new")
+	withMetricsPort(t, s)
 	return []*Server{s, Single(t, Programs(t).Server)}, func() {
 		s.Start(initial(s)+",x="+nowhere, "auto")
 		s.AwaitLog("this member has no data, and waits for a place in its cluster")
@@ -184,11 +193,15 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 			wantSettled(t, "JSON through the gateway", func() error { return putAsJSON(once, "http://"+viaGateway) })
 
 			for _, page := range []string{"/health", "/readyz"} {
-				if code, text := Page(t, s.ClientURL+page); code != http.StatusServiceUnavailable || !strings.Contains(text, state.reason) {
+				if code, text := Page(t, cmp.Or(s.PagesURL, s.ClientURL)+page); code != http.StatusServiceUnavailable || !strings.Contains(text, state.reason) {
 					t.Errorf("%s: %d %s", page, code, text)
 				}
 			}
-			if said, code := control(t, s, "health"); code == 0 || !strings.Contains(said, state.reason) {
+			wanted := state.reason
+			if s.PagesURL != "" {
+				wanted = "connection refused"
+			}
+			if said, code := control(t, s, "health"); code == 0 || !strings.Contains(said, wanted) {
 				t.Errorf("ctl health: %s", said)
 			}
 		})
@@ -212,6 +225,25 @@ func TestTheGatewayAvoidsAWithdrawnMemberWithTLS(t *testing.T) {
 	if err := s.Healthy(); err == nil || !strings.Contains(err.Error(), "503") {
 		t.Errorf("/health: %v", err)
 	}
+}
+
+func TestWritesOfV2LeaveAWithdrawnOrDeadMember(t *testing.T) {
+	needsQuorate(t)
+	members, impair := displacedLeader(t)
+	keys := 0
+	write := func(command string) error {
+		keys++
+		said, err := quorate(t, "ctl", "--v2", "--timeout=30s", "--total-timeout=30s", "--endpoints="+members[1].ClientURL, command, fmt.Sprint(keys), "v")
+		if err != nil {
+			return Wanted("%s", said)
+		}
+		return nil
+	}
+
+	impair()
+	wantSettled(t, "set", func() error { return write("set") })
+	members[0].Kill()
+	wantSettled(t, "mk", func() error { return write("mk") })
 }
 
 func TestEveryCopyCanBeSavedWhenTheOthersCannotServe(t *testing.T) {

@@ -46,7 +46,6 @@ const WAITING: &str = "this member has no data, and waits for a place in its clu
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
-    pub(crate) clients: Vec<Listener>,
     pub(crate) peers: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,
     pub(crate) trust: Arc<Trust>,

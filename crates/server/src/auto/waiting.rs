@@ -1,7 +1,6 @@
-//! The ports of a member that waits to join. It answers other members on the peer port, and health probes on all others.
+//! The ports of a member that waits to join. It answers other members on the peer port, and health probes on the metrics port.
 
 use super::Ports;
-use crate::withdrawal::serve_while_waiting;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -44,12 +43,6 @@ struct Shared {
     stopped: watch::Receiver<bool>,
 }
 
-impl Shared {
-    fn reason(&self) -> String {
-        format!("this member has no data, and waits: {}", redact(&self.poll.lock().reason()))
-    }
-}
-
 #[derive(Clone, Copy)]
 enum Port {
     Peer,
@@ -69,12 +62,7 @@ impl Server {
 
         let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
         let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
-        let mut listeners: JoinSet<()> = peers.chain(metrics).collect();
-        for listener in ports.clients {
-            let shared = shared.clone();
-            listeners.spawn(serve_while_waiting(listener, move || shared.reason()));
-        }
-        Self { stop, listeners }
+        Self { stop, listeners: peers.chain(metrics).collect() }
     }
 
     /// Returns when the ports are free for the member itself.
@@ -125,7 +113,9 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
         }
         // A restart would not end the wait.
         (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
-        (Port::Metrics, _) => unavailable(shared.reason() + "\n"),
+        (Port::Metrics, _) => {
+            unavailable(format!("this member has no data, and waits: {}\n", redact(&shared.poll.lock().reason())))
+        }
     }
 }
 

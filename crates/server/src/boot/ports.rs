@@ -124,11 +124,10 @@ impl Claims {
         tls: &Tls,
         recovery_handler: Arc<RecoveryHandler>,
     ) -> anyhow::Result<auto::Ports> {
-        let Listeners { clients, http, peers, metrics } = Self::each(config, tls)?.listen()?;
+        let Self { peers, metrics, .. } = Self::each(config, tls)?;
         Ok(auto::Ports {
-            clients: clients.into_iter().chain(http).collect(),
-            peers,
-            metrics,
+            peers: listen_all(peers)?,
+            metrics: listen_all(metrics)?,
             trust: tls.trust.clone(),
             recovery_handler,
         })

@@ -1,7 +1,6 @@
 //! The health checks: `/health`, `/livez` and `/readyz`.
 
 use crate::state::ServerState;
-use crate::withdrawal::SUPERSEDED;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use quorate_api_v3::maintenance::alarm_text;
@@ -17,6 +16,8 @@ use std::fmt::Write;
 
 /// The key that the checks read; whether it exists does not matter.
 const HEALTH_KEY: &[u8] = b"health";
+
+const SUPERSEDED: &str = "quorate: a recovery has replaced this member's cluster";
 
 /// `/health`.
 pub(super) async fn health(server: &ServerState, query: &str) -> Response<ReplyBody> {
