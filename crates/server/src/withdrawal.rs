@@ -7,8 +7,8 @@
 //! | state | withdrawn | client port |
 //! |---|---|---|
 //! | superseded, or waits to join | always | closed |
-//! | waits for a takeover | always | open for the liveness probes that were set up for etcd |
-//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy | open, since a failed liveness probe would end that copy or its repair |
+//! | waits for a takeover | always | open for liveness probes |
+//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy | open for probes and operators |
 //!
 //! A member that only lacks a leader does not withdraw, and neither does etcd's.
 

@@ -91,7 +91,8 @@ pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: 
 
 /// Adds the next step to the error of a flag, which has Go's text.
 fn explained<Action>(command: &Command<Action>, flags: &[&Flag], message: String) -> String {
-    if message.starts_with("unknown ") && command.usage.contains("command") {
+    let runs_command = command.usage.contains("exec-command") || command.usage.contains("-- ");
+    if message.starts_with("unknown ") && runs_command {
         return format!("{message}. If the flag belongs to the command that is to run, put -- before that command");
     }
 

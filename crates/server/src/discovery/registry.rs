@@ -125,7 +125,8 @@ impl Registry<'_> {
         let request = RangeRequest { key: size_key.into(), ..RangeRequest::default() };
         let response: RangeResponse = self.call_with_retries(Method::Range, &request).await?;
         let size = response.kvs.first().with_context(|| {
-            format!("discovery: size key not found: put the number of members at {REGISTRY_PREFIX}/TOKEN/_config/size of the discovery service")
+            let key = format!("{REGISTRY_PREFIX}/TOKEN/_config/size");
+            format!("discovery: size key not found: put the number of members at {key} of the discovery service")
         })?;
         let size = std::str::from_utf8(&size.value).ok().and_then(parse_size).with_context(|| {
             format!("discovery: size key is bad: _config/size must hold a number from 1 to {SIZE_MAX}")
