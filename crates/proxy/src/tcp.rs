@@ -1,18 +1,23 @@
 //! The gateway, a TCP proxy that forwards each connection to one endpoint.
 //!
-//! It chooses the next endpoint, and skips those that do not answer. It does not look at the bytes. A client's connection
-//! is closed only when no endpoint is left, or when one side has closed it.
+//! It chooses the next endpoint, and skips those that are down. It avoids those that hang or have withdrawn from their clients. It
+//! does not look at a client's bytes, and sends them only once. A client's connection is closed only when no endpoint is left, or
+//! when one side has closed it.
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
+use quorate_net::withdrawal_check;
 use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 /// The maximum number of concurrent connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -22,26 +27,76 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// If other endpoints have weights, those with weight 0 get one in this many connections, as in etcd.
 const UNWEIGHTED_ONE_IN: u32 = 100;
 
+/// How long an endpoint may take to answer a check, and for how long its answer counts.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The result of an endpoint's check, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Serving,
+    Silent,
+    Withdrawn,
+}
+
+struct Check {
+    at: Instant,
+    condition: Condition,
+    /// Returns whether the endpoint has withdrawn. It keeps waiting for a silent one.
+    task: JoinHandle<Result<bool, Elapsed>>,
+}
+
 /// An endpoint.
 pub(super) struct Remote {
     record: Srv,
     is_active: AtomicBool,
+    /// The last check. The lock is held during a check, so that new clients share it.
+    checked: Mutex<Option<Check>>,
 }
 
 impl Remote {
     pub(super) fn new(record: Srv) -> Self {
-        Self { record, is_active: AtomicBool::new(true) }
+        Self { record, is_active: AtomicBool::new(true), checked: Mutex::default() }
     }
 
     fn address(&self) -> String {
         quorate_dns::authority(&self.record.target, self.record.port)
     }
 
-    async fn connect(&self) -> io::Result<TcpStream> {
-        let Srv { target, port, .. } = &self.record;
-        tokio::time::timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), *port)))
-            .await
-            .map_err(|_| io::ErrorKind::TimedOut)?
+    /// Checks the endpoint, unless that was just done. A silent endpoint is checked again when it answers, or after `retry_delay`.
+    async fn condition(&self, retry_delay: Duration) -> Condition {
+        let mut checked = self.checked.lock().await;
+        let before = checked.as_ref().map_or(Condition::Serving, |check| check.condition);
+        if checked.as_ref().is_some_and(|check| check.at.elapsed() < CHECK_INTERVAL || !check.task.is_finished()) {
+            return before;
+        }
+
+        let connecting = self.connect();
+        let asking = async {
+            // After an error, the client's own connection fails too, and deactivates the endpoint.
+            let Ok(stream) = connecting.await else { return false };
+            withdrawal_check::ask(stream).await
+        };
+        let mut task = tokio::spawn(timeout(retry_delay.max(CHECK_TIMEOUT), asking));
+        let condition = match timeout(CHECK_TIMEOUT, &mut task).await {
+            Ok(Ok(Ok(true))) => Condition::Withdrawn,
+            Ok(Ok(Ok(false))) => Condition::Serving,
+            _ => Condition::Silent,
+        };
+        if condition != before {
+            tracing::warn!(address = self.address(), ?condition, "the condition of an endpoint has changed");
+        }
+        *checked = Some(Check { at: Instant::now(), condition, task });
+        condition
+    }
+
+    fn connect(&self) -> impl Future<Output = io::Result<TcpStream>> + use<> {
+        let (target, port) = (self.record.target.clone(), self.record.port);
+        async move {
+            timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), port)))
+                .await
+                .map_err(|_| io::ErrorKind::TimedOut)?
+        }
     }
 }
 
@@ -85,7 +140,7 @@ impl Gateway {
     }
 
     async fn serve(&self, mut client: TcpStream) {
-        while let Some(remote) = self.pick() {
+        while let Some(remote) = self.pick_best().await {
             match remote.connect().await {
                 Ok(mut upstream) => {
                     // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
@@ -107,9 +162,29 @@ impl Gateway {
         }
     }
 
+    /// Picks an endpoint that serves. Without one, even a withdrawn member is picked, since it tells the client its reason.
+    async fn pick_best(&self) -> Option<&Remote> {
+        let mut avoided = Vec::new();
+        while let Some(remote) = self.pick(&avoided) {
+            if self.remotes.len() == 1 {
+                return Some(remote);
+            }
+            match remote.condition(self.retry_delay).await {
+                Condition::Serving => return Some(remote),
+                condition => avoided.push((condition, remote)),
+            }
+        }
+
+        let rank = |(condition, remote): &(Condition, &Remote)| (*condition, remote.record.priority);
+        let best = avoided.iter().map(rank).min()?;
+        avoided.retain(|other| rank(other) == best);
+        avoided.choose(&mut rand::rng()).map(|(_, remote)| *remote)
+    }
+
     /// Picks one of the active endpoints with the best priority: by weight if they have weights, otherwise round robin.
-    fn pick(&self) -> Option<&Remote> {
-        let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed));
+    fn pick(&self, avoided: &[(Condition, &Remote)]) -> Option<&Remote> {
+        let is_avoided = |remote: &Remote| avoided.iter().any(|(_, other)| std::ptr::eq(*other, remote));
+        let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed) && !is_avoided(remote));
         let priority = active().map(|remote| remote.record.priority).min()?;
         let best = active().filter(|remote| remote.record.priority == priority);
         let (weighted, unweighted): (Vec<&Remote>, Vec<&Remote>) = best.partition(|remote| remote.record.weight > 0);
@@ -155,7 +230,7 @@ mod tests {
     fn picked(gateway: &Gateway, times: usize) -> BTreeMap<u16, usize> {
         let mut counts = BTreeMap::new();
         for _ in 0..times {
-            *counts.entry(gateway.pick().expect("one is active").record.port).or_default() += 1;
+            *counts.entry(gateway.pick(&[]).expect("one is active").record.port).or_default() += 1;
         }
         counts
     }
@@ -171,7 +246,24 @@ mod tests {
         }
         assert_eq!(picked(&gateway, 3), BTreeMap::from([(3, 3)]), "the next priority");
         gateway.remotes[3].is_active.store(false, Relaxed);
-        assert!(gateway.pick().is_none());
+        assert!(gateway.pick(&[]).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_silent_endpoint_is_used_again_when_it_answers() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let remote = Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() });
+        let retry_delay = Duration::from_secs(3_600);
+        assert_eq!(remote.condition(retry_delay).await, Condition::Silent);
+
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let until_serving = async {
+            while remote.condition(retry_delay).await != Condition::Serving {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(60), until_serving).await.unwrap();
     }
 
     #[test]

@@ -176,6 +176,9 @@ async fn linearizable_read(server: &ServerState) -> Result<(), String> {
     if handle.status().is_superseded {
         return Err(SUPERSEDED.to_owned());
     }
+    if let Some(reason) = server.withdrawal.reason() {
+        return Err(reason);
+    }
 
     let leader_before = handle.status().leader;
     let mut has_read = false;
