@@ -27,7 +27,7 @@ use self::connection::Ssh;
 use self::machine::Machine;
 use self::objections::{Findings, Review};
 use self::options::Options;
-use self::plan::{MemberState, Plan, Scope, Situation};
+use self::plan::{MemberState, Plan, Planner, Scope};
 use self::release::Release;
 use self::run::Run;
 use self::target::{Target, backup_directory};
@@ -65,9 +65,9 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
         tell(&findings, &options)?;
     }
     let members: Vec<MemberState> = targets.iter().map(Target::state).collect();
-    let situation = Situation { order: &options.order, record, members: &members, survey: &survey };
-    let plan = situation.plan().map_err(anyhow::Error::from)?;
-    if let Some(progress) = cluster.progress(&survey)?.filter(|_| options.order.scope == Scope::Everything) {
+    let planner = Planner { intent: &options.intent, record, members: &members, survey: &survey };
+    let plan = planner.plan().map_err(anyhow::Error::from)?;
+    if let Some(progress) = cluster.progress(&survey)?.filter(|_| options.intent.scope == Scope::Everything) {
         progress.ensure_not_behind(recorded, &directory)?;
     }
 
@@ -77,12 +77,12 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     {
         review.stage(target, &mut findings).with_context(|| format!("cannot check the files of {}", target.name()))?;
     }
-    if options.order.scope != Scope::Certificates {
+    if options.intent.scope != Scope::Certificates {
         check_members(&review, makes_backup_directory, &mut findings)?;
     }
     tell(&findings, &options)?;
 
-    println!("{}", report::plan_text(&plan, &situation, &targets));
+    println!("{}", report::plan_text(&plan, &planner, &targets));
     if !options.is_dry_run {
         confirm(&plan, &options)?;
         let (directory, config_dir, options) = (&directory, sources.config_dir(), &options);
@@ -127,7 +127,7 @@ fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow
     for entry in sources.member_entries(directory)? {
         let wanted = sources.find(&entry.name).expect("each entry has a source").config(&sources.shared);
         let is_named = options.chosen.is_empty() || options.chosen.contains(&entry.name);
-        let is_chosen = is_named && !options.order.skipped.contains(&entry.name);
+        let is_chosen = is_named && !options.intent.skipped.contains(&entry.name);
         targets.push(Target::read(directory, entry, wanted, is_chosen)?);
     }
     ensure!(targets.iter().any(|target| target.is_chosen), "--skip leaves no member to deploy");
@@ -148,15 +148,15 @@ fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Op
     );
 
     let mut missed = Vec::new();
-    for target in targets.iter_mut().filter(|target| !options.order.skipped.contains(&target.entry.name)) {
+    for target in targets.iter_mut().filter(|target| !options.intent.skipped.contains(&target.entry.name)) {
         let name = target.entry.name.clone();
         match ssh.connect(&target.entry.host).map(Machine) {
             Ok(machine) => {
                 machine.lock(&name, &holder)?;
-                let reading = target.inspect(machine, config_dir, release.as_ref(), options.order.scope);
+                let reading = target.inspect(machine, config_dir, release.as_ref(), options.intent.scope);
                 reading.with_context(|| format!("cannot read the machine of {name}"))?;
             }
-            Err(error) if target.is_chosen && options.order.scope != Scope::Certificates => {
+            Err(error) if target.is_chosen && options.intent.scope != Scope::Certificates => {
                 bail!("{error:#}. Nothing was changed. To go on without {name}, pass --skip={name}");
             }
             Err(error) => {
@@ -171,20 +171,23 @@ fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Op
 /// Returns whether no machine has been told of its backup's directory yet.
 fn is_backup_new(targets: &[Target]) -> bool {
     let has_setting = |target: &Target| {
-        target.site.as_ref().is_some_and(|site| backup_directory(&site.installed) == backup_directory(&target.wanted))
+        target
+            .remote
+            .as_ref()
+            .is_some_and(|remote| backup_directory(&remote.installed) == backup_directory(&target.wanted))
     };
-    targets.iter().any(|target| target.site.as_ref().is_some_and(|site| site.has_data))
+    targets.iter().any(|target| target.remote.as_ref().is_some_and(|remote| remote.has_data))
         && !targets.iter().any(has_setting)
 }
 
 /// Finds the members that run but are not healthy, and the machines that lack the backup's storage.
 fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &mut Findings) -> anyhow::Result<()> {
     for target in review.targets {
-        let (name, Some(site)) = (target.name(), &target.site) else { continue };
+        let (name, Some(remote)) = (target.name(), &target.remote) else { continue };
         let listed = review
             .survey
             .member(name)
-            .filter(|member| member.role.is_voter() && site.has_data && site.facts.is_running());
+            .filter(|member| member.role.is_voter() && remote.has_data && remote.facts.is_running());
         if let Some(problem) = listed.and_then(|member| member.health.problem()) {
             findings.warnings.push(format!("{name} is not healthy: {problem}"));
         }
@@ -193,10 +196,10 @@ fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &m
         if makes_backup_directory {
             // Creating the parents, too, would put the backup on the local disk if its storage is not mounted.
             let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or("/");
-            if !site.machine.is_directory(parent)? {
+            if !remote.machine.is_directory(parent)? {
                 findings.errors.push(format!("the machine of {name} lacks {parent}. Mount the backup's storage there"));
             }
-        } else if !site.machine.is_writable(path)? {
+        } else if !remote.machine.is_writable(path)? {
             findings.warnings.push(format!(
                 "{name} cannot write the backup to {path}. Mount the storage there, give the user quorate the same ID on all \
                  machines, and restart the member"

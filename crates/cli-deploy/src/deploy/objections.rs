@@ -4,7 +4,7 @@ use super::machine::Installation;
 use super::options::Options;
 use super::plan::Scope;
 use super::release::is_older;
-use super::target::{Site, Target, urls};
+use super::target::{Remote, Target, urls};
 use crate::certificate::Certificate;
 use crate::directory::Directory;
 use crate::document::Document;
@@ -37,18 +37,18 @@ impl Review<'_> {
     pub(super) fn findings(&self) -> anyhow::Result<Findings> {
         let mut findings = Findings::default();
         for target in self.targets {
-            let Some(site) = &target.site else { continue };
-            self.check_origin(target, site, &mut findings)?;
+            let Some(remote) = &target.remote else { continue };
+            self.check_origin(target, remote, &mut findings)?;
             if !target.is_chosen {
                 continue;
             }
 
-            self.check_files(target, site, &mut findings)?;
-            self.check_program(target, site, &mut findings);
-            check_moved_data(target, site, &mut findings)?;
-            self.check_peer_trust(target, site, &mut findings)?;
-            if site.has_data && site.changed.contains_key(CONFIG_FILE) && !site.installed_bytes.is_empty() {
-                self.check_peer_urls(target, site, &mut findings);
+            self.check_files(target, remote, &mut findings)?;
+            self.check_program(target, remote, &mut findings);
+            check_moved_data(target, remote, &mut findings)?;
+            self.check_peer_trust(target, remote, &mut findings)?;
+            if remote.has_data && remote.changed.contains_key(CONFIG_FILE) && !remote.installed_bytes.is_empty() {
+                self.check_peer_urls(target, remote, &mut findings);
             }
         }
 
@@ -57,7 +57,7 @@ impl Review<'_> {
             findings.warnings.push(format!("the cluster has the member {}, which this directory lacks", member.name));
         }
         for name in
-            self.options.order.skipped.iter().filter(|name| !is_known(name) && self.survey.member(name).is_none())
+            self.options.intent.skipped.iter().filter(|name| !is_known(name) && self.survey.member(name).is_none())
         {
             findings.warnings.push(format!("--skip names {name}, which is not a member"));
         }
@@ -65,10 +65,10 @@ impl Review<'_> {
     }
 
     /// Checks that the machine's data and configuration belong to this member of this directory.
-    fn check_origin(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+    fn check_origin(&self, target: &Target, remote: &Remote, findings: &mut Findings) -> anyhow::Result<()> {
         let name = target.name();
-        if site.installed_bytes.is_empty() || installed::is_example(&site.installed) {
-            if target.is_chosen && site.has_data {
+        if remote.installed_bytes.is_empty() || installed::is_example(&remote.installed) {
+            if target.is_chosen && remote.has_data {
                 findings.objections.push(format!(
                     "the machine of {name} has data, but not the configuration of this member. Unless you have restored \
                      that data for {name}, stop the service there and move the data away"
@@ -77,8 +77,8 @@ impl Review<'_> {
             return Ok(());
         }
 
-        let is_own = self.directory.is_in_history(name, &site.installed_bytes)?;
-        if !is_own && site.has_data && site.installed.get(TOKEN) != target.wanted.get(TOKEN) {
+        let is_own = self.directory.is_in_history(name, &remote.installed_bytes)?;
+        if !is_own && remote.has_data && remote.installed.get(TOKEN) != target.wanted.get(TOKEN) {
             findings.errors.push(format!(
                 "the machine of {name} belongs to another cluster, because its {TOKEN} differs. Check the directory and \
                  the addresses"
@@ -87,22 +87,22 @@ impl Review<'_> {
         }
 
         // A machine that is left alone can still show that this directory is an outdated copy.
-        let is_of_other_copy = !is_own && is_generated(&String::from_utf8_lossy(&site.installed_bytes));
-        let is_replaced = target.is_chosen && site.changed.contains_key(CONFIG_FILE);
-        if is_replaced || is_of_other_copy && self.options.order.scope != Scope::Certificates {
+        let is_of_other_copy = !is_own && is_generated(&String::from_utf8_lossy(&remote.installed_bytes));
+        let is_replaced = target.is_chosen && remote.changed.contains_key(CONFIG_FILE);
+        if is_replaced || is_of_other_copy && self.options.intent.scope != Scope::Certificates {
             findings.objections.extend(installed::objections(
                 self.directory,
                 self.sources,
                 name,
-                &site.installed_bytes,
+                &remote.installed_bytes,
             )?);
         }
         Ok(())
     }
 
     /// Objects to each other file on the machine that this directory has never held.
-    fn check_files(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
-        for (file, sum) in site.changed.iter().filter(|(file, _)| *file != CONFIG_FILE) {
+    fn check_files(&self, target: &Target, remote: &Remote, findings: &mut Findings) -> anyhow::Result<()> {
+        for (file, sum) in remote.changed.iter().filter(|(file, _)| *file != CONFIG_FILE) {
             let Some(sum) = sum else { continue };
             let place = format!("{}/{file} on {}", self.sources.config_dir(), target.entry.host);
             if backup::is_key_file(file) {
@@ -117,9 +117,9 @@ impl Review<'_> {
         Ok(())
     }
 
-    fn check_program(&self, target: &Target, site: &Site, findings: &mut Findings) {
+    fn check_program(&self, target: &Target, remote: &Remote, findings: &mut Findings) {
         let name = target.name();
-        match (&site.facts.installation, &site.update) {
+        match (&remote.facts.installation, &remote.update) {
             (Installation::Missing { .. }, None) => findings.errors.push(format!(
                 "the machine of {name} does not have Quorate. Pass --release with the directory of its packages or archives"
             )),
@@ -143,14 +143,14 @@ impl Review<'_> {
     }
 
     /// Objects if two steps of a CA's rotation would arrive together. Health does not show it, because open connections survive.
-    fn check_peer_trust(&self, target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
+    fn check_peer_trust(&self, target: &Target, remote: &Remote, findings: &mut Findings) -> anyhow::Result<()> {
         let [Some(certificate), Some(cas)] = ["cert-file", "trusted-ca-file"].map(|key| {
             let name = peer_file(&target.wanted, key)?.strip_prefix(self.sources.config_dir())?.strip_prefix('/')?;
             target.files.get_key_value(name)
         }) else {
             return Ok(());
         };
-        if !site.changed.contains_key(certificate.0) && !site.changed.contains_key(cas.0) {
+        if !remote.changed.contains_key(certificate.0) && !remote.changed.contains_key(cas.0) {
             return Ok(());
         }
 
@@ -158,9 +158,9 @@ impl Review<'_> {
         let peers = self
             .targets
             .iter()
-            .filter(|peer| peer.name() != target.name() && (site.facts.is_running() || !peer.is_chosen));
+            .filter(|peer| peer.name() != target.name() && (remote.facts.is_running() || !peer.is_chosen));
         for (peer, far) in
-            peers.filter_map(|peer| Some((peer, peer.site.as_ref().filter(|far| far.facts.is_running())?)))
+            peers.filter_map(|peer| Some((peer, peer.remote.as_ref().filter(|far| far.facts.is_running())?)))
         {
             let read = |key| peer_file(&far.installed, key).map_or(Ok(Vec::new()), |path| far.machine.read(path));
             if is_rejected(certificate.1, &read("trusted-ca-file")?) || is_rejected(&read("cert-file")?, cas.1) {
@@ -177,9 +177,9 @@ impl Review<'_> {
     }
 
     /// A member that its peers cannot dial still dials them, and looks healthy until the last one has restarted.
-    fn check_peer_urls(&self, target: &Target, site: &Site, findings: &mut Findings) {
+    fn check_peer_urls(&self, target: &Target, remote: &Remote, findings: &mut Findings) {
         let keys = ["initial-advertise-peer-urls", "listen-peer-urls"];
-        let Some(key) = keys.into_iter().find(|key| urls(&site.installed, key) != urls(&target.wanted, key)) else {
+        let Some(key) = keys.into_iter().find(|key| urls(&remote.installed, key) != urls(&target.wanted, key)) else {
             return;
         };
         let (name, [advertised, listening]) = (target.name(), keys.map(|key| urls(&target.wanted, key)));
@@ -212,11 +212,11 @@ impl Review<'_> {
 }
 
 /// A member whose new `data-dir` is empty would leave its data behind, and a single one would bootstrap a new cluster.
-fn check_moved_data(target: &Target, site: &Site, findings: &mut Findings) -> anyhow::Result<()> {
-    let [old, new] = [&site.installed, &target.wanted].map(|config| config.string("data-dir"));
+fn check_moved_data(target: &Target, remote: &Remote, findings: &mut Findings) -> anyhow::Result<()> {
+    let [old, new] = [&remote.installed, &target.wanted].map(|config| config.string("data-dir"));
     if let Some(new) =
-        new.filter(|_| site.has_data && site.changed.contains_key(CONFIG_FILE) && old.is_some() && old != new)
-        && !site.machine.has_files(&[format!("{new}/member")])?
+        new.filter(|_| remote.has_data && remote.changed.contains_key(CONFIG_FILE) && old.is_some() && old != new)
+        && !remote.machine.has_files(&[format!("{new}/member")])?
     {
         findings.errors.push(format!(
             "the data-dir of {} would change, and {new}/member has no data. Stop the member, and move its data there",

@@ -1,6 +1,6 @@
 //! The flags of `quorate deploy`.
 
-use super::plan::{Order, Scope};
+use super::plan::{Intent, Scope};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
@@ -15,7 +15,7 @@ pub(super) struct Options {
     pub(super) directory: String,
     /// The members that were named. None means all.
     pub(super) chosen: Vec<String>,
-    pub(super) order: Order,
+    pub(super) intent: Intent,
     pub(super) release: Option<PathBuf>,
     pub(super) is_dry_run: bool,
     pub(super) is_confirmed: bool,
@@ -47,7 +47,7 @@ impl Options {
             _ => Scope::Everything,
         };
         let skipped = values.each("skip").flat_map(|names| names.split(',')).filter(|name| !name.is_empty());
-        let order = Order {
+        let intent = Intent {
             scope,
             may_bootstrap: values.is_set("bootstrap"),
             restarts_all: values.is_set("restart"),
@@ -63,7 +63,7 @@ impl Options {
         Ok(Self {
             directory: directory.clone(),
             chosen: chosen.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
-            order,
+            intent,
             release,
             is_dry_run: values.is_set("dry-run"),
             is_confirmed: values.is_set("yes"),

@@ -7,7 +7,7 @@ use quorate_cli_common::survey::{Health, Role, StopError, Survey};
 
 /// What the operator has asked for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Order {
+pub(super) struct Intent {
     pub(super) scope: Scope,
     pub(super) may_bootstrap: bool,
     /// Whether to restart members that have not changed.
@@ -69,7 +69,7 @@ pub(super) enum Step {
 
 /// What activating a member amounts to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum Activation {
     Bootstrap,
     Start,
     Join,
@@ -148,26 +148,26 @@ impl Step {
     }
 }
 
-impl Turn {
+impl Activation {
     pub(super) fn verb(self) -> &'static str {
         if self == Self::Restart { "restarted" } else { "started" }
     }
 }
 
-/// All that is known at one moment.
+/// Decides from all that is known at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Situation<'a> {
-    pub(super) order: &'a Order,
+pub(super) struct Planner<'a> {
+    pub(super) intent: &'a Intent,
     pub(super) record: Record,
     pub(super) members: &'a [MemberState],
     pub(super) survey: &'a Survey,
 }
 
-impl Situation<'_> {
+impl Planner<'_> {
     /// Returns the steps, in the order in which they are taken if nothing changes meanwhile.
     pub(super) fn plan(&self) -> Result<Plan, Refusal> {
         self.ensure_own_cluster()?;
-        let is_bootstrap = self.order.scope == Scope::Everything && self.is_bootstrap()?;
+        let is_bootstrap = self.intent.scope == Scope::Everything && self.is_bootstrap()?;
 
         let mut steps = Vec::new();
         for (index, member) in self.members.iter().enumerate().filter(|(_, member)| member.is_chosen) {
@@ -201,7 +201,7 @@ impl Situation<'_> {
 
     fn is_bootstrap(&self) -> Result<bool, Refusal> {
         let absent = self.members.iter().find(|member| member.machine.is_none() || !member.is_chosen);
-        match (self.is_all_empty(), self.record, self.order.may_bootstrap, absent) {
+        match (self.is_all_empty(), self.record, self.intent.may_bootstrap, absent) {
             (true, Record::Cluster(id), ..) => Err(Refusal::DataLost(id)),
             (true, _, false, _) => Err(Refusal::NoCluster),
             (true, _, true, Some(absent)) => Err(Refusal::PartialBootstrap(absent.name.clone())),
@@ -214,14 +214,14 @@ impl Situation<'_> {
     fn steps_of(&self, index: usize, machine: MachineState) -> Result<Vec<Step>, Refusal> {
         let certificates = machine.has_new_certificates.then_some(Step::Certificates(index));
         let differs = machine.has_new_certificates || machine.has_other_changes;
-        match self.order.scope {
+        match self.intent.scope {
             Scope::Certificates => return Ok(certificates.into_iter().collect()),
             Scope::Files if machine.has_other_changes => return Ok(vec![Step::Install(index)]),
             Scope::Files => return Ok(certificates.into_iter().collect()),
             Scope::Everything => self.ensure_belongs(&self.members[index], machine)?,
         }
 
-        let needs_restart = machine.has_other_changes || machine.is_restart_due || self.order.restarts_all;
+        let needs_restart = machine.has_other_changes || machine.is_restart_due || self.intent.restarts_all;
         Ok(match (machine.is_running, machine.has_data) {
             (true, true) => certificates.into_iter().chain(needs_restart.then_some(Step::Activate(index))).collect(),
             // The member waits for its cluster already.
@@ -247,8 +247,8 @@ impl Situation<'_> {
     /// Refuses a plan with a step that no waiting and no earlier step can unblock.
     fn ensure_feasible(&self, plan: &Plan) -> Result<(), Refusal> {
         let activated = || plan.steps.iter().filter(|step| matches!(step, Step::Activate(_))).map(|step| step.member());
-        let has_only_joins = activated().all(|member| self.turn(member) == Turn::Join);
-        let has_only_restarts = activated().all(|member| self.turn(member) == Turn::Restart);
+        let has_only_joins = activated().all(|member| self.activation(member) == Activation::Join);
+        let has_only_restarts = activated().all(|member| self.activation(member) == Activation::Restart);
 
         for member in activated() {
             let Err(blocker) = self.may_activate(member) else { continue };
@@ -259,20 +259,20 @@ impl Situation<'_> {
                 Blocker::Stop(_) => false,
             };
             if is_final {
-                let (name, verb) = (self.members[member].name.clone(), self.turn(member).verb());
+                let (name, verb) = (self.members[member].name.clone(), self.activation(member).verb());
                 return Err(Refusal::Blocked { name, verb, blocker });
             }
         }
         Ok(())
     }
 
-    pub(super) fn turn(&self, member: usize) -> Turn {
+    pub(super) fn activation(&self, member: usize) -> Activation {
         let machine = self.members[member].machine.unwrap_or_default();
         match (machine.has_data, machine.is_running) {
-            (true, true) => Turn::Restart,
-            (true, false) => Turn::Start,
-            _ if self.is_all_empty() && self.is_bootstrap() == Ok(true) => Turn::Bootstrap,
-            _ => Turn::Join,
+            (true, true) => Activation::Restart,
+            (true, false) => Activation::Start,
+            _ if self.is_all_empty() && self.is_bootstrap() == Ok(true) => Activation::Bootstrap,
+            _ => Activation::Join,
         }
     }
 
@@ -280,30 +280,30 @@ impl Situation<'_> {
     pub(super) fn rank(&self, step: Step) -> u8 {
         let Step::Activate(member) = step else { return 0 };
         let listed = self.survey.member(&self.members[member].name);
-        match (self.turn(member), listed.map(|listed| (listed.role, &listed.health))) {
-            (Turn::Bootstrap | Turn::Start, _) => 1,
-            (Turn::Join, _) if self.survey.has_quorum() => 2,
-            (Turn::Restart, Some((_, Health::Leaderless))) => 3,
-            (Turn::Restart, None | Some((_, Health::Failed(_)))) => 4,
-            (Turn::Restart, Some((Role::Learner | Role::Replica, _))) => 5,
-            (Turn::Restart, Some((Role::Follower, _))) => 6,
-            (Turn::Restart, Some((Role::Leader, _))) => 7,
-            (Turn::Join, _) => 8,
+        match (self.activation(member), listed.map(|listed| (listed.role, &listed.health))) {
+            (Activation::Bootstrap | Activation::Start, _) => 1,
+            (Activation::Join, _) if self.survey.has_quorum() => 2,
+            (Activation::Restart, Some((_, Health::Leaderless))) => 3,
+            (Activation::Restart, None | Some((_, Health::Failed(_)))) => 4,
+            (Activation::Restart, Some((Role::Learner | Role::Replica, _))) => 5,
+            (Activation::Restart, Some((Role::Follower, _))) => 6,
+            (Activation::Restart, Some((Role::Leader, _))) => 7,
+            (Activation::Join, _) => 8,
         }
     }
 
     /// Decides whether a member may be started or restarted now.
     pub(super) fn may_activate(&self, member: usize) -> Result<(), Blocker> {
-        match self.turn(member) {
-            Turn::Bootstrap | Turn::Start => Ok(()),
-            Turn::Join if self.survey.has_quorum() => Ok(()),
-            Turn::Join => Err(Blocker::NoQuorum),
-            Turn::Restart => self.may_stop(&self.members[member].name),
+        match self.activation(member) {
+            Activation::Bootstrap | Activation::Start => Ok(()),
+            Activation::Join if self.survey.has_quorum() => Ok(()),
+            Activation::Join => Err(Blocker::NoQuorum),
+            Activation::Restart => self.may_stop(&self.members[member].name),
         }
     }
 
     fn may_stop(&self, name: &str) -> Result<(), Blocker> {
-        let Order { skipped, may_interrupt_quorum, .. } = self.order;
+        let Intent { skipped, may_interrupt_quorum, .. } = self.intent;
         let is_alone = self.members.iter().all(|other| other.name == name || skipped.contains(&other.name));
         match self.survey.may_stop(name, skipped) {
             Ok(()) | Err(StopError::QuorumLost { .. }) if *may_interrupt_quorum => return Ok(()),

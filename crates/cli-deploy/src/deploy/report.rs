@@ -1,7 +1,7 @@
 //! The plan as the operator reads it: a line for each member, and then the settings that change.
 
-use super::plan::{Plan, Situation, Step, Turn};
-use super::target::{Site, Target, is_certificate};
+use super::plan::{Activation, Plan, Planner, Step};
+use super::target::{Remote, Target, is_certificate};
 use crate::document::Document;
 use crate::sources::{CONFIG_FILE, distinct};
 use serde_yaml_ng::Value;
@@ -10,7 +10,7 @@ use serde_yaml_ng::Value;
 const VALUE_CHARS_MAX: usize = 40;
 
 /// The members that change are listed in the order of their last steps.
-pub(super) fn plan_text(plan: &Plan, situation: &Situation<'_>, targets: &[Target]) -> String {
+pub(super) fn plan_text(plan: &Plan, planner: &Planner<'_>, targets: &[Target]) -> String {
     let last_step = |member: usize| plan.steps.iter().rposition(|step| step.member() == member);
     let mut order: Vec<usize> = (0..targets.len()).collect();
     order.sort_by_key(|&member| last_step(member));
@@ -19,12 +19,12 @@ pub(super) fn plan_text(plan: &Plan, situation: &Situation<'_>, targets: &[Targe
     let mut lines = Vec::new();
     for member in order {
         let (target, step) = (&targets[member], last_step(member).map(|at| plan.steps[at]));
-        let action = match (&target.site, step) {
-            (Some(site), Some(step)) => action_text(situation, site, step),
+        let action = match (&target.remote, step) {
+            (Some(remote), Some(step)) => action_text(planner, remote, step),
             (Some(_), None) if target.is_chosen => "unchanged".to_owned(),
             _ => "left alone".to_owned(),
         };
-        lines.push(format!("{:width$}  {:9}  {action}", target.name(), condition(situation, target)));
+        lines.push(format!("{:width$}  {:9}  {action}", target.name(), condition(planner, target)));
     }
 
     lines.extend(setting_lines(plan, targets));
@@ -34,40 +34,42 @@ pub(super) fn plan_text(plan: &Plan, situation: &Situation<'_>, targets: &[Targe
     lines.join("\n")
 }
 
-fn condition(situation: &Situation<'_>, target: &Target) -> &'static str {
-    match (&target.site, situation.survey.member(target.name())) {
-        (Some(site), _) if !site.has_data => "empty",
-        (Some(site), _) if !site.facts.is_running() => "stopped",
+fn condition(planner: &Planner<'_>, target: &Target) -> &'static str {
+    match (&target.remote, planner.survey.member(target.name())) {
+        (Some(remote), _) if !remote.has_data => "empty",
+        (Some(remote), _) if !remote.facts.is_running() => "stopped",
         (_, Some(member)) if member.health.problem().is_none() => member.role.word(),
         (None, _) => "unknown",
         (Some(_), _) => "unhealthy",
     }
 }
 
-fn action_text(situation: &Situation<'_>, site: &Site, step: Step) -> String {
+fn action_text(planner: &Planner<'_>, remote: &Remote, step: Step) -> String {
     let mut changes = Vec::new();
-    if let Some(update) = &site.update {
-        changes.push(match site.facts.installation.version() {
+    if let Some(update) = &remote.update {
+        changes.push(match remote.facts.installation.version() {
             Some(present) => format!("Quorate {present} -> {}", update.version),
             None => format!("Quorate {}", update.version),
         });
     }
-    changes.extend(site.changed.keys().any(|name| is_certificate(name)).then(|| "certificates".to_owned()));
-    changes.extend(site.changed.keys().filter(|name| !is_certificate(name)).cloned());
-    changes.extend(site.unwritable.iter().map(|path| format!("write access to {path}")));
+    changes.extend(remote.changed.keys().any(|name| is_certificate(name)).then(|| "certificates".to_owned()));
+    changes.extend(remote.changed.keys().filter(|name| !is_certificate(name)).cloned());
+    changes.extend(remote.unwritable.iter().map(|path| format!("write access to {path}")));
 
     let then = match step {
         Step::Certificates(_) => "no restart",
         Step::Install(_) => "no start or restart",
-        Step::Activate(member) => match situation.turn(member) {
-            Turn::Bootstrap => "bootstrap",
-            Turn::Start => "start",
-            Turn::Join if situation.survey.member(&situation.members[member].name).is_some() => "join in its old place",
-            Turn::Join => "join",
-            Turn::Restart if changes.is_empty() && site.facts.is_restart_due => {
+        Step::Activate(member) => match planner.activation(member) {
+            Activation::Bootstrap => "bootstrap",
+            Activation::Start => "start",
+            Activation::Join if planner.survey.member(&planner.members[member].name).is_some() => {
+                "join in its old place"
+            }
+            Activation::Join => "join",
+            Activation::Restart if changes.is_empty() && remote.facts.is_restart_due => {
                 "restart for what was installed earlier"
             }
-            Turn::Restart => "restart",
+            Activation::Restart => "restart",
         },
     };
     if changes.is_empty() { then.to_owned() } else { format!("{}; {then}", changes.join(", ")) }
@@ -78,12 +80,13 @@ fn setting_lines(plan: &Plan, targets: &[Target]) -> Vec<String> {
     let mut changes: Vec<(String, Vec<&str>)> = Vec::new();
     let is_planned = |(member, _): &(usize, &Target)| plan.steps.iter().any(|step| step.member() == *member);
     for (_, target) in targets.iter().enumerate().filter(is_planned) {
-        let Some(site) = target.site.as_ref().filter(|site| site.has_data && site.changed.contains_key(CONFIG_FILE))
+        let Some(remote) =
+            target.remote.as_ref().filter(|remote| remote.has_data && remote.changed.contains_key(CONFIG_FILE))
         else {
             continue;
         };
-        for key in distinct(target.wanted.keys().chain(site.installed.keys())) {
-            let Some(text) = change_text(&key, &site.installed, &target.wanted) else { continue };
+        for key in distinct(target.wanted.keys().chain(remote.installed.keys())) {
+            let Some(text) = change_text(&key, &remote.installed, &target.wanted) else { continue };
             match changes.iter_mut().find(|(known, _)| *known == text) {
                 Some((_, names)) => names.push(target.name()),
                 None => changes.push((text, vec![target.name()])),

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::options::Options;
-use super::plan::{MemberState, Plan, Record, Refusal, Scope, Situation, Step, Turn};
+use super::plan::{Activation, MemberState, Plan, Planner, Record, Refusal, Scope, Step};
 use super::record::{self, Progress};
 use super::target::{Target, backup_directory, data_directories, is_certificate, writable_value};
 use crate::directory::Directory;
@@ -33,13 +33,13 @@ pub(super) struct Run<'a> {
 }
 
 /// Counts down `--wait`.
-struct Patience {
+struct Deadline {
     began: Instant,
     limit: Duration,
     has_told: bool,
 }
 
-impl Patience {
+impl Deadline {
     fn new(options: &Options) -> Self {
         Self { began: Instant::now(), limit: options.wait, has_told: false }
     }
@@ -78,12 +78,12 @@ impl Run<'_> {
                 Step::Activate(member) => remaining.push(member),
             }
         }
-        if self.options.order.scope != Scope::Everything {
+        if self.options.intent.scope != Scope::Everything {
             return Ok(());
         }
 
         while !remaining.is_empty() {
-            let member = self.await_turn(&remaining)?;
+            let member = self.await_next(&remaining)?;
             self.activate(member)?;
             remaining.retain(|other| *other != member);
         }
@@ -92,21 +92,21 @@ impl Run<'_> {
 
     /// Creates the directory on one machine. If another one does not see it, the storage is not shared or not mounted.
     fn make_backup_directory(&self) -> anyhow::Result<()> {
-        let mut sites = self
+        let mut remotes = self
             .targets
             .iter()
-            .filter_map(|target| Some((target.name(), target.site.as_ref()?, backup_directory(&target.wanted)?)));
-        let Some((creator, first, path)) = sites.next() else { return Ok(()) };
+            .filter_map(|target| Some((target.name(), target.remote.as_ref()?, backup_directory(&target.wanted)?)));
+        let Some((creator, first, path)) = remotes.next() else { return Ok(()) };
         let is_new = !first.machine.is_directory(path)?;
         first.machine.add_user(None)?;
         first.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
 
         // A client of NFS may remember for a while that the directory is missing.
-        let mut patience = Patience { limit: SHARING_TIMEOUT.min(self.options.wait), ..Patience::new(self.options) };
-        for (name, site, path_there) in sites {
+        let mut deadline = Deadline { limit: SHARING_TIMEOUT.min(self.options.wait), ..Deadline::new(self.options) };
+        for (name, remote, path_there) in remotes {
             let reason = format!("{creator} has {path}, but the machine of {name} does not see it");
-            while !site.machine.is_directory(path_there)? {
-                if !patience.pause(&reason) {
+            while !remote.machine.is_directory(path_there)? {
+                if !deadline.pause(&reason) {
                     is_new.then(|| first.machine.remove_empty_directory(path)).transpose()?;
                     bail!("{reason}. Mount the same storage on all machines. No member was changed");
                 }
@@ -120,50 +120,61 @@ impl Run<'_> {
         self.survey = self.cluster.survey()?;
         self.targets.iter_mut().try_for_each(Target::refresh)?;
         let members: Vec<MemberState> = self.targets.iter().map(Target::state).collect();
-        self.situation(&members).ensure_own_cluster()?;
+        self.planner(&members).ensure_own_cluster()?;
         Ok(members)
     }
 
-    fn situation<'a>(&'a self, members: &'a [MemberState]) -> Situation<'a> {
-        Situation { order: &self.options.order, record: self.record, members, survey: &self.survey }
+    fn planner<'a>(&'a self, members: &'a [MemberState]) -> Planner<'a> {
+        Planner { intent: &self.options.intent, record: self.record, members, survey: &self.survey }
     }
 
     /// Waits until the next of these members may be started or restarted, and returns it.
-    fn await_turn(&mut self, candidates: &[usize]) -> anyhow::Result<usize> {
-        let mut patience = Patience::new(self.options);
+    fn await_next(&mut self, candidates: &[usize]) -> anyhow::Result<usize> {
+        let mut deadline = Deadline::new(self.options);
         loop {
             let members = self.observe()?;
-            let situation = self.situation(&members);
-            let member = candidates.iter().copied().min_by_key(|&member| situation.rank(Step::Activate(member)));
+            let planner = self.planner(&members);
+            let member = candidates.iter().copied().min_by_key(|&member| planner.rank(Step::Activate(member)));
             let member = member.expect("the callers name at least one");
-            let Err(blocker) = situation.may_activate(member) else { return Ok(member) };
+            let Err(blocker) = planner.may_activate(member) else { return Ok(member) };
 
-            let refusal =
-                Refusal::Blocked { name: members[member].name.clone(), verb: situation.turn(member).verb(), blocker };
-            ensure!(patience.pause(&refusal.to_string()), refusal);
+            let refusal = Refusal::Blocked {
+                name: members[member].name.clone(),
+                verb: planner.activation(member).verb(),
+                blocker,
+            };
+            ensure!(deadline.pause(&refusal.to_string()), refusal);
         }
     }
 
     fn activate(&mut self, member: usize) -> anyhow::Result<()> {
         // An installation takes seconds, in which another member may have failed.
-        if self.install(member)? && self.targets[member].site()?.facts.is_running() {
-            self.await_turn(&[member])?;
+        if self.install(member)? && self.targets[member].remote()?.facts.is_running() {
+            self.await_next(&[member])?;
         }
 
         let members: Vec<MemberState> = self.targets.iter().map(Target::state).collect();
-        let (turn, had_quorum) = (self.situation(&members).turn(member), self.survey.has_quorum());
+        let (activation, had_quorum) = (self.planner(&members).activation(member), self.survey.has_quorum());
         let name = &members[member].name;
-        self.targets[member].site()?.machine.restart().with_context(|| format!("{name} cannot be {}", turn.verb()))?;
+        self.targets[member]
+            .remote()?
+            .machine
+            .restart()
+            .with_context(|| format!("{name} cannot be {}", activation.verb()))?;
 
         // Without a quorum, a member can become healthy only together with others, so that is checked at the end.
         if !had_quorum {
-            println!("{name} is {}", turn.verb());
+            println!("{name} is {}", activation.verb());
             return Ok(());
         }
-        self.await_health(&[member], turn == Turn::Join)?;
+        self.await_health(&[member], activation == Activation::Join)?;
         println!(
             "{name} {} healthy",
-            if turn == Turn::Join { "has joined, and is".to_owned() } else { format!("is {} and", turn.verb()) }
+            if activation == Activation::Join {
+                "has joined, and is".to_owned()
+            } else {
+                format!("is {} and", activation.verb())
+            }
         );
         Ok(())
     }
@@ -177,23 +188,24 @@ impl Run<'_> {
     /// Installs all that the machine lacks. Returns whether that was anything.
     fn install(&mut self, member: usize) -> anyhow::Result<bool> {
         let target = &self.targets[member];
-        let (site, name) = (target.site()?, target.name());
-        let differs = !site.changed.is_empty() || site.update.is_some() || !site.unwritable.is_empty();
-        if differs && site.facts.is_running() {
-            site.machine.mark_restart_due()?;
+        let (remote, name) = (target.remote()?, target.name());
+        let differs = !remote.changed.is_empty() || remote.update.is_some() || !remote.unwritable.is_empty();
+        if differs && remote.facts.is_running() {
+            remote.machine.mark_restart_due()?;
         }
-        if let Some(update) = &site.update {
-            site.machine.add_user(backup_directory(&target.wanted))?;
-            site.machine
+        if let Some(update) = &remote.update {
+            remote.machine.add_user(backup_directory(&target.wanted))?;
+            remote
+                .machine
                 .install_release(update.is_package)
                 .with_context(|| format!("cannot install the release of {name}"))?;
         }
 
-        for path in data_directories(&target.wanted).filter(|_| !site.has_data) {
-            site.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
+        for path in data_directories(&target.wanted).filter(|_| !remote.has_data) {
+            remote.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
         }
-        for path in &site.unwritable {
-            site.machine.allow_writes(&writable_value(path))?;
+        for path in &remote.unwritable {
+            remote.machine.allow_writes(&writable_value(path))?;
         }
         self.install_files(member, |_| true)?;
         Ok(differs)
@@ -201,24 +213,25 @@ impl Run<'_> {
 
     /// Installs those of a member's changed files that `is_chosen` accepts.
     fn install_files(&mut self, member: usize, is_chosen: fn(&str) -> bool) -> anyhow::Result<()> {
-        let Target { entry, files, site: Some(site), .. } = &mut self.targets[member] else { return Ok(()) };
-        let names: Vec<&str> = site.changed.keys().map(String::as_str).filter(|name| is_chosen(name)).collect();
+        let Target { entry, files, remote: Some(remote), .. } = &mut self.targets[member] else { return Ok(()) };
+        let names: Vec<&str> = remote.changed.keys().map(String::as_str).filter(|name| is_chosen(name)).collect();
 
         // The history must also list the files that the operator has put into the member's directory.
         self.directory.add_to_history(&entry.name, names.iter().map(|name| files[*name].as_slice()))?;
-        let installing = site.machine.install_files(self.config_dir, &names);
+        let installing = remote.machine.install_files(self.config_dir, &names);
         installing.with_context(|| format!("cannot install the files of {}", entry.name))?;
-        site.changed.retain(|name, _| !is_chosen(name));
+        remote.changed.retain(|name, _| !is_chosen(name));
         Ok(())
     }
 
     /// Waits until these members are healthy. A member that `must_join` has to get its vote, unless it is a replica.
     fn await_health(&mut self, members: &[usize], must_join: bool) -> anyhow::Result<()> {
-        let mut patience = Patience::new(self.options);
+        let mut deadline = Deadline::new(self.options);
         loop {
             self.observe()?;
             let targets = || members.iter().map(|&member| &self.targets[member]);
-            let failed = targets().find(|target| target.site.as_ref().is_some_and(|site| site.facts.has_failed()));
+            let failed =
+                targets().find(|target| target.remote.as_ref().is_some_and(|remote| remote.facts.has_failed()));
             let problem = match failed {
                 Some(target) => Some((target, "its service has failed".to_owned())),
                 None => targets().find_map(|target| Some((target, self.problem_of(target.name(), must_join)?))),
@@ -226,10 +239,10 @@ impl Run<'_> {
             let Some((target, problem)) = problem else { return Ok(()) };
 
             let reason = format!("{} is not healthy: {problem}", target.name());
-            if failed.is_some() || !patience.pause(&reason) {
+            if failed.is_some() || !deadline.pause(&reason) {
                 bail!(
                     "{reason}. Correct the cause, and repeat the command. Its log ends with:\n{}",
-                    target.site()?.machine.log().trim_end()
+                    target.remote()?.machine.log().trim_end()
                 );
             }
         }
@@ -276,7 +289,7 @@ impl Run<'_> {
                 "authentication is off. `quorate ctl auth apply {}` enables it",
                 self.directory.show(USERS_FILE)
             );
-            ensure!(!self.options.order.may_bootstrap, "the cluster was bootstrapped before, and {open}");
+            ensure!(!self.options.intent.may_bootstrap, "the cluster was bootstrapped before, and {open}");
             eprintln!("Warning: {open}.");
         }
         self.report_versions(&chosen)?;
@@ -287,9 +300,9 @@ impl Run<'_> {
     fn report_versions(&self, chosen: &[usize]) -> anyhow::Result<()> {
         let mut versions: Vec<(&str, Vec<&str>)> = Vec::new();
         for target in chosen.iter().map(|&member| &self.targets[member]) {
-            let site = target.site()?;
-            let running = site.facts.running_version.as_deref().unwrap_or("of an unknown release");
-            if let Some(update) = site.update.as_ref().filter(|update| !update.version.starts_with(running)) {
+            let remote = target.remote()?;
+            let running = remote.facts.running_version.as_deref().unwrap_or("of an unknown release");
+            if let Some(update) = remote.update.as_ref().filter(|update| !update.version.starts_with(running)) {
                 bail!(
                     "{} runs Quorate {running}, and not {}. Check the ExecStart of its unit",
                     target.name(),
@@ -321,7 +334,7 @@ impl Run<'_> {
             return Ok(());
         };
         let limit = if has_changed { BACKUP_START_TIMEOUT.min(self.options.wait) } else { Duration::ZERO };
-        let mut patience = Patience { limit, ..Patience::new(self.options) };
+        let mut deadline = Deadline { limit, ..Deadline::new(self.options) };
         let reason = format!("the backup does not run to {url}");
         loop {
             let status = self.cluster.ctl(&self.survey, &["backup", "status"])?.stdout;
@@ -331,7 +344,7 @@ impl Run<'_> {
             if running_to.is_some_and(|(place, _)| is_same_place(place, url)) {
                 return Ok(());
             }
-            if patience.pause(&reason) {
+            if deadline.pause(&reason) {
                 continue;
             }
 

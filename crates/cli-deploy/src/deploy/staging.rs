@@ -2,7 +2,7 @@
 
 use super::objections::{Findings, Review};
 use super::plan::Scope;
-use super::target::{Site, Target, is_certificate};
+use super::target::{Remote, Target, is_certificate};
 use crate::sources::{CONFIG_FILE, OWN_FILE, SHARED_FILE};
 
 /// systemd creates this directory at the service's first start.
@@ -13,29 +13,29 @@ const QUOTA: &str = "quota-backend-bytes";
 impl Review<'_> {
     /// Stages what the member lacks, and runs `--check-config` with the program that will read it.
     pub(super) fn stage(&self, target: &Target, findings: &mut Findings) -> anyhow::Result<()> {
-        let (site, name) = (target.site()?, target.name());
-        for file in site.changed.keys() {
-            site.machine.stage(&site.facts, &format!("files/{file}"), &target.files[file])?;
+        let (remote, name) = (target.remote()?, target.name());
+        for file in remote.changed.keys() {
+            remote.machine.stage(&remote.facts, &format!("files/{file}"), &target.files[file])?;
         }
-        if let Some(update) = &site.update {
+        if let Some(update) = &remote.update {
             println!("Copying Quorate {} to {name}", update.version);
-            site.machine.stage(&site.facts, "release", &update.read()?)?;
-            site.machine.unpack_release(update.is_package)?;
+            remote.machine.stage(&remote.facts, "release", &update.read()?)?;
+            remote.machine.unpack_release(update.is_package)?;
         }
 
-        let is_whole = self.options.order.scope != Scope::Certificates;
-        let config = if is_whole { &target.files[CONFIG_FILE] } else { &site.installed_bytes };
-        let config = self.with_staged_paths(site, &String::from_utf8_lossy(config));
-        site.machine.stage(&site.facts, CHECKED_FILE, config.as_bytes())?;
-        let reply = site.machine.check()?;
+        let is_whole = self.options.intent.scope != Scope::Certificates;
+        let config = if is_whole { &target.files[CONFIG_FILE] } else { &remote.installed_bytes };
+        let config = self.with_staged_paths(remote, &String::from_utf8_lossy(config));
+        remote.machine.stage(&remote.facts, CHECKED_FILE, config.as_bytes())?;
+        let reply = remote.machine.check()?;
 
-        let output = self.with_own_paths(target, site, &reply.text());
+        let output = self.with_own_paths(target, remote, &reply.text());
         if reply.is_success {
             self.read_warnings(name, &output, findings);
-            self.check_quota(target, site, &output, findings);
+            self.check_quota(target, remote, &output, findings);
         // Release 0.4.0 has no check, and its members need certificates, too.
         } else if !(output.contains("not defined: -check-config")
-            && site.changed.keys().all(|file| is_certificate(file)))
+            && remote.changed.keys().all(|file| is_certificate(file)))
         {
             findings.errors.push(format!("{name} could not start: {}", output.trim_start_matches("Error: ")));
         }
@@ -43,25 +43,25 @@ impl Review<'_> {
     }
 
     /// Points a configuration to the staged files.
-    fn with_staged_paths(&self, site: &Site, config: &str) -> String {
+    fn with_staged_paths(&self, remote: &Remote, config: &str) -> String {
         let mut config = config.to_owned();
-        for file in site.changed.keys() {
+        for file in remote.changed.keys() {
             let (installed, staged) =
-                (format!("{}/{file}", self.sources.config_dir()), format!("{}/files/{file}", site.facts.stage));
+                (format!("{}/{file}", self.sources.config_dir()), format!("{}/files/{file}", remote.facts.stage));
             for end in ["\n", "\r", " ", "\"", "'", ",", "]", "}"] {
                 config = config.replace(&format!("{installed}{end}"), &format!("{staged}{end}"));
             }
         }
-        match site.facts.has_log_directory {
+        match remote.facts.has_log_directory {
             true => config,
-            false => config.replace(&format!("{LOG_DIRECTORY}/"), &format!("{}/", site.facts.stage)),
+            false => config.replace(&format!("{LOG_DIRECTORY}/"), &format!("{}/", remote.facts.stage)),
         }
     }
 
     /// Makes the check's output name the files that the operator edits. A line number would be of the generated file.
-    fn with_own_paths(&self, target: &Target, site: &Site, output: &str) -> String {
+    fn with_own_paths(&self, target: &Target, remote: &Remote, output: &str) -> String {
         let own = self.directory.show(target.name());
-        let checked = format!("{}/{CHECKED_FILE}: ", site.facts.stage);
+        let checked = format!("{}/{CHECKED_FILE}: ", remote.facts.stage);
         let line = |line: &str| {
             let Some((before, after)) = line.split_once(&checked) else { return line.to_owned() };
             let after = after.trim_start_matches("configuration file: ");
@@ -77,12 +77,12 @@ impl Review<'_> {
                 (false, false) => format!("{before}{shared} or {own}: {after}"),
             }
         };
-        output.lines().map(line).collect::<Vec<_>>().join("\n").replace(&format!("{}/files", site.facts.stage), &own)
+        output.lines().map(line).collect::<Vec<_>>().join("\n").replace(&format!("{}/files", remote.facts.stage), &own)
     }
 
     /// The wording of these warnings is the same in all releases that have the check.
     fn read_warnings(&self, name: &str, output: &str, findings: &mut Findings) {
-        let is_whole = self.options.order.scope != Scope::Certificates;
+        let is_whole = self.options.intent.scope != Scope::Certificates;
         for warning in output.lines().filter_map(|line| line.strip_prefix("Warning: ")) {
             if warning.contains(" port would be rejected: ") && self.options.verifies_certificates {
                 findings.errors.push(format!(
@@ -103,12 +103,12 @@ impl Review<'_> {
     }
 
     /// Objects to a quota that the data would exceed. A store that is full already does not count, unless its quota falls.
-    fn check_quota(&self, target: &Target, site: &Site, output: &str, findings: &mut Findings) {
+    fn check_quota(&self, target: &Target, remote: &Remote, output: &str, findings: &mut Findings) {
         let name = target.name();
         let mut sizes = self.survey.members.iter().filter_map(|member| member.used_and_quota_bytes).peekable();
         let is_changed =
-            site.changed.contains_key(CONFIG_FILE) && site.installed.get(QUOTA) != target.wanted.get(QUOTA);
-        if is_changed && site.has_data && sizes.peek().is_none() {
+            remote.changed.contains_key(CONFIG_FILE) && remote.installed.get(QUOTA) != target.wanted.get(QUOTA);
+        if is_changed && remote.has_data && sizes.peek().is_none() {
             findings.objections.push(format!(
                 "the {QUOTA} of {name} would change, and the size of the data is unknown, because no member reports it"
             ));

@@ -23,11 +23,11 @@ pub(super) struct Target {
     /// The contents of the files that it needs, by their names.
     pub(super) files: BTreeMap<String, Vec<u8>>,
     /// `None` if its machine is skipped or cannot be reached.
-    pub(super) site: Option<Site>,
+    pub(super) remote: Option<Remote>,
 }
 
 /// A member's machine, as it was last seen.
-pub(super) struct Site {
+pub(super) struct Remote {
     pub(super) machine: Machine,
     pub(super) facts: Facts,
     pub(super) has_data: bool,
@@ -103,7 +103,7 @@ impl Target {
                 "{name} needs an absolute path without \" and \\, and not {path:?}"
             );
         }
-        Ok(Self { entry, is_chosen, wanted, files, site: None })
+        Ok(Self { entry, is_chosen, wanted, files, remote: None })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -144,7 +144,7 @@ impl Target {
         let data_directories = [places(&installed), places(&self.wanted)].concat();
         let has_data = machine.has_files(&data_directories)?;
 
-        self.site = Some(Site {
+        self.remote = Some(Remote {
             machine,
             facts,
             has_data,
@@ -160,19 +160,20 @@ impl Target {
 
     /// Reads again what changes while a member starts or stops. It also proves that the machine's lock is still held.
     pub(super) fn refresh(&mut self) -> anyhow::Result<()> {
-        let Some(site) = &mut self.site else { return Ok(()) };
-        site.facts = site.machine.inspect()?;
-        site.has_data = site.machine.has_files(&site.data_directories)?;
+        let Some(remote) = &mut self.remote else { return Ok(()) };
+        remote.facts = remote.machine.inspect()?;
+        remote.has_data = remote.machine.has_files(&remote.data_directories)?;
         Ok(())
     }
 
-    pub(super) fn site(&self) -> anyhow::Result<&Site> {
-        self.site.as_ref().with_context(|| format!("the machine of {} was not reached", self.name()))
+    pub(super) fn remote(&self) -> anyhow::Result<&Remote> {
+        self.remote.as_ref().with_context(|| format!("the machine of {} was not reached", self.name()))
     }
 
     /// Returns the client URLs at which the member may answer, now or after its restart.
     pub(super) fn client_urls(&self) -> Vec<String> {
-        let configs = [Some(&self.wanted), self.site.as_ref().filter(|site| site.has_data).map(|site| &site.installed)];
+        let configs =
+            [Some(&self.wanted), self.remote.as_ref().filter(|remote| remote.has_data).map(|remote| &remote.installed)];
         // A loopback address of another machine would lead to this one.
         let is_local = |url: &String| ["//localhost:", "//127.", "//[::1]:"].iter().any(|host| url.contains(host));
         let mut all: Vec<String> =
@@ -182,14 +183,14 @@ impl Target {
     }
 
     pub(super) fn state(&self) -> MemberState {
-        let machine = self.site.as_ref().map(|site| MachineState {
-            is_running: site.facts.is_running(),
-            has_data: site.has_data,
-            has_new_certificates: site.changed.keys().any(|name| is_certificate(name)),
-            has_other_changes: site.changed.keys().any(|name| !is_certificate(name))
-                || site.update.is_some()
-                || !site.unwritable.is_empty(),
-            is_restart_due: site.facts.is_restart_due,
+        let machine = self.remote.as_ref().map(|remote| MachineState {
+            is_running: remote.facts.is_running(),
+            has_data: remote.has_data,
+            has_new_certificates: remote.changed.keys().any(|name| is_certificate(name)),
+            has_other_changes: remote.changed.keys().any(|name| !is_certificate(name))
+                || remote.update.is_some()
+                || !remote.unwritable.is_empty(),
+            is_restart_due: remote.facts.is_restart_due,
         });
         let peer_urls = urls(&self.wanted, "initial-advertise-peer-urls");
         MemberState { name: self.name().to_owned(), peer_urls, is_chosen: self.is_chosen, machine }

@@ -37,9 +37,9 @@ impl Tunnels {
         // Without this, ssh reports each connection that a restarting member refuses.
         let quiet = || vec!["-oLogLevel=ERROR".to_owned(), "-oExitOnForwardFailure=yes".to_owned()];
         let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        let first = targets.iter().find(|target| target.site.is_some());
+        let first = targets.iter().find(|target| target.remote.is_some());
         for target in targets {
-            let Some(via) = target.site.as_ref().map_or(first, |_| Some(target)) else { break };
+            let Some(via) = target.remote.as_ref().map_or(first, |_| Some(target)) else { break };
             for url in target.client_urls() {
                 let Some(address) =
                     parse(&url).ok().filter(|address| !address.is_unix() && !tunnels.routes.contains_key(&url))

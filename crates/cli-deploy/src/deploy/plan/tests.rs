@@ -64,26 +64,26 @@ fn observe(nodes: &[Node]) -> (Vec<MemberState>, Survey) {
     (members, survey)
 }
 
-fn order_for(nodes: &[Node]) -> Order {
+fn intent_for(nodes: &[Node]) -> Intent {
     let skipped = (0..nodes.len()).filter(|&index| !nodes[index].is_reachable).map(|index| format!("m{index}"));
-    Order { skipped: skipped.collect(), ..Order::default() }
+    Intent { skipped: skipped.collect(), ..Intent::default() }
 }
 
 /// Takes the steps as the command does, until one is blocked. Returns those that were taken, or `None` after a refusal.
-fn deploy(nodes: &mut [Node], order: &Order, record: Record) -> Option<Vec<Step>> {
+fn deploy(nodes: &mut [Node], intent: &Intent, record: Record) -> Option<Vec<Step>> {
     let (members, survey) = observe(nodes);
-    let mut remaining = Situation { order, record, members: &members, survey: &survey }.plan().ok()?.steps;
+    let mut remaining = Planner { intent, record, members: &members, survey: &survey }.plan().ok()?.steps;
     let (start, mut taken) = (nodes.to_vec(), Vec::new());
     loop {
         let (members, survey) = observe(nodes);
-        let situation = Situation { order, record, members: &members, survey: &survey };
-        remaining.sort_by_key(|step| situation.rank(*step));
+        let planner = Planner { intent, record, members: &members, survey: &survey };
+        remaining.sort_by_key(|step| planner.rank(*step));
         let Some(&step) = remaining.first() else { return Some(taken) };
         let index = step.member();
         assert!(nodes[index].is_reachable);
 
         if let Step::Activate(_) = step {
-            if situation.may_activate(index).is_err() {
+            if planner.may_activate(index).is_err() {
                 return Some(taken);
             }
             let had_quorum = has_quorum(nodes);
@@ -93,7 +93,7 @@ fn deploy(nodes: &mut [Node], order: &Order, record: Record) -> Option<Vec<Step>
             } else if !had_quorum {
                 let is_new = nodes.iter().all(|node| node.is_reachable && !node.state.has_data);
                 assert!(
-                    is_new && order.may_bootstrap && record != Record::Cluster(CLUSTER_ID),
+                    is_new && intent.may_bootstrap && record != Record::Cluster(CLUSTER_ID),
                     "{start:?} is bootstrapped"
                 );
             }
@@ -118,8 +118,8 @@ fn no_state_loses_its_quorum_or_is_bootstrapped_without_an_order() {
         for (may_bootstrap, record) in
             [(false, Record::Nothing), (true, Record::Nothing), (true, Record::Cluster(CLUSTER_ID))]
         {
-            let order = Order { may_bootstrap, ..order_for(&nodes) };
-            steps += deploy(&mut nodes.clone(), &order, record).unwrap_or_default().len();
+            let intent = Intent { may_bootstrap, ..intent_for(&nodes) };
+            steps += deploy(&mut nodes.clone(), &intent, record).unwrap_or_default().len();
         }
     }
     assert!(steps > 100_000, "only {steps} steps were taken");
@@ -136,10 +136,10 @@ fn a_cluster_with_most_of_its_data_converges_and_a_second_run_changes_nothing() 
         }
 
         let start = nodes;
-        deploy(&mut nodes, &Order::default(), record);
+        deploy(&mut nodes, &Intent::default(), record);
         let settled = MachineState { is_running: true, has_data: true, ..MachineState::default() };
         assert_eq!(nodes.map(|node| node.state), [settled; 3], "from {start:?}");
-        assert_eq!(deploy(&mut nodes, &Order::default(), record), Some(Vec::new()));
+        assert_eq!(deploy(&mut nodes, &Intent::default(), record), Some(Vec::new()));
     }
 }
 
@@ -151,26 +151,26 @@ fn changed() -> Node {
     healthy(MachineState { has_other_changes: true, ..MachineState::default() })
 }
 
-fn plan(nodes: &[Node], order: &Order, record: Record) -> Result<Plan, Refusal> {
+fn plan(nodes: &[Node], intent: &Intent, record: Record) -> Result<Plan, Refusal> {
     let (members, survey) = observe(nodes);
-    Situation { order, record, members: &members, survey: &survey }.plan()
+    Planner { intent, record, members: &members, survey: &survey }.plan()
 }
 
 #[test]
 fn certificates_need_no_restart_and_the_leader_is_last() {
     let renewed = healthy(MachineState { has_new_certificates: true, ..MachineState::default() });
     let interrupted = healthy(MachineState { is_restart_due: true, ..MachineState::default() });
-    let steps = plan(&[changed(), renewed, interrupted], &Order::default(), Record::Nothing).unwrap().steps;
+    let steps = plan(&[changed(), renewed, interrupted], &Intent::default(), Record::Nothing).unwrap().steps;
     assert_eq!(steps, [Step::Certificates(1), Step::Activate(2), Step::Activate(0)]);
 }
 
 #[test]
 fn a_small_cluster_restarts_only_if_the_operator_accepts_the_interruption() {
     for nodes in [&[changed()][..], &[changed(); 2]] {
-        let refusal = plan(nodes, &Order::default(), Record::Nothing).unwrap_err().to_string();
+        let refusal = plan(nodes, &Intent::default(), Record::Nothing).unwrap_err().to_string();
         assert!(refusal.contains("--interrupt-quorum"), "{refusal}");
-        let order = Order { may_interrupt_quorum: true, ..Order::default() };
-        assert_eq!(plan(nodes, &order, Record::Nothing).unwrap().steps.len(), nodes.len());
+        let intent = Intent { may_interrupt_quorum: true, ..Intent::default() };
+        assert_eq!(plan(nodes, &intent, Record::Nothing).unwrap().steps.len(), nodes.len());
     }
 }
 
@@ -178,23 +178,23 @@ fn a_small_cluster_restarts_only_if_the_operator_accepts_the_interruption() {
 fn two_operators_cannot_each_stop_a_voter() {
     let out_of_reach = Node { is_reachable: false, ..changed() };
     let nodes = [changed(), out_of_reach, out_of_reach];
-    let refusal = plan(&nodes, &order_for(&nodes), Record::Nothing).unwrap_err();
+    let refusal = plan(&nodes, &intent_for(&nodes), Record::Nothing).unwrap_err();
     assert!(matches!(refusal, Refusal::Blocked { blocker: Blocker::FewLocks { held: 1, voters: 3 }, .. }), "{refusal}");
 }
 
 #[test]
 fn the_flag_for_a_bootstrap_leaves_a_cluster_alone_that_it_did_not_begin() {
-    let (nodes, order) = ([healthy(MachineState::default()); 3], Order { may_bootstrap: true, ..Order::default() });
-    assert_eq!(plan(&nodes, &order, Record::Nothing), Ok(Plan::default()));
-    assert!(plan(&nodes, &order, Record::Bootstrapping).unwrap().is_bootstrap);
-    assert_eq!(plan(&nodes, &Order::default(), Record::Bootstrapping), Err(Refusal::UnfinishedBootstrap));
-    assert!(matches!(plan(&nodes, &order, Record::Cluster(8)), Err(Refusal::OtherCluster { found: CLUSTER_ID, .. })));
+    let (nodes, intent) = ([healthy(MachineState::default()); 3], Intent { may_bootstrap: true, ..Intent::default() });
+    assert_eq!(plan(&nodes, &intent, Record::Nothing), Ok(Plan::default()));
+    assert!(plan(&nodes, &intent, Record::Bootstrapping).unwrap().is_bootstrap);
+    assert_eq!(plan(&nodes, &Intent::default(), Record::Bootstrapping), Err(Refusal::UnfinishedBootstrap));
+    assert!(matches!(plan(&nodes, &intent, Record::Cluster(8)), Err(Refusal::OtherCluster { found: CLUSTER_ID, .. })));
 }
 
 #[test]
 fn a_removed_member_is_not_started_again() {
     let (members, mut survey) = observe(&[changed(); 3]);
     survey.members.pop();
-    let situation = Situation { order: &Order::default(), record: Record::Nothing, members: &members, survey: &survey };
-    assert_eq!(situation.plan(), Err(Refusal::Removed("m2".to_owned())));
+    let planner = Planner { intent: &Intent::default(), record: Record::Nothing, members: &members, survey: &survey };
+    assert_eq!(planner.plan(), Err(Refusal::Removed("m2".to_owned())));
 }
