@@ -68,7 +68,10 @@ impl Removal {
 /// Logs etcd's messages for a member that exits because it was removed.
 pub(crate) fn log_own_removal() {
     tracing::warn!(error = REMOVED, "server error");
-    tracing::warn!("data-dir used by this member must be removed");
+    tracing::warn!(
+        "data-dir used by this member must be removed, but disable its service first, as `quorate retire` does: with \
+         --initial-cluster-state=auto, a member without data joins the cluster again"
+    );
 }
 
 /// Logs the differences between two member tables.
