@@ -47,7 +47,11 @@ pub enum SeriesError {
 /// Appends the advice for systemd's sandbox. The problem may come from another member's report, which has only the text.
 fn with_advice(problem: &str) -> String {
     let is_read_only = problem.to_lowercase().contains("read-only file system");
-    let advice = if is_read_only { ". Under systemd, add the directory to the service's ReadWritePaths=" } else { "" };
+    let advice = if is_read_only {
+        ". Under systemd, the service needs ProtectSystem=full, and a directory outside /etc and /usr"
+    } else {
+        ""
+    };
     format!("{problem}{advice}")
 }
 

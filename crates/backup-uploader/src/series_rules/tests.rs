@@ -195,7 +195,7 @@ fn all_members_that_answer_must_pass_the_check_with_the_same_key() {
         refusal(vec![report("a", KEY, ""), report("b", 0, "full")]),
         "member b cannot use the destination: full"
     );
-    assert!(refusal(vec![report("a", 0, "/b: Read-only file system")]).ends_with("ReadWritePaths="));
+    assert!(refusal(vec![report("a", 0, "/b: Read-only file system")]).contains("ProtectSystem=full"));
 }
 
 #[test]
