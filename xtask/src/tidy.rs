@@ -260,7 +260,15 @@ const EDGES: [(&str, &[&str]); 37] = [
     ),
     (
         "quorate-cli-deploy",
-        &["quorate-go-compat", "quorate-backup", "quorate-dns", "quorate-net", "quorate-cli-common", "quorate-cli-ctl"],
+        &[
+            "quorate-go-compat",
+            "quorate-backup",
+            "quorate-dns",
+            "quorate-net",
+            "quorate-server-config",
+            "quorate-cli-common",
+            "quorate-cli-ctl",
+        ],
     ),
     (
         "quorate-sim",

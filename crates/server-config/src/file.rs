@@ -74,6 +74,12 @@ const WITHOUT_EFFECT: [&str; 2] =
 /// refuses.
 const IGNORED_VALUES: [&str; 2] = ["discovery-fallback", "v2-deprecation"];
 
+/// Returns the key of a flag with its sections, if it belongs in one.
+pub(crate) fn nested_key(flag: &str) -> Option<&'static str> {
+    let mut keys = NESTED.iter().filter(|(_, name)| *name == flag).map(|(key, _)| *key);
+    keys.find(|key| !key.contains("tlsinfo."))
+}
+
 /// A value of a flag, and where the file gives it.
 struct Setting {
     flag: &'static Flag,

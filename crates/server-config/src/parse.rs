@@ -59,7 +59,10 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<P
         Arguments::Help => Ok(Parsed::Help),
         Arguments::Version => Ok(Parsed::Version),
         Arguments::Values { values, retired, config_file } => {
-            let config = configure(values, retired, config_file, environment).map_err(ConfigError::Settings)?;
+            let read = |path: &str| user_file::read_bytes(path).map_err(|error| io_text::reason(&error));
+            let config = collect(values, retired, config_file, environment, &read)
+                .and_then(|(values, notes)| checks::resolve(&values, notes))
+                .map_err(ConfigError::Settings)?;
             Ok(Parsed::Run(Box::new(config)))
         }
     }
@@ -72,13 +75,29 @@ pub fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
-/// Builds the configuration from the file if there is one, and otherwise from the flags and the environment.
-fn configure(
+/// Reads a configuration file, which may be on another machine.
+pub type FileReader<'a> = &'a dyn Fn(&str) -> Result<Vec<u8>, String>;
+
+/// Returns the values with which a member runs, without the defaults.
+pub(crate) fn given_values(
+    arguments: &[String],
+    environment: &[(String, String)],
+    read: FileReader<'_>,
+) -> Result<(Values, Vec<Note>), String> {
+    match read_arguments(arguments).map_err(|error| error.to_string())? {
+        Arguments::Help | Arguments::Version => Err("these arguments start no member".to_owned()),
+        Arguments::Values { values, retired, config_file } => collect(values, retired, config_file, environment, read),
+    }
+}
+
+/// Takes the values from the file if there is one, and otherwise from the flags and the environment.
+fn collect(
     mut values: Values,
     mut retired: Vec<RetiredSetting>,
     config_file: Option<String>,
     environment: &[(String, String)],
-) -> Result<Config, String> {
+    read: FileReader<'_>,
+) -> Result<(Values, Vec<Note>), String> {
     let mut notes = Vec::new();
     match config_file.or_else(|| config_file_of(environment)) {
         Some(path) => {
@@ -86,18 +105,18 @@ fn configure(
                 let text = "the configuration file is all that counts: flags and environment variables are ignored";
                 notes.push(Note::warning(text, path.clone()));
             }
-            (values, retired) = read_file(&path, &mut notes)?;
+            (values, retired) = read_file(&path, read, &mut notes)?;
         }
         None => drop(retired.splice(..0, read_environment(environment, &mut values, &mut notes)?)),
     }
     retired::apply(retired, &mut values, &mut notes)?;
     drop_without_effect(&mut values, &mut notes)?;
     offset_ports(&mut values)?;
-    checks::resolve(&values, notes)
+    Ok((values, notes))
 }
 
-fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<(Values, Vec<RetiredSetting>), String> {
-    let bytes = user_file::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+fn read_file(path: &str, read: FileReader<'_>, notes: &mut Vec<Note>) -> Result<(Values, Vec<RetiredSetting>), String> {
+    let bytes = read(path).map_err(|reason| format!("open {path}: {reason}"))?;
     let (mut values, mut retired) = (Values::new(), Vec::new());
     for (flag, text) in file::read(&bytes, &mut retired, notes).map_err(|reason| format!("{path}: {reason}"))? {
         values.insert(flag.name, normalize(flag, text));
