@@ -14,7 +14,7 @@ pub(crate) fn complete(before: &[String], typed: &str) -> Option<Completions> {
     };
 
     Some(match tool.as_str() {
-        "ctl" | "utl" | "backup" | "init" | "deploy" | "cert" => return None,
+        "ctl" | "utl" | "backup" | "init" | "deploy" | "adopt" | "retire" | "cert" => return None,
         "server" => server_completions(before, typed),
         "recover" => recover_completions(quorate_recovery_command::FLAGS, before, typed),
         "demo" => word_completions(quorate_cli_common::demo::FLAGS),

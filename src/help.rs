@@ -12,6 +12,8 @@ Usage:
   quorate ctl COMMAND          work with a cluster, as etcdctl does: keys, members, RBAC, rate limits
   quorate init DIR m1=HOST     write the configuration and mTLS certificates to bootstrap a cluster
   quorate deploy DIR           install, change and upgrade that cluster over ssh, with rolling restarts
+  quorate adopt DIR HOST...    write such a directory for a running cluster, as after a migration from etcd
+  quorate retire DIR NAME      remove a member, and take the service and the keys off its machine
   quorate cert COMMAND         issue, renew and list TLS certificates, and rotate the CA
   quorate recover              disaster recovery after a loss of quorum or data, and point-in-time recovery
   quorate backup COMMAND       list, verify, export and prune a continuous backup
@@ -36,7 +38,8 @@ const LINKS: &str =
     "Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves exactly as those do.\n";
 
 /// The tools, each with its purpose.
-pub(crate) const TOOLS: [(&str, &str); 13] = [
+pub(crate) const TOOLS: [(&str, &str); 15] = [
+    ("adopt", "Writes the deployment directory of a running cluster"),
     ("backup", "Lists, verifies, exports and prunes a continuous backup"),
     ("bench", "Measures a cluster"),
     ("cert", "Issues, renews and lists certificates"),
@@ -48,6 +51,7 @@ pub(crate) const TOOLS: [(&str, &str); 13] = [
     ("init", "Writes the configuration and certificates of a new cluster"),
     ("man", "Writes the manual pages"),
     ("recover", "Restores a cluster that has lost its quorum or its data"),
+    ("retire", "Removes a member, and takes its machine out of service"),
     ("server", "Runs a member"),
     ("utl", "Works on snapshots and data directories, as etcdutl does"),
 ];

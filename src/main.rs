@@ -133,6 +133,8 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         "init" => quorate_cli_deploy::init_main(&arguments),
         "cert" => quorate_cli_deploy::cert_main(&arguments),
         "deploy" => quorate_cli_deploy::deploy_main(&arguments),
+        "adopt" => quorate_cli_deploy::adopt_main(&arguments),
+        "retire" => quorate_cli_deploy::retire_main(&arguments),
         "recover" => quorate_recovery_command::main(&arguments),
         "bench" => quorate_cli_bench::main(arguments),
         "demo" => quorate_cli_common::demo::main(&called_as(), &arguments),

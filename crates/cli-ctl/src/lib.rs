@@ -17,5 +17,5 @@ mod lookup;
 mod settings;
 mod tree;
 
-pub use action::survey::Surveyor;
+pub use action::admin::AdminClient;
 pub use entry::{has_command, main, manual_pages};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no key is ever replaced, because the backup cannot be read without it.
 
-use super::directory::{Directory, Files};
+use super::directory::{Directory, Files, checksum};
 use super::document::Entry;
 use super::sources::Sources;
 use anyhow::{anyhow, ensure};
@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 
 pub(crate) const KEY_FILE: &str = "backup.key";
 /// The variables of the packaged service, such as the credentials for an object store.
-const CREDENTIALS_FILE: &str = "environment";
+pub(crate) const CREDENTIALS_FILE: &str = "environment";
+/// The checksum of the credentials that the members got last, which tells the copies from a member's own file.
+const COPIED_FILE: &str = ".environment.copied";
 const URL_SETTING: &str = "quorate-backup-to";
 const KEY_SETTING: &str = "quorate-backup-key-file";
 
@@ -109,13 +111,32 @@ pub(crate) fn set_up(
         sources.warnings.push(format!("the configuration names the key {name}. Copy it to {}", directory.show(name)));
     }
 
+    copy_credentials(directory, sources, files)
+}
+
+/// The members' copies follow the shared file, also when it is deleted.
+fn copy_credentials(directory: &Directory, sources: &Sources, files: &mut Files) -> anyhow::Result<()> {
+    let copies = sources.members.iter().map(|member| format!("{}/{CREDENTIALS_FILE}", member.name));
     if directory.has_file(CREDENTIALS_FILE) {
         let credentials = directory.read(CREDENTIALS_FILE)?;
-        for member in &sources.members {
-            files.update(directory, format!("{}/{CREDENTIALS_FILE}", member.name), &credentials);
+        copies.for_each(|copy| files.update(directory, copy, &credentials));
+        files.update(directory, COPIED_FILE.to_owned(), &checksum(credentials.as_bytes()));
+    } else if let Some(sum) = directory.read_if_present(COPIED_FILE)?.filter(|_| !directory.has(CREDENTIALS_FILE)) {
+        for copy in copies.filter(|copy| directory.bytes(copy).is_ok_and(|bytes| checksum(&bytes) == sum)) {
+            directory.remove(&copy)?;
         }
+        directory.remove(COPIED_FILE)?;
     }
     Ok(())
+}
+
+/// Returns the number of the first line of the credentials that only a shell understands, such as `export NAME=VALUE`.
+pub(crate) fn shell_line(credentials: &[u8]) -> Option<usize> {
+    let is_command = |line: &str| {
+        let name = line.split_once('=').unwrap_or_default().0.trim();
+        name.starts_with(char::is_alphabetic) && name.contains(char::is_whitespace)
+    };
+    String::from_utf8_lossy(credentials).lines().position(is_command).map(|index| index + 1)
 }
 
 /// Returns the keys by the names of their files. In a directory of release 0.4.0, only subdirectories may have them.

@@ -15,6 +15,10 @@ use std::path::{Path, PathBuf};
 /// In a member's subdirectory: a line with the SHA-256 of each version of its files. The `machines.sh` of release 0.5.0 reads and
 /// extends it, too.
 const HISTORY_FILE: &str = ".history";
+/// In a member's subdirectory: a line with the name of each file that `deploy` has installed.
+const DEPLOYED_FILE: &str = ".deployed";
+/// In a member's subdirectory: its own settings.
+pub(crate) const OWN_FILE: &str = "member.yaml";
 
 /// The port for which a CA signs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,7 +82,11 @@ impl Files {
 
     /// Returns the paths of the files that are not hidden.
     pub(crate) fn paths(&self) -> Vec<&str> {
-        self.0.iter().map(|(path, _)| path.as_str()).filter(|path| !path.contains("/.")).collect()
+        self.0
+            .iter()
+            .map(|(path, _)| path.as_str())
+            .filter(|path| !path.starts_with('.') && !path.contains("/."))
+            .collect()
     }
 
     pub(crate) fn add_pair(&mut self, stem: &str, pair: CertificateAndKey) {
@@ -158,10 +166,11 @@ impl Directory {
 
     /// Reads a certificate that is to be reissued. A stray certificate of another cluster must not become valid in this one.
     pub(crate) fn leaf(&self, file: &str, cas: &CaBundle) -> anyhow::Result<Certificate> {
-        let leaf = self.certificates(file)?.remove(0);
-        let is_own = cas.all.iter().any(|ca| leaf.is_signed_by(ca));
+        let mut chain = self.certificates(file)?;
+        let links = chain.windows(2).take_while(|pair| pair[0].is_signed_by(&pair[1])).count();
+        let is_own = chain[..=links].iter().any(|link| cas.all.iter().any(|ca| link.is_signed_by(ca)));
         ensure!(is_own, "{} is not signed by a CA of this directory: move it away", self.show(file));
-        Ok(leaf)
+        Ok(chain.remove(0))
     }
 
     /// The names in a subdirectory, or in the directory itself for "", in their order.
@@ -176,7 +185,8 @@ impl Directory {
     pub(crate) fn leaf_directories(&self) -> anyhow::Result<Vec<String>> {
         let mut names = self.names("")?;
         names.retain(|name| {
-            !name.starts_with('.') && LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt")))
+            let has_certificate = LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt")));
+            !name.starts_with('.') && (has_certificate || self.has(&format!("{name}/{OWN_FILE}")))
         });
         Ok(names)
     }
@@ -202,7 +212,8 @@ impl Directory {
         let port = self.signing_port(port);
         ensure!(
             self.has(port.key_file()),
-            "{} is missing: name the directory that `quorate init` wrote, with the keys of its CAs",
+            "{} is missing: name the cluster's directory, and put the key of its CA there. If you do not have \
+             that key, rotate the CA, beginning with `quorate cert authority add`",
             self.show(port.key_file())
         );
 
@@ -241,6 +252,43 @@ impl Directory {
         self.lock.sync_all().map_err(failed("write", &self.path))
     }
 
+    pub(crate) fn remove(&self, file: &str) -> anyhow::Result<()> {
+        let path = self.path.join(file);
+        fs::remove_file(&path).map_err(failed("remove", &path))
+    }
+
+    /// Moves a subdirectory into `parent`. An earlier one of the same name gets a suffix.
+    pub(crate) fn move_aside(&self, name: &str, parent: &str) -> anyhow::Result<()> {
+        let (source, parent) = (self.path.join(name), self.path.join(parent));
+        DirBuilder::new().recursive(true).mode(0o700).create(&parent).map_err(failed("create", &parent))?;
+        let target = parent.join(name);
+        if target.exists() {
+            let earlier = parent.join(format!("{name}~{:08x}", rand::random::<u32>()));
+            fs::rename(&target, earlier).map_err(failed("move", &target))?;
+        }
+        fs::rename(&source, target).map_err(failed("move", &source))
+    }
+
+    pub(crate) fn deployed_names(&self, member: &str) -> anyhow::Result<BTreeSet<String>> {
+        let text = self.read_if_present(&format!("{member}/{DEPLOYED_FILE}"))?.unwrap_or_default();
+        Ok(text.lines().map(str::to_owned).collect())
+    }
+
+    pub(crate) fn add_deployed_names<'a>(
+        &self,
+        member: &str,
+        names: impl Iterator<Item = &'a str>,
+    ) -> anyhow::Result<()> {
+        let mut all = self.deployed_names(member)?;
+        let known = all.len();
+        all.extend(names.map(str::to_owned));
+        if all.len() == known {
+            return Ok(());
+        }
+        let (path, text) = (self.path.join(member).join(DEPLOYED_FILE), Vec::from_iter(all).join("\n") + "\n");
+        write_atomically(&path, text.as_bytes()).map_err(failed("write", &path))
+    }
+
     /// Returns whether a file of this member has ever had these contents.
     pub(crate) fn is_in_history(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
         self.has_checksum_in_history(member, &checksum(contents))
@@ -274,8 +322,8 @@ impl Directory {
     /// Notes the present and the next version of the members' files, because either may be on a machine.
     fn extend_histories(&self, files: &Files) -> anyhow::Result<()> {
         for member in files.top_level_names() {
-            let (prefix, certificate) = (format!("{member}/"), format!("{member}/peer.crt"));
-            if !self.has(&certificate) && !files.paths().contains(&certificate.as_str()) {
+            let (prefix, signs) = (format!("{member}/"), ["peer.crt", OWN_FILE].map(|file| format!("{member}/{file}")));
+            if !signs.iter().any(|file| self.has(file) || files.paths().contains(&file.as_str())) {
                 continue;
             }
 

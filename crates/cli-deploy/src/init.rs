@@ -2,21 +2,18 @@
 
 use super::backup::{self, BackupOptions};
 use super::certificate::{CertificateAndKey, adopt_ca, new_ca};
-use super::deploy::{RECORD_FILE, RELEASE_DIRECTORY};
 use super::directory::{CaBundle, Directory, Files, Port};
 use super::installed::compare;
 use super::issue::{add_member, add_user, end_of_validity, is_issued};
 use super::member::{Member, MemberEntry, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
-use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
+use super::update::{self, ENVIRONMENT_FILE, ROOT, ROOT_FILES, USERS_FILE};
 use anyhow::{Context, anyhow};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{hex, io_text, shell_word, user_file};
 
-const ROOT: &str = "root";
-pub(crate) const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
 const USAGE: &str = "name a directory and the members: quorate init DIRECTORY m1=HOST m2=HOST m3=HOST";
 
@@ -129,14 +126,8 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
         (members.iter().map(Member::entry).collect(), end_of_validity(values)?);
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
-    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
-    taken.extend([RECORD_FILE, RELEASE_DIRECTORY]);
-    taken.extend(ports.iter().flat_map(|port| [port.ca_file(), port.key_file()]));
-    if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
-        return Err(Failure::arguments(format!(
-            "no member can be named {}, because the directory uses that name for something else",
-            member.name
-        )));
+    for member in members {
+        update::ensure_free_name(&member.name).map_err(|error| Failure::arguments(error.to_string()))?;
     }
 
     let mut files = Files::default();
@@ -165,7 +156,7 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     add_user(&mut files, ROOT, ROOT, &clients, not_after)?;
     files.add(PASSWORD_FILE, secret() + "\n");
     files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
-    files.add(ENVIRONMENT_FILE, environment(&cluster));
+    files.add(ENVIRONMENT_FILE, update::environment(&cluster, &ROOT_FILES));
     Ok((sources, files))
 }
 
@@ -190,18 +181,4 @@ fn existing_ca(values: &Values, port: Port) -> Result<Option<CertificateAndKey>,
 
 fn secret() -> String {
     hex(&rand::random::<[u8; 16]>())
-}
-
-/// The script finds its own directory, so the directory may be moved, or be written from a container.
-fn environment(cluster: &[MemberEntry]) -> String {
-    format!(
-        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . DIRECTORY/env\n\
-         {}\n\
-         quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
-         export ETCDCTL_CACERT=\"$quorate_root/ca.crt\"\n\
-         export ETCDCTL_CERT=\"$quorate_root/client.crt\"\n\
-         export ETCDCTL_KEY=\"$quorate_root/client.key\"\n\
-         unset quorate_root\n",
-        endpoints_line(cluster)
-    )
 }

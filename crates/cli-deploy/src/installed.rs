@@ -29,6 +29,13 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> anyhow::Result<Document> {
     Document::read(&text).with_context(|| format!("the file on the machine of {name}"))
 }
 
+/// Reads the intact top-level lines of a broken file, which still tell whose data the machine has, and where.
+pub(crate) fn salvage(bytes: &[u8], wanted: &Document) -> Document {
+    let text = String::from_utf8_lossy(bytes);
+    let lines = text.lines().filter(|line| !line.starts_with([' ', '\t'])).filter_map(|line| Document::read(line).ok());
+    lines.filter(|line| !line.bare_text().is_empty()).fold(wanted.clone(), |rest, line| line.merged_over(&rest))
+}
+
 /// Returns whether a configuration has just the settings that the package gave it.
 pub(crate) fn is_example(installed: &Document) -> bool {
     let example = Document::read(EXAMPLE).expect("the package's file is valid");

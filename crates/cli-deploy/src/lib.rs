@@ -1,4 +1,4 @@
-//! `quorate init`, `cert` and `deploy`: the directory that describes a cluster, its certificates, and the way to its machines.
+//! `quorate init`, `cert`, `deploy`, `adopt` and `retire`: the directory of a cluster, its certificates, and the way to its machines.
 //!
 //! ```text
 //! ca.crt, ca.key            the certificate authority (CA) of the client port
@@ -9,7 +9,9 @@
 //! cluster-id, release/      the cluster that was deployed, and the packages to deploy
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
 //!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key;
-//!                           .history with a checksum of each version that these files have had
+//!                           .history with a checksum of each version that these files have had;
+//!                           .deployed with the names that were installed; adopted.yaml after `adopt`
+//! .retired/MEMBER/          the subdirectory of a member after `retire`
 //! USER/                     ca.crt, client.crt, client.key
 //! ```
 //!
@@ -37,7 +39,9 @@ mod update;
 
 use quorate_cli_common::command_line::execute::execute;
 use quorate_cli_common::command_line::manual;
-use tree::{CERT, CERT_PROGRAM, DEPLOY, DEPLOY_PROGRAM, INIT, INIT_PROGRAM};
+use tree::{
+    ADOPT, ADOPT_PROGRAM, CERT, CERT_PROGRAM, DEPLOY, DEPLOY_PROGRAM, INIT, INIT_PROGRAM, RETIRE, RETIRE_PROGRAM,
+};
 
 /// Runs `quorate init` with the words after its name, and returns the exit code.
 pub fn init_main(arguments: &[String]) -> i32 {
@@ -54,7 +58,23 @@ pub fn deploy_main(arguments: &[String]) -> i32 {
     execute(&DEPLOY, DEPLOY_PROGRAM, arguments)
 }
 
+/// Runs `quorate adopt` with the words after its name, and returns the exit code.
+pub fn adopt_main(arguments: &[String]) -> i32 {
+    execute(&ADOPT, ADOPT_PROGRAM, arguments)
+}
+
+/// Runs `quorate retire` with the words after its name, and returns the exit code.
+pub fn retire_main(arguments: &[String]) -> i32 {
+    execute(&RETIRE, RETIRE_PROGRAM, arguments)
+}
+
 pub fn manual_pages() -> Vec<manual::Page> {
-    [manual::pages(&INIT, INIT_PROGRAM), manual::pages(&CERT, CERT_PROGRAM), manual::pages(&DEPLOY, DEPLOY_PROGRAM)]
-        .concat()
+    [
+        manual::pages(&INIT, INIT_PROGRAM),
+        manual::pages(&CERT, CERT_PROGRAM),
+        manual::pages(&DEPLOY, DEPLOY_PROGRAM),
+        manual::pages(&ADOPT, ADOPT_PROGRAM),
+        manual::pages(&RETIRE, RETIRE_PROGRAM),
+    ]
+    .concat()
 }

@@ -32,11 +32,7 @@ impl Member {
         let (name, hosts) =
             word.split_once('=').ok_or_else(|| format!("{word:?} is not NAME=HOST, such as m1=10.0.0.1"))?;
 
-        let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
-        if !is_plain || name.len() > NAME_CHARS_MAX {
-            return Err(format!("{name:?} is not a valid member name: use up to 64 letters, digits, '.', '_' and '-'"));
-        }
+        check_name(name)?;
 
         let hosts = hosts.split(',').map(parse_host).collect::<Result<Vec<_>, _>>()?;
         if hosts[0].starts_with('*') {
@@ -81,6 +77,15 @@ impl Member {
     }
 }
 
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
+    if !is_plain || name.len() > NAME_CHARS_MAX {
+        return Err(format!("{name:?} is not a valid member name: use up to 64 letters, digits, '.', '_' and '-'"));
+    }
+    Ok(())
+}
+
 /// Makes the lists of a configuration name all members, and returns the entries that `initial-cluster` has lost.
 ///
 /// A machine that loses its disk gets its file again, and with an outdated list it could bootstrap a second cluster.
@@ -93,7 +98,11 @@ pub(crate) fn update_member_lists(config: &mut Document, cluster: &[MemberEntry]
         }
         config.set(Entry::new("cors", origins.join(",")));
     }
+    update_initial_cluster(config, cluster)
+}
 
+/// Works like [`update_member_lists`], but leaves `cors` alone.
+pub(crate) fn update_initial_cluster(config: &mut Document, cluster: &[MemberEntry]) -> Vec<String> {
     if config.get("initial-cluster").is_none() {
         return Vec::new();
     }

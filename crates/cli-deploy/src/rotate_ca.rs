@@ -10,29 +10,46 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
 
-fn parse_arguments(values: &Values) -> Result<(Directory, Port), Failure> {
-    let wanted = || Failure::arguments("name the directory, and the CA to rotate: members or clients");
+/// Takes a step for the ports that the arguments name. The members come first, because they must be the first to retire a shared CA.
+fn for_each_port(values: &Values, step: fn(&Directory, Port) -> Result<(), Failure>) -> Result<(), Failure> {
+    let wanted = || Failure::arguments("name the directory, and the CA to rotate: members, clients or both");
     let [directory, word] = &values.words[..] else { return Err(wanted()) };
-    let port = [Port::Client, Port::Peer].into_iter().find(|port| port.word() == word).ok_or_else(wanted)?;
-    Ok((Directory::open(path(directory))?, port))
+    let ports: Vec<Port> =
+        [Port::Peer, Port::Client].into_iter().filter(|port| port.word() == word || word == "both").collect();
+    if ports.is_empty() {
+        return Err(wanted());
+    }
+    let directory = Directory::open(path(directory))?;
+    ports.into_iter().try_for_each(|port| step(&directory, port))
 }
 
-/// `cert authority add`
+/// `cert authority add`. It does not need the old CA's key, so it is also the way out when that key is lost.
 pub(crate) fn add(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = parse_arguments(values)?;
-    let old = directory.ca_bundle(port)?;
-    let is_first = directory.signing_port(port) != port;
+    for_each_port(values, add_ca)
+}
 
-    let mut files = Files::default();
-    let is_rotating = old.all.len() > 1 && !is_first;
-    let bundle = if is_rotating {
-        old.pem()
+fn add_ca(directory: &Directory, port: Port) -> Result<(), Failure> {
+    let signing = directory.signing_port(port);
+    let old = directory.certificates(signing.ca_file())?;
+    let is_first = signing != port;
+    let has_key = !is_first && directory.has(port.key_file());
+    let old_key = has_key.then(|| directory.ca_bundle(port)).transpose()?.map(|cas| cas.signer.key());
+
+    let (mut files, bundle) = (Files::default(), old.iter().map(Certificate::pem).collect::<String>());
+    let is_rotating = old.len() > 1 && has_key;
+    if is_rotating {
+        distribute(directory, port, &bundle, &mut files)?;
     } else {
+        // In either order, the key file never lacks the key of the first CA.
         let new = new_ca(port.word())?;
-        files.add(port.key_file(), if is_first { new.key } else { new.key + &old.signer.key() });
-        new.certificate + &old.pem()
-    };
-    distribute(&directory, port, &bundle, &mut files)?;
+        if let Some(old_key) = old_key {
+            files.add(port.key_file(), new.key.clone() + &old_key);
+        }
+        distribute(directory, port, &(new.certificate + &bundle), &mut files)?;
+        if !has_key {
+            files.add(port.key_file(), new.key);
+        }
+    }
     directory.replace(&files)?;
 
     let (file, port_users) = (port.ca_file(), port.word());
@@ -78,11 +95,14 @@ fn outdated(directory: &Directory, port: Port, cas: &CaBundle) -> anyhow::Result
 
 /// `cert authority renew`. The certificates keep their expiry dates, and those of the other port do not change.
 pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = parse_arguments(values)?;
-    let cas = rotating_cas(&directory, port)?;
+    for_each_port(values, reissue)
+}
+
+fn reissue(directory: &Directory, port: Port) -> Result<(), Failure> {
+    let cas = rotating_cas(directory, port)?;
 
     let mut files = Files::default();
-    for (stem, old) in outdated(&directory, port, &cas)? {
+    for (stem, old) in outdated(directory, port, &cas)? {
         files.add_pair(&stem, cas.signer.issue(&old.subject(), old.not_after())?);
     }
     directory.replace(&files)?;
@@ -94,9 +114,12 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
 
 /// `cert authority retire`
 pub(crate) fn retire(values: &Values) -> Result<(), Failure> {
-    let (directory, port) = parse_arguments(values)?;
-    let cas = rotating_cas(&directory, port)?;
-    if let Some((stem, _)) = outdated(&directory, port, &cas)?.first() {
+    for_each_port(values, retire_ca)
+}
+
+fn retire_ca(directory: &Directory, port: Port) -> Result<(), Failure> {
+    let cas = rotating_cas(directory, port)?;
+    if let Some((stem, _)) = outdated(directory, port, &cas)?.first() {
         let reason = "is not signed by the new CA: run `quorate cert authority renew`, and copy the files first";
         return Err(Failure::failed(format!("{}.crt {reason}", directory.show(stem))));
     }
@@ -114,7 +137,7 @@ pub(crate) fn retire(values: &Values) -> Result<(), Failure> {
 
     let mut files = Files::default();
     files.add(port.key_file(), cas.signer.key());
-    distribute(&directory, port, &newest.pem(), &mut files)?;
+    distribute(directory, port, &newest.pem(), &mut files)?;
     directory.replace(&files)?;
 
     println!("The {} have only the new CA.", port.word());

@@ -4,16 +4,18 @@
 //! loses no edit. A three-way comparison with the version that was last generated finds the edited keys, which then
 //! move into the sources. A directory of release 0.4.0 has no such version, so all of its keys move.
 
+pub(crate) use super::directory::OWN_FILE;
 use super::directory::{Directory, Files};
 use super::document::{Document, Entry};
-use super::member::{Member, MemberEntry, ensure_distinct, update_member_lists};
+use super::member::{Member, MemberEntry, ensure_distinct, update_initial_cluster, update_member_lists};
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
 use ring::digest::{SHA256, digest};
 use serde_yaml_ng::Value;
 
 pub(crate) const SHARED_FILE: &str = "cluster.yaml";
-pub(crate) const OWN_FILE: &str = "member.yaml";
+/// The subdirectory of a member has this file if `quorate adopt` has written it.
+pub(crate) const ADOPTION_FILE: &str = "adopted.yaml";
 pub(crate) const CONFIG_FILE: &str = "quorate.yaml";
 /// A copy of `quorate.yaml` as it was last generated.
 const BASE_FILE: &str = ".quorate.yaml.generated";
@@ -41,6 +43,8 @@ pub(crate) struct Sources {
     pub(crate) members: Vec<MemberSource>,
     /// What the operator must be told once the files are written.
     pub(crate) warnings: Vec<String>,
+    /// The origins in an adopted cluster's `cors` are the operator's choice, and do not follow the members.
+    is_adopted: bool,
 }
 
 /// A file that the operator edits. It is written only if a command changes it.
@@ -95,10 +99,17 @@ impl MemberSource {
         };
 
         let names = [Some(&own.document), edited.as_ref().map(|(_, keys)| keys)].map(|keys| keys?.string("name"));
+        let base = Document::read(&base.unwrap_or_default())?;
+        ensure!(
+            base.string("name") != Some(name) || names[0] == Some(name) && names[1].is_none_or(|edited| edited == name),
+            "the name in the files of {} was changed, but a member has the name of its directory. Set `name: {name}` again. \
+             For another name, add a new member, and retire this one",
+            directory.show(name)
+        );
         if !names.contains(&Some(name)) {
             return Ok(None);
         }
-        Ok(Some(Self { name: name.to_owned(), own, edited, base: Document::read(&base.unwrap_or_default())? }))
+        Ok(Some(Self { name: name.to_owned(), own, edited, base }))
     }
 
     /// Returns the member's complete configuration.
@@ -109,7 +120,21 @@ impl MemberSource {
 
 impl Sources {
     pub(crate) fn new(shared: Document) -> Self {
-        Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new() }
+        Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new(), is_adopted: false }
+    }
+
+    /// Splits the complete configurations of running members into shared and own settings. The members keep their order.
+    pub(crate) fn of_adopted(configs: &[&Document]) -> Self {
+        let member = |config: &&Document| {
+            let name = config.string("name").unwrap_or_default().to_owned();
+            MemberSource { name, own: Source::default(), edited: None, base: Document::default() }
+        };
+        let mut sources =
+            Self { members: configs.iter().map(member).collect(), is_adopted: true, ..Self::new(Document::default()) };
+        for key in distinct(configs.iter().flat_map(|config| config.keys())) {
+            sources.distribute(&key, configs.iter().map(|config| config.entry(&key).cloned()).collect());
+        }
+        sources
     }
 
     /// Reads the sources, and moves the edits of generated files into them. A directory of `make.sh` has no members.
@@ -120,7 +145,8 @@ impl Sources {
             members.extend(MemberSource::load(directory, &name, &mut warnings)?);
         }
 
-        let mut sources = Self { shared, members, warnings };
+        let is_adopted = members.iter().any(|member| directory.has(&format!("{}/{ADOPTION_FILE}", member.name)));
+        let mut sources = Self { shared, members, warnings, is_adopted };
         let edited = sources.members.iter().filter_map(|member| Some([&member.edited.as_ref()?.1, &member.base]));
         let mut adopted = Vec::new();
         for key in distinct(edited.flatten().flat_map(Document::keys)) {
@@ -162,11 +188,6 @@ impl Sources {
             wanted.push(edited.unwrap_or(&config).entry(key).cloned());
         }
 
-        // The lists become equal when they are generated, so they do not belong in a member's own file.
-        if key == MEMBER_LIST {
-            let first = wanted.iter().flatten().next().cloned();
-            wanted.iter_mut().filter(|entry| entry.is_some()).for_each(|entry| entry.clone_from(&first));
-        }
         if is_edited {
             self.distribute(key, wanted);
         }
@@ -174,9 +195,15 @@ impl Sources {
     }
 
     /// Gives each member its wanted value of a key. The value of a majority becomes the shared one.
-    fn distribute(&mut self, key: &str, wanted: Vec<Option<Entry>>) {
+    fn distribute(&mut self, key: &str, mut wanted: Vec<Option<Entry>>) {
         fn value(entry: &Option<Entry>) -> Option<&Value> {
             entry.as_ref().map(|entry| &entry.value)
+        }
+
+        // The lists become equal when they are generated, so they do not belong in a member's own file.
+        if key == MEMBER_LIST {
+            let first = wanted.iter().flatten().next().cloned();
+            wanted.iter_mut().filter(|entry| entry.is_some()).for_each(|entry| entry.clone_from(&first));
         }
 
         let votes = |entry: &Option<Entry>| wanted.iter().filter(|other| value(other) == value(entry)).count();
@@ -244,10 +271,11 @@ impl Sources {
     /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
     pub(crate) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
         let cluster = self.member_entries(directory)?;
-        let mut dropped = update_member_lists(&mut self.shared.document, &cluster);
+        let update_lists = if self.is_adopted { update_initial_cluster } else { update_member_lists };
+        let mut dropped = update_lists(&mut self.shared.document, &cluster);
         for member in &mut self.members {
-            dropped.extend(update_member_lists(&mut member.own.document, &cluster));
-            dropped.extend(member.edited.iter().flat_map(|(_, keys)| update_member_lists(&mut keys.clone(), &cluster)));
+            dropped.extend(update_lists(&mut member.own.document, &cluster));
+            dropped.extend(member.edited.iter().flat_map(|(_, keys)| update_lists(&mut keys.clone(), &cluster)));
             member.own.write(&format!("{}/{OWN_FILE}", member.name), files);
         }
         self.shared.write(SHARED_FILE, files);

@@ -1,4 +1,4 @@
-//! The commands `quorate init`, `cert` and `deploy`, with their flags and texts.
+//! The commands `quorate init`, `cert`, `deploy`, `adopt` and `retire`, with their flags and texts.
 
 use super::{deploy, init, issue, list, rotate_ca};
 use quorate_cli_common::command_line::execute::{Action, run};
@@ -8,8 +8,15 @@ use quorate_go_compat::flags::{Flag, Hint, Kind};
 pub(crate) const INIT_PROGRAM: &str = "quorate init";
 pub(crate) const CERT_PROGRAM: &str = "quorate cert";
 pub(crate) const DEPLOY_PROGRAM: &str = "quorate deploy";
+pub(crate) const ADOPT_PROGRAM: &str = "quorate adopt";
+pub(crate) const RETIRE_PROGRAM: &str = "quorate retire";
 
 const DAYS: Flag = Flag::new("days", Kind::Int, "Number of days for which the certificates are valid").or("365");
+const SKIP: Flag = Flag::new("skip", Kind::Text, "Members to leave alone, which may be down (comma-separated)");
+const SSH: Flag =
+    Flag::new("ssh", Kind::Text, "Command that connects to a machine, such as \"ssh -l admin -J bastion\"").or("ssh");
+const TUNNEL: Flag = Flag::new("tunnel", Kind::Bool, "Reach the members' client ports through ssh, too");
+const YES: Flag = Flag::new("yes", Kind::Bool, "Do not ask before the plan is carried out").short('y');
 
 pub(crate) static INIT: Command<Action> = Command::leaf(
     "init <directory> [<name>=<host>[,<host>...]...]",
@@ -57,13 +64,56 @@ pub(crate) static DEPLOY: Command<Action> = Command::leaf(
     Flag::new("overwrite", Kind::Bool, "Override the objections that were listed, such as an edit on a machine"),
     Flag::new("release", Kind::Text, "Directory with the packages or archives to install (default DIRECTORY/release). Without one, each machine keeps its release").with_hint(Hint::File),
     Flag::new("restart", Kind::Bool, "Also restart the members that have not changed"),
-    Flag::new("skip", Kind::Text, "Members to leave alone, which may be down (comma-separated)"),
-    Flag::new("ssh", Kind::Text, "Command that connects to a machine, such as \"ssh -l admin -J bastion\"").or("ssh"),
-    Flag::new("tunnel", Kind::Bool, "Reach the members' client ports through ssh, too"),
+    SKIP,
+    SSH,
+    TUNNEL,
     Flag::new("wait", Kind::Duration, "How long a member may take to become healthy").or("2m"),
-    Flag::new("yes", Kind::Bool, "Do not ask before the plan is carried out").short('y'),
+    YES,
 ])
 .example("PROGRAM prod --bootstrap --release=target/packages\nPROGRAM prod --dry-run\nPROGRAM prod m2 --restart");
+
+pub(crate) static ADOPT: Command<Action> = Command::leaf(
+    "adopt <directory> <host>...",
+    "Writes the directory for `quorate deploy` from a running cluster, over ssh",
+    run(deploy::adopt),
+)
+.long(
+    "Reads the settings and certificates of the member that runs under systemd on each host, and changes no machine. \
+     Name the hosts of all members. They must run Quorate, so migrate from etcd first.\n\
+     If root logs in with a password, set ETCDCTL_USER and ETCDCTL_PASSWORD.",
+)
+.flags(&[
+    Flag::new("cacert", Kind::Text, "CA file that verifies the members (default $ETCDCTL_CACERT)")
+        .with_hint(Hint::File),
+    Flag::new("cert", Kind::Text, "Client certificate of the administrator (default $ETCDCTL_CERT)")
+        .with_hint(Hint::File),
+    Flag::new("key", Kind::Text, "Key of that certificate (default $ETCDCTL_KEY)").with_hint(Hint::File),
+    SSH,
+    TUNNEL,
+    Flag::new("unit", Kind::Text, "systemd units under which the members may run (comma-separated)").or("quorate,etcd"),
+])
+.example("PROGRAM prod 10.0.0.1 10.0.0.2 10.0.0.3 --cacert=ca.pem --cert=root.pem --key=root-key.pem");
+
+pub(crate) static RETIRE: Command<Action> = Command::leaf(
+    "retire <directory> <name>",
+    "Removes a member, and takes the service and the keys off its machine, over ssh",
+    run(deploy::retire),
+)
+.long(
+    "Shows its plan, and asks. It then removes the member if the other voters keep a quorum, disables the service, and deletes \
+     the files that `quorate deploy` has installed. It names what is left, also on a machine that it cannot reach.\n\
+     After an interruption, or when such a machine is back, repeat it.",
+)
+.flags(&[
+    Flag::new("delete-data", Kind::Bool, "Also delete the member's data"),
+    Flag::new("dry-run", Kind::Bool, "Only show the plan, and exit with 2"),
+    SKIP,
+    SSH,
+    TUNNEL,
+    Flag::new("wait", Kind::Duration, "How long the removal may take").or("2m"),
+    YES,
+])
+.example("PROGRAM prod m3\nPROGRAM prod m3 --delete-data");
 
 pub(crate) static CERT: Command<Action> = Command::parent(
     "cert",
@@ -74,19 +124,19 @@ pub(crate) static CERT: Command<Action> = Command::parent(
             "Rotates the certificate authority (CA) of the members or of the clients",
             &[
                 Command::leaf(
-                    "add <directory> members|clients",
+                    "add <directory> members|clients|both",
                     "Step 1: creates a new CA, which signs from now on, and keeps trusting the old CA",
                     run(rotate_ca::add),
                 )
                 .example("PROGRAM authority add prod members"),
                 Command::leaf(
-                    "renew <directory> members|clients",
+                    "renew <directory> members|clients|both",
                     "Step 2: reissues the old CA's certificates with the new CA, with new keys and the same expiry dates",
                     run(rotate_ca::renew),
                 )
                 .example("PROGRAM authority renew prod members"),
                 Command::leaf(
-                    "retire <directory> members|clients",
+                    "retire <directory> members|clients|both",
                     "Step 3: removes the old CA, once all certificates are reissued",
                     run(rotate_ca::retire),
                 )

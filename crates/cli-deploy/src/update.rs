@@ -1,16 +1,36 @@
 //! Updates the files that are derived from a cluster's configuration, after any command that may change it.
 
 use super::backup::{self, BackupOptions};
-use super::directory::{Directory, Files};
+use super::directory::{Directory, Files, Port};
 use super::member::MemberEntry;
-use super::sources::Sources;
+use super::sources::{SHARED_FILE, Sources};
+use anyhow::ensure;
 use quorate_go_compat::shell_word;
 
 pub(crate) const ENVIRONMENT_FILE: &str = "env";
-pub(crate) const SCRIPT_FILE: &str = "machines.sh";
+const SCRIPT_FILE: &str = "machines.sh";
 /// A line for each member with its name, its host and a client URL, which the script of release 0.5.0 reads.
-pub(crate) const MEMBERS_FILE: &str = "members.txt";
+const MEMBERS_FILE: &str = "members.txt";
 const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
+pub(crate) const USERS_FILE: &str = "users.json";
+pub(crate) const RECORD_FILE: &str = "cluster-id";
+/// The subdirectory that stands for `--release`.
+pub(crate) const RELEASE_DIRECTORY: &str = "release";
+pub(crate) const ROOT: &str = "root";
+/// The files of the user root, each with the variable that names it.
+pub(crate) const ROOT_FILES: [(&str, &str); 3] =
+    [("ETCDCTL_CACERT", "ca.crt"), ("ETCDCTL_CERT", "client.crt"), ("ETCDCTL_KEY", "client.key")];
+
+pub(crate) fn ensure_free_name(member: &str) -> anyhow::Result<()> {
+    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
+    taken.extend([RECORD_FILE, RELEASE_DIRECTORY]);
+    taken.extend([Port::Client, Port::Peer].iter().flat_map(|port| [port.ca_file(), port.key_file()]));
+    ensure!(
+        !taken.contains(&member),
+        "no member can be named {member}, because the directory uses that name for something else"
+    );
+    Ok(())
+}
 
 /// Adds the files that are missing or outdated.
 pub(crate) fn plan(
@@ -73,8 +93,22 @@ pub(crate) fn deploy_command(directory: &Directory) -> String {
     format!("quorate deploy {}", shell_word(directory.show("").trim_end_matches('/')))
 }
 
+/// Returns the script `env`. It finds its own directory, so the directory may be moved, or be written from a container.
+pub(crate) fn environment(cluster: &[MemberEntry], root_files: &[(&str, &str)]) -> String {
+    let exports: Vec<String> =
+        root_files.iter().map(|(variable, file)| format!("export {variable}=\"$quorate_root/{file}\"\n")).collect();
+    format!(
+        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . DIRECTORY/env\n\
+         {}\n\
+         quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
+         {}unset quorate_root\n",
+        endpoints_line(cluster),
+        exports.concat()
+    )
+}
+
 /// Returns the line of the shell script `env` that names the members.
-pub(crate) fn endpoints_line(cluster: &[MemberEntry]) -> String {
+fn endpoints_line(cluster: &[MemberEntry]) -> String {
     let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
     format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
 }

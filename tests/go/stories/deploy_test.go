@@ -31,6 +31,17 @@ func (s *shell) prints(command string, texts ...string) {
 	}
 }
 
+// survivesReboot cuts the power of all machines. Just these members must come back, with their data.
+func (s *shell) survivesReboot(members string) {
+	s.t.Helper()
+	s.await("quorate ctl put reboot survived", "OK")
+	s.succeeds("reboot_machines; urls=$(echo " + members + ` | sed 's|m\(.\)|https://10.0.0.\1:2379|g; s/ /,/g')`)
+	s.await("ETCDCTL_ENDPOINTS=$urls quorate ctl health", "cluster is healthy")
+	s.await("quorate ctl get reboot", "survived")
+	s.await(`echo "<"$(quorate ctl member list | cut -d, -f3 | tr -d ' ' | sort)">"`, "<"+members+">")
+	s.await(`echo "<"$(busy_machines)">"`, "<"+members+">")
+}
+
 func TestDeployRefusesMistakes(t *testing.T) {
 	t.Parallel()
 	s := deployed(t)
@@ -41,6 +52,7 @@ func TestDeployRefusesMistakes(t *testing.T) {
 		"force-new-cluster: true":           "force-new-cluster is never deployed",
 		"data-dir: /var/lib/quorate/new":    "/var/lib/quorate/new/member has no data",
 		"quorate-backup-to: /nfs/a/backup":  "lacks /nfs/a",
+		"wal-dir: /etc/systemd":             "may not write to /etc/systemd",
 		"wal-dir: /var/lib/quorate/log":     "the wal-dir of m1 would change",
 	} {
 		s.set(line)
@@ -63,7 +75,11 @@ func TestDeployRefusesMistakes(t *testing.T) {
 	s.refuses("quorate deploy prod --overwrite", "change one member at a time")
 	s.succeeds("sed -i s/:2380/:12380/ prod/m1/member.yaml")
 	s.refuses("quorate deploy prod --overwrite", "member update m1 --peer-urls=https://10.0.0.1:12380")
-	s.succeeds("cp m1.yaml prod/m1/member.yaml")
+	s.succeeds("sed 's/^name: m1/name: first/' m1.yaml > prod/m1/member.yaml")
+	s.refuses("quorate deploy prod", "Set `name: m1` again")
+	s.succeeds("cp m1.yaml prod/m1/member.yaml; echo 'export A=b' > prod/environment")
+	s.refuses("quorate deploy prod", "line 1 of the file environment")
+	s.succeeds("rm prod/environment")
 
 	// The member could start with this certificate, and would look healthy.
 	s.succeeds("cp prod/m2/peer.* prod/m1")
@@ -87,13 +103,20 @@ func TestDeployRefusesMistakes(t *testing.T) {
 	// Names and contents reach the machine as text.
 	s.succeeds(`printf 'no end' > 'prod/m1/$(touch run); a*.crt' && quorate deploy prod && cmp prod/m1/*a\*.crt $MACHINES/*1/etc/quorate/*a\*.crt`)
 
-	s.succeeds("quorate ctl member remove m3")
-	s.await("ssh 10.0.0.3 systemctl show ActiveState | grep -c ^active", "0")
+	s.succeeds(`rm prod/m1/*a\*.crt; ssh 10.0.0.1 'cd /etc/quorate; cp ca.crt own.crt; echo "a: [" >> quorate.yaml'`)
+	s.refuses("quorate deploy prod", "It was edited there")
+	s.prints("quorate deploy prod --overwrite", "delete $(touch run); a*.crt; restart")
+	s.succeeds("ssh 10.0.0.1 'ls /etc/quorate/own.crt && ! ls /etc/quorate/*run*'")
+
+	s.await("quorate ctl member remove m3", "removed")
+	s.await("ssh 10.0.0.3 systemctl show ActiveState quorate | grep -c ^active", "0")
 	s.refuses("quorate deploy prod", "the cluster has no such member")
 
 	site{s}.loseDisks("1 2 3")
 	s.refuses("quorate deploy prod --bootstrap", "no machine has its data")
 	s.refuses("rm prod/cluster-id; quorate deploy prod", "pass --bootstrap")
+	s.succeeds("rm -r /mnt/backup && quorate deploy prod --bootstrap")
+	s.survivesReboot("m1 m2 m3")
 }
 
 func TestDeployKeepsTheQuorum(t *testing.T) {
@@ -105,6 +128,11 @@ func TestDeployKeepsTheQuorum(t *testing.T) {
 		t.Fatalf("a run without a difference has changed the machines from\n%s\nto\n%s", before, after)
 	}
 
+	// Release 0.6.0 wrote this drop-in.
+	const dropIn = "$MACHINES/10.0.0.1/etc/systemd/system/quorate.service.d/deploy.conf"
+	s.succeeds(`printf '[Service]\nReadWritePaths=-/mnt/backup\n' > ` + dropIn)
+	s.prints("quorate deploy prod && ! grep /mnt "+dropIn+" && cat "+dropIn, "unit; no restart", "RequiresMountsFor=/var/lib/quorate")
+
 	s.set("max-txn-ops: 200")
 	s.succeeds("quorate ctl move-leader m1")
 	s.prints("quorate deploy prod", "m2 is restarted", "m3 is restarted", "m1 is restarted")
@@ -115,6 +143,7 @@ func TestDeployKeepsTheQuorum(t *testing.T) {
 	s.set("")
 	s.refuses("quorate deploy prod m2 --wait=1s", "m2 cannot be restarted, because m1 is not healthy")
 	s.refuses("quorate deploy prod --skip=m1", "--interrupt-quorum")
+	s.refuses("quorate retire prod m2", "would lose its quorum")
 	s.fails("quorate ctl member may-stop m2", "m2 must not stop, because m1 is not healthy")
 	s.prints("quorate ctl member may-stop m1 && quorate deploy prod", "m1 may stop", "m1 is started and healthy", "is restarted")
 
@@ -129,6 +158,13 @@ func TestDeployKeepsTheQuorum(t *testing.T) {
 	site{s}.stop("1 3 4")
 	s.prints("quorate deploy prod", "m1 is started", "m2 has joined")
 	s.prints("quorate ctl member list | grep -c 'started.*false'", "4")
+
+	s.succeeds("mv $MACHINES/10.0.0.4 $MACHINES/away")
+	s.prints("quorate retire prod m4", "m4 is removed", "Left on 10.0.0.4", "/etc/quorate/peer.key", "the members' CA", "the backup key")
+	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.4")
+	s.prints("quorate retire prod m4", "m4 is not a member", "is disabled", "The data is left")
+	s.succeeds("ssh 10.0.0.4 'rmdir /etc/quorate && rm -r /var/lib/quorate/member'")
+	s.survivesReboot("m1 m2 m3")
 }
 
 // Without a backup, members that have all lost their data bootstrap again by themselves, under the same cluster ID.
@@ -145,6 +181,31 @@ func TestDeployNoticesAClusterThatIsNotAsItLeftIt(t *testing.T) {
 	s.await("quorate ctl health", "cluster is healthy")
 	s.refuses("quorate deploy prod", "had authentication enabled")
 	s.prints("rm prod/cluster-id && quorate deploy prod", "Warning: authentication is off")
+	s.survivesReboot("m1")
+}
+
+// With ControlMaster, the first connection to a machine ends only after the later ones.
+const sharingSSH = `cat > sharing-ssh << 'END'
+case $* in *-L/*) exec 8> tunnel && flock 8 && exec ssh "$@" ;; esac
+ssh "$@"
+flock --wait 30 tunnel true || touch hung
+END`
+
+// This dpkg finds its lock taken once.
+const busyDpkg = `mkdir -p tools next package/{DEBIAN,usr/bin} && chmod 755 package/DEBIAN
+printf '%s\n' '#!/bin/sh' 'echo installed 0.1.0' > tools/dpkg-query
+printf '%s\n' '#!/bin/sh' '! mkdir /run/tried || { echo "dpkg frontend lock was locked by another process"; exit 2; }' > tools/dpkg
+printf '%s\n' '#!/bin/sh' 'exec /run/netns/quorate "$@"' > package/usr/bin/quorate
+printf '%s\n' 'Package: quorate' 'Version: 9.0.0' 'Architecture: all' > package/DEBIAN/control
+chmod +x tools/* && dpkg-deb --build package next/quorate_9.0.0_$(dpkg --print-architecture).deb`
+
+func TestDeployWaitsForDpkgAndClosesItsTunnelsFirst(t *testing.T) {
+	t.Parallel()
+	s := withMachines(t)
+	s.succeeds(sharingSSH + "\n" + busyDpkg + " && quorate init prod m1=10.0.0.1 && . prod/env")
+	s.succeeds("PATH=$PWD/tools:$PATH quorate deploy prod --no-start --release=next --tunnel --ssh='sh sharing-ssh'")
+	s.succeeds("ls tunnel $MACHINES/10.0.0.1/run/tried && ! ls hung && quorate deploy prod --bootstrap")
+	s.survivesReboot("m1")
 }
 
 func TestTheWrappersOfANewDirectory(t *testing.T) {
@@ -163,5 +224,6 @@ func TestTheWrappersOfANewDirectory(t *testing.T) {
 
 	// Without client-cert-auth, a certificate names no user.
 	s.succeeds("sed -i '0,/^  client-cert-auth/{/^  client-cert-auth/d}' prod/cluster.yaml")
-	s.succeeds("ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password) rollout m1")
+	s.succeeds("export ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password); rollout m1")
+	s.survivesReboot("m1 m2 m3")
 }

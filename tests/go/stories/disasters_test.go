@@ -22,8 +22,7 @@ func newSite(t *testing.T) site {
 
 // stop kills the members on some machines.
 func (s site) stop(numbers string) {
-	s.succeeds(`for n in ` + numbers + `; do for id in $(ip netns pids 10.0.0.$n); do
-		if [ "$(cat /proc/$id/comm)" = quorate ]; then kill -9 $id; fi; done; ssh 10.0.0.$n flock /var/lib/running true; done`)
+	s.succeeds("for n in " + numbers + "; do power_off 10.0.0.$n; done")
 }
 
 func (s site) loseDisks(numbers string) {
@@ -130,6 +129,7 @@ func TestDisasters(t *testing.T) {
 	section("Drills and staging")
 	s.await("(. staging/env; quorate ctl get web/key --print-value-only)", "copied")
 	s.stop("4 5 6")
+	s.succeeds("for n in 4 5 6; do ssh 10.0.0.$n systemctl disable quorate; done")
 
 	s.write("sixth")
 	s.loseDisks("1 2 3")
@@ -139,4 +139,5 @@ func TestDisasters(t *testing.T) {
 	s.has("sixth")
 	s.write("seventh")
 	s.await("quorate backup verify /mnt/backup --key-file=prod/backup.key", "The backup is whole")
+	s.survivesReboot("m1 m2 m3")
 }

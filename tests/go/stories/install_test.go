@@ -112,4 +112,5 @@ func TestInstalledCluster(t *testing.T) {
 			t.Errorf("%s answers the new CA with %q, and the old one with %q", port.url, present, old)
 		}
 	}
+	s.survivesReboot("m1 m2 m3")
 }

@@ -14,11 +14,35 @@ ssh() { command ssh "$@" < /dev/null; }
 
 # The operator agrees to every plan.
 quorate() {
-  if [ "$1" = deploy ]; then command quorate "$@" <<< y; else command quorate "$@"; fi
+  if [[ $1 = deploy || $1 = retire ]]; then command quorate "$@" <<< y; else command quorate "$@"; fi
 }
 
 # scp FLAGS DIRECTORY HOST:
 scp() { cp -r "$2" "$MACHINES/${3%:}/home"; }
+
+# power_off HOST: kills the machine's member.
+power_off() {
+  local id lock
+  for id in $(ip netns pids "$1"); do
+    if grep -sqx 'quorate\|etcd' "/proc/$id/comm"; then kill -9 "$id"; fi
+  done
+  for lock in "$MACHINES/$1"/run/{quorate,etcd}.service.running; do flock --shared "$lock" true; done
+}
+
+# Cuts the power of all machines, and then starts their enabled services.
+reboot_machines() {
+  local machine
+  for machine in "$MACHINES"/*; do power_off "${machine##*/}"; done
+  for machine in "$MACHINES"/*; do ssh "${machine##*/}" 'systemctl boot etcd && systemctl boot quorate'; done
+}
+
+# Prints the names of the machines on which any process runs.
+busy_machines() {
+  local machine
+  for machine in "$MACHINES"/*; do
+    if [ -n "$(ip netns pids "${machine##*/}")" ]; then echo "m${machine##*.}"; fi
+  done
+}
 
 # Makes the machines 10.0.0.1 to 10.0.0.3.
 make_machines() {
@@ -47,7 +71,7 @@ add_machines() {
     ip -n "$host" link set eth0 up
     ip -n "$host" link set lo up
 
-    install -d "$MACHINES/$host"/{etc/quorate,lib,home,run/netns}
+    install -d "$MACHINES/$host"/{etc/quorate,etc/systemd/system,lib,home,run/netns}
     install -d -m 700 -o 9999 "$MACHINES/$host/lib/quorate"
     install -m 644 /dev/stdin "$MACHINES/$host/etc/passwd" <<< "quorate:x:9999:9999::/var/lib/quorate:/bin/false"
     install -m 644 /dev/stdin "$MACHINES/$host/etc/hosts" <<< "127.0.0.1 localhost"

@@ -133,5 +133,6 @@ func TestTheRolloutOfRelease05(t *testing.T) {
 
 	// Without client-cert-auth, a certificate names no user.
 	s.succeeds("sed -i '0,/^  client-cert-auth/{/^  client-cert-auth/d}' prod/cluster.yaml")
-	s.succeeds("ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password) rollout m1")
+	s.succeeds("export ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password); rollout m1")
+	s.survivesReboot("m1 m2 m3")
 }

@@ -82,4 +82,5 @@ func TestSites(t *testing.T) {
 	s.write("back")
 	s.await("ETCDCTL_ENDPOINTS=https://10.0.0.6:2379 quorate ctl get web/key", "back")
 	s.await("quorate backup verify /mnt/backup --key-file=prod/backup.key", "The backup is whole")
+	s.survivesReboot("m1 m2 m3 m4 m5 m6")
 }

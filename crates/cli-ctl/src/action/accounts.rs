@@ -35,7 +35,13 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
         return write_out(b"Authentication is on already\n");
     }
 
-    let accounts = read_text(&path).and_then(|text| parse(&text, |file| read_text(&password_path(&path, file))));
+    let names = apply_file(&settings, &path).await?;
+    write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
+}
+
+/// Returns the names of the file's users.
+pub(super) async fn apply_file(settings: &Arc<Settings>, path: &str) -> Result<Vec<String>, Failure> {
+    let accounts = read_text(path).and_then(|text| parse(&text, |file| read_text(&password_path(path, file))));
     let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
     if let Identity::Login { name, password } = &settings.identity
         && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
@@ -54,7 +60,7 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
 
-    let mut client = Client::new(&settings).await?;
+    let mut client = Client::new(settings).await?;
     let is_enabled = client.call_with_timeout(pb::AuthStatusRequest {}).await?.enabled;
     let roles = client.call_with_timeout(pb::AuthRoleListRequest {}).await?.roles;
     let mut users = client.call_with_timeout(pb::AuthUserListRequest {}).await?.users;
@@ -107,12 +113,11 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
         }
     }
 
-    let names: Vec<&str> = accounts.iter().map(|account| account.name.as_str()).collect();
-    write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
+    Ok(accounts.into_iter().map(|account| account.name).collect())
 }
 
 /// Returns whether authentication is enabled. The caller need not be logged in.
-async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
+pub(super) async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
     match Client::new(settings).await?.call_with_timeout(pb::AuthStatusRequest {}).await {
         Ok(status) => Ok(status.enabled),
         Err(error) if server_error::implies_auth_is_enabled(&error) => Ok(true),

@@ -6,6 +6,7 @@
 pub(crate) mod about;
 pub(crate) mod accounts;
 pub(crate) mod activity;
+pub(crate) mod admin;
 pub(crate) mod alarm;
 pub(crate) mod auth;
 pub(crate) mod backup;

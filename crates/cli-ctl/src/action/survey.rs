@@ -8,60 +8,22 @@ use futures::future::join_all;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::survey::{Health, Member, Role, StopError, Survey};
-use quorate_dns::look_up;
-use quorate_go_compat::flags::Values;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
 use super::server_error;
 use crate::client::Client;
 use crate::invocation::Invocation;
-use crate::settings::{self, Environment, Settings};
+use crate::settings::Settings;
 
 /// The pause between two surveys of `member may-stop --wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Surveys a cluster for a program that is not asynchronous.
-pub struct Surveyor {
-    settings: Arc<Settings>,
-    /// For a client URL that cannot be dialed from here, the endpoint that leads to it.
-    routes: BTreeMap<String, String>,
-    runtime: tokio::runtime::Runtime,
-}
 
 /// What one endpoint has answered.
 struct Answer {
     status: pb::StatusResponse,
     health: Health,
     members: Vec<pb::Member>,
-}
-
-impl Surveyor {
-    /// Takes its credentials from `variables`, which have the names of etcdctl's environment variables.
-    ///
-    /// # Errors
-    /// A certificate cannot be read, or a variable has an invalid value.
-    pub fn new(variables: &BTreeMap<String, String>, routes: BTreeMap<String, String>) -> Result<Self, Failure> {
-        let flags: Vec<_> = settings::FLAGS.iter().collect();
-        let mut values = Values::read(&flags, &[]).unwrap_or_default();
-        values.inherited = flags;
-        let environment = Environment {
-            variable: &|name| variables.get(name).cloned(),
-            prompt: &|_| Err(Failure::arguments("ETCDCTL_USER is set, but ETCDCTL_PASSWORD is not")),
-            discover: &|discovery| discovery.endpoints(look_up),
-        };
-        let mut settings = Settings::read(&mut values, &environment)?;
-        (settings.is_quorate_ctl, settings.fails_fast) = (true, true);
-
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
-        Ok(Self { settings: Arc::new(settings.quiet()), routes, runtime })
-    }
-
-    /// Asks the members at these client URLs, and all others that their member list names.
-    pub fn survey(&self, urls: &[String]) -> Survey {
-        self.runtime.block_on(survey(&self.settings, urls, &self.routes))
-    }
 }
 
 /// `member may-stop`
@@ -82,7 +44,7 @@ pub(crate) async fn may_stop(mut invocation: Invocation) -> Result<(), Failure> 
     }
 }
 
-async fn survey(settings: &Arc<Settings>, urls: &[String], routes: &BTreeMap<String, String>) -> Survey {
+pub(super) async fn survey(settings: &Arc<Settings>, urls: &[String], routes: &BTreeMap<String, String>) -> Survey {
     let mut answers = BTreeMap::new();
     let mut unasked = urls.to_vec();
     // The second round asks the members that only the list names.

@@ -3,82 +3,124 @@
 use super::connection::Ssh;
 use super::record::Progress;
 use super::target::Target;
-use super::tunnel::Tunnels;
+use super::tunnel::{Access, Tunnels};
 use crate::directory::Directory;
 use crate::update::ENVIRONMENT_FILE;
 use anyhow::{Context, anyhow, ensure};
+use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_cli_common::survey::Survey;
-use quorate_cli_ctl::Surveyor;
+use quorate_cli_ctl::AdminClient;
 use quorate_go_compat::word;
 use std::collections::BTreeMap;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 
 const VARIABLE_PREFIX: &str = "ETCDCTL_";
 const LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_USER", "ETCDCTL_PASSWORD"];
-/// The error of a cluster that takes no user from the certificate.
-const NEEDS_LOGIN: &str = "user name is empty";
 
 pub(super) struct Cluster {
-    surveyor: Surveyor,
+    client: AdminClient,
     variables: BTreeMap<String, String>,
     /// The client URLs of the directory's members.
     urls: Vec<String>,
+    /// The client URLs of a member that is about to leave.
+    avoided: Vec<String>,
     tunnels: Tunnels,
 }
 
 impl Cluster {
     pub(super) fn new(directory: &Directory, targets: &[Target], tunnel: Option<&Ssh>) -> anyhow::Result<Self> {
-        let variables = read_variables(directory)?;
-        let tunnels = tunnel.map(|ssh| Tunnels::open(ssh, targets)).transpose()?.unwrap_or_default();
-        let surveyor = surveyor(&variables, &tunnels)?;
-        Ok(Self { surveyor, variables, urls: targets.iter().flat_map(Target::client_urls).collect(), tunnels })
+        let members: Vec<Access<'_>> = targets
+            .iter()
+            .map(|target| Access {
+                host: target.remote.as_ref().map(|_| &target.entry.host),
+                urls: target.client_urls(),
+            })
+            .collect();
+        Self::connect(read_variables(directory)?, &members, tunnel)
+    }
+
+    /// Takes the credentials from `variables`, which have etcdctl's names.
+    pub(super) fn connect(
+        variables: BTreeMap<String, String>,
+        members: &[Access<'_>],
+        tunnel: Option<&Ssh>,
+    ) -> anyhow::Result<Self> {
+        let tunnels = tunnel.map(|ssh| Tunnels::open(ssh, members)).transpose()?.unwrap_or_default();
+        let client = AdminClient::new(&variables, tunnels.routes.clone()).map_err(error)?;
+        let urls = members.iter().flat_map(|member| member.urls.clone()).collect();
+        Ok(Self { client, variables, urls, avoided: Vec::new(), tunnels })
     }
 
     /// Opens new connections each time, because only those show a wrong certificate.
     pub(super) fn survey(&mut self) -> anyhow::Result<Survey> {
-        let survey = self.surveyor.survey(&self.urls);
-        let problems = survey.members.iter().filter_map(|member| member.health.problem());
-        let needs_login = problems
-            .chain(survey.failures.iter().map(|(_, reason)| reason.as_str()))
-            .any(|text| text.contains(NEEDS_LOGIN));
-        if !needs_login
-            || self.variables.contains_key(LOGIN_VARIABLES[0])
-            || std::env::var_os(LOGIN_VARIABLES[0]).is_none()
-        {
-            return Ok(survey);
+        // The shell's login counts only if the directory's certificate is not enough.
+        let has_unused_login =
+            !self.variables.contains_key(LOGIN_VARIABLES[0]) && std::env::var_os(LOGIN_VARIABLES[0]).is_some();
+        if has_unused_login && self.client.is_denied(&self.urls) {
+            self.variables
+                .extend(LOGIN_VARIABLES.iter().filter_map(|&name| Some((name.to_owned(), std::env::var(name).ok()?))));
+            self.client = AdminClient::new(&self.variables, self.tunnels.routes.clone()).map_err(error)?;
         }
+        Ok(self.client.survey(&self.urls))
+    }
 
-        self.variables
-            .extend(LOGIN_VARIABLES.iter().filter_map(|&name| Some((name.to_owned(), std::env::var(name).ok()?))));
-        self.surveyor = surveyor(&self.variables, &self.tunnels)?;
-        Ok(self.surveyor.survey(&self.urls))
+    /// Keeps all calls but surveys away from these client URLs, as long as others answer.
+    pub(super) fn avoid(&mut self, urls: &[String]) {
+        self.avoided = urls.to_vec();
     }
 
     /// Returns `None` if no quorum answers.
     pub(super) fn progress(&self, survey: &Survey) -> anyhow::Result<Option<Progress>> {
         let Some(revision) = survey.revision else { return Ok(None) };
-        let status = self.ctl(survey, &["auth", "status", "--write-out=json"])?;
-        let status = serde_json::from_slice::<serde_json::Value>(&status.stdout).ok();
-        Ok(status.map(|status| Progress { revision, has_authentication: status["enabled"] == true }))
+        // A learner, or a member that is cut off, answers a survey but not this call.
+        let mut failure = anyhow!("no member answers");
+        for url in self.answering(survey) {
+            match self.client.has_authentication(&[url]) {
+                Ok(has_authentication) => return Ok(Some(Progress { revision, has_authentication })),
+                Err(reason) => failure = error(reason),
+            }
+        }
+        Err(failure.context("cannot read whether authentication is enabled"))
     }
 
-    /// Runs `quorate ctl` against the members that have answered.
-    pub(super) fn ctl(&self, survey: &Survey, arguments: &[&str]) -> anyhow::Result<Output> {
-        let routes = &self.tunnels.routes;
-        let endpoints: Vec<&str> =
-            survey.cluster_ids.iter().map(|(url, _)| routes.get(url).unwrap_or(url).as_str()).collect();
+    pub(super) fn ensure_root(&self, survey: &Survey) -> anyhow::Result<()> {
+        ensure!(
+            !self.client.is_denied(&self.answering(survey)),
+            "this needs the role root. Use its certificate, or set ETCDCTL_USER and ETCDCTL_PASSWORD"
+        );
+        Ok(())
+    }
 
-        let mut command = without_variables(Command::new(std::env::current_exe()?));
-        command.arg0("quorate").arg("ctl").args(arguments.iter().map(|argument| word::os_string(argument)));
-        command.envs(&self.variables).env_remove("ETCDCTL_WRITE_OUT").env("ETCDCTL_ENDPOINTS", endpoints.join(","));
-        command.stdin(Stdio::null()).output().context("cannot run `quorate ctl`")
+    /// Creates the users of a file, enables authentication, and returns the users' names.
+    pub(super) fn apply_users(&self, survey: &Survey, file: &str) -> anyhow::Result<Vec<String>> {
+        self.client.apply_users(&self.answering(survey), file).map_err(error).context("cannot enable authentication")
+    }
+
+    pub(super) fn backup_destination(&self, survey: &Survey) -> anyhow::Result<Option<String>> {
+        self.client
+            .backup_destination(&self.answering(survey))
+            .map_err(error)
+            .context("cannot read the backup's status")
+    }
+
+    pub(super) fn remove_member(&self, survey: &Survey, id: u64) -> anyhow::Result<()> {
+        self.client.remove_member(&self.answering(survey), id).map_err(error).context("the removal has failed")
+    }
+
+    pub(super) fn warnings(&self, survey: &Survey) -> Vec<String> {
+        self.client.warnings(&self.answering(survey))
+    }
+
+    fn answering(&self, survey: &Survey) -> Vec<String> {
+        let urls = survey.cluster_ids.iter().map(|(url, _)| url.clone());
+        let (avoided, others): (Vec<_>, Vec<_>) = urls.partition(|url| self.avoided.contains(url));
+        if others.is_empty() { avoided } else { others }
     }
 }
 
-fn surveyor(variables: &BTreeMap<String, String>, tunnels: &Tunnels) -> anyhow::Result<Surveyor> {
-    Surveyor::new(variables, tunnels.routes.clone()).map_err(|failure| anyhow!(failure.message))
+fn error(failure: Failure) -> anyhow::Error {
+    anyhow!(failure.message)
 }
 
 /// The variables of the operator's shell must not change which cluster is asked, or as whom.

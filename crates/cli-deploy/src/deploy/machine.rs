@@ -1,6 +1,8 @@
 //! What `quorate deploy` reads from a machine, and what it does there. Each method is a request to `remote.sh`.
 
+use super::adoption::Adoption;
 use super::connection::{Connection, Reply};
+use super::unit;
 use crate::directory::checksum;
 use anyhow::{Context, ensure};
 use std::time::Duration;
@@ -9,7 +11,6 @@ use std::time::Duration;
 const PIECE_BYTES: usize = 1 << 20;
 /// The longest wait for a lock. The shell of an interrupted command holds it for at most 30 seconds after its last request.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(45);
-const UNIT: &str = include_str!("../../../../packaging/debian/quorate.service");
 
 pub(super) struct Machine(pub(super) Connection);
 
@@ -24,10 +25,14 @@ pub(super) struct Facts {
     pub(super) stage: String,
     /// Whether files or the program have changed since the member started.
     pub(super) is_restart_due: bool,
+    /// Whether the unit under which the member was adopted is running, or could start.
+    pub(super) has_old_unit: bool,
+    /// Whether our unit would not start at a boot.
+    pub(super) is_disabled: bool,
     pub(super) has_log_directory: bool,
     pub(super) running_version: Option<String>,
     pub(super) installation: Installation,
-    /// The values of `ReadWritePaths` in the service's drop-ins.
+    /// The values of `ReadWritePaths` in the operator's drop-ins.
     pub(super) writable: Vec<String>,
 }
 
@@ -62,11 +67,20 @@ impl Installation {
     }
 }
 
+/// Returns the values of one name in lines that consist of a name, a space and a value.
+pub(super) fn fact_values<'a>(text: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+    let pairs = text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
+    pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
+}
+
+pub(super) fn fact<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    fact_values(text, name).next()
+}
+
 impl Facts {
     fn parse(text: &str) -> Self {
-        let pairs = || text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
-        let fact = |name: &str| pairs().find(|(key, _)| *key == name).map(|(_, value)| value);
-        let version = |name: &str| Some(fact(name)?.split(' ').nth(1)?.to_owned());
+        let fact = |name: &str| fact(text, name);
+        let version = |name: &str| Some(fact(name)?.strip_prefix("quorate ")?.split(' ').next()?.to_owned());
 
         let package = fact("dpkg").and_then(|package| package.split_once(' '));
         let installation = match (package, version("program")) {
@@ -90,7 +104,9 @@ impl Facts {
             has_log_directory: fact("log-directory").is_some(),
             running_version: version("running"),
             installation,
-            writable: pairs().filter(|(key, _)| *key == "writable").map(|(_, value)| value.to_owned()).collect(),
+            writable: fact_values(text, "writable").map(str::to_owned).collect(),
+            has_old_unit: fact("old-unit").is_some(),
+            is_disabled: fact("unit-file") == Some("disabled"),
         }
     }
 
@@ -109,6 +125,10 @@ impl Machine {
         Ok(String::from_utf8_lossy(&self.0.run(function, arguments, &[])?).into_owned())
     }
 
+    fn names(&self, function: &'static str, arguments: &[&str]) -> anyhow::Result<Vec<String>> {
+        Ok(self.run(function, arguments)?.split_terminator('\0').map(str::to_owned).collect())
+    }
+
     /// Takes the machine's lock, which lasts as long as the connection. `holder` is what a second operator is told.
     pub(super) fn lock(&self, name: &str, holder: &str) -> anyhow::Result<()> {
         let attempt = |timeout: Duration| self.0.request("lock", &[&timeout.as_secs().to_string(), holder], &[]);
@@ -121,8 +141,57 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn inspect(&self) -> anyhow::Result<Facts> {
-        Ok(Facts::parse(&self.run("inspect", &[])?))
+    /// Makes the user of an adopted member the service's user in all further requests.
+    pub(super) fn use_account(&self, adoption: &Adoption) -> anyhow::Result<()> {
+        let names = [&adoption.user, &adoption.group].into_iter().chain(&adoption.other_groups);
+        self.run("use_account", &names.map(String::as_str).collect::<Vec<_>>()).map(drop)
+    }
+
+    pub(super) fn inspect(&self, old_unit: Option<&str>) -> anyhow::Result<Facts> {
+        Ok(Facts::parse(&self.run("inspect", &[old_unit.unwrap_or_default()])?))
+    }
+
+    /// Returns lines of facts about the member of the first unit that runs one.
+    pub(super) fn describe_member(&self, units: &[&str]) -> anyhow::Result<String> {
+        self.run("describe_member", units)
+    }
+
+    /// Returns lines of facts about all members and listeners.
+    pub(super) fn servers(&self) -> anyhow::Result<String> {
+        self.run("servers", &[])
+    }
+
+    /// Returns a unit's file with its drop-ins.
+    pub(super) fn unit_text(&self, unit: &str) -> anyhow::Result<String> {
+        self.run("unit_text", &[unit])
+    }
+
+    pub(super) fn is_older_than_process(&self, path: &str, pid: &str) -> anyhow::Result<bool> {
+        Ok(self.0.request("is_older_than_process", &[path, pid], &[])?.is_success)
+    }
+
+    /// Follows the symbolic links in these paths.
+    pub(super) fn resolve(&self, paths: &[&str]) -> anyhow::Result<Vec<String>> {
+        self.names("resolve", paths)
+    }
+
+    pub(super) fn existing(&self, paths: &[String]) -> anyhow::Result<Vec<String>> {
+        self.names("existing", &paths.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    /// Returns the paths of all that these directories hold.
+    pub(super) fn entries(&self, directories: &[&str]) -> anyhow::Result<Vec<String>> {
+        self.names("entries", directories)
+    }
+
+    /// Returns the names of a directory's regular files.
+    pub(super) fn file_names(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+        self.names("file_names", &[directory])
+    }
+
+    /// Returns whether a directory is missing, or the service's user may write to it.
+    pub(super) fn suits_data(&self, path: &str) -> anyhow::Result<bool> {
+        Ok(self.0.request("suits_data", &[path], &[])?.is_success)
     }
 
     /// Returns whether any of these directories holds a file.
@@ -180,8 +249,10 @@ impl Machine {
         self.run("add_user", backup_directory.as_slice()).map(drop)
     }
 
-    pub(super) fn install_release(&self, is_package: bool) -> anyhow::Result<()> {
-        if is_package { self.run("install_package", &[]) } else { self.run("install_archive", &[UNIT]) }.map(drop)
+    /// A package waits up to `wait` for the lock of dpkg.
+    pub(super) fn install_release(&self, is_package: bool, wait: Duration) -> anyhow::Result<()> {
+        self.run(if is_package { "install_package" } else { "install_archive" }, &[&wait.as_secs().to_string()])
+            .map(drop)
     }
 
     /// Installs staged files in one request, so that a broken connection cannot part a certificate from its key.
@@ -197,14 +268,34 @@ impl Machine {
         self.run("remove_empty_directory", &[path]).map(drop)
     }
 
-    /// Adds a value of `ReadWritePaths` to the service.
-    pub(super) fn allow_writes(&self, value: &str) -> anyhow::Result<()> {
-        self.run("allow_writes", &[value]).map(drop)
+    pub(super) fn remove_files(&self, directory: &str, names: &[String]) -> anyhow::Result<()> {
+        let arguments: Vec<&str> = [directory].into_iter().chain(names.iter().map(String::as_str)).collect();
+        self.run("remove_files", &arguments).map(drop)
     }
 
-    /// Stops the member if it runs, and starts it without waiting for it.
-    pub(super) fn restart(&self) -> anyhow::Result<()> {
-        self.run("restart", &[]).map(drop)
+    /// Deletes a member's files in its `data-dir`, and in its `wal-dir` if that follows.
+    pub(super) fn delete_data(&self, directories: &[&str]) -> anyhow::Result<()> {
+        self.run("delete_data", directories).map(drop)
+    }
+
+    /// Installs these drop-ins, and the unit if the machine has none.
+    pub(super) fn install_unit(&self, drop_ins: &[(&str, String)]) -> anyhow::Result<()> {
+        let pairs = drop_ins.iter().flat_map(|(name, text)| [*name, text.as_str()]);
+        self.run("install_unit", &[unit::TEXT].into_iter().chain(pairs).collect::<Vec<_>>()).map(drop)
+    }
+
+    pub(super) fn enable(&self) -> anyhow::Result<()> {
+        self.run("enable_service", &[]).map(drop)
+    }
+
+    /// Stops and disables the service, and keeps the `blocked` units from starting at all.
+    pub(super) fn disable(&self, blocked: &[&str]) -> anyhow::Result<()> {
+        self.run("disable", blocked).map(drop)
+    }
+
+    /// Stops the member if it runs under either unit, and starts it under ours without waiting for it.
+    pub(super) fn restart(&self, old_unit: Option<&str>) -> anyhow::Result<()> {
+        self.run("restart", &[old_unit.unwrap_or_default()]).map(drop)
     }
 
     /// Returns the last lines of the member's log, or nothing if they cannot be read.

@@ -2,35 +2,46 @@
 //!
 //! The command locks and reads the machines (`target`), asks the cluster (`cluster`), plans (`plan`), looks for what would
 //! be lost (`objections`), lets each machine check its new files (`staging`), and only then changes anything (`run`).
+//! `adopt` and `retire` use the same parts for the beginning and the end of a machine's life.
 //!
 //! Invariant: it keeps no progress of its own. Each run plans from what it finds, so repeating it is always enough.
 
+mod adopt;
+mod adoption;
 mod cluster;
 mod connection;
+mod deadline;
 mod machine;
 mod objections;
+mod occupant;
 mod options;
+mod paths;
 mod plan;
+mod process;
 mod record;
 mod release;
+mod removal;
 mod report;
+mod retire;
 mod run;
 mod staging;
 mod target;
 mod tunnel;
+mod unit;
 
-pub(crate) use options::RELEASE_DIRECTORY;
-pub(crate) use record::RECORD_FILE;
+pub(crate) use adopt::adopt;
+pub(crate) use retire::retire;
 
 use self::cluster::Cluster;
 use self::connection::Ssh;
 use self::machine::Machine;
 use self::objections::{Findings, Review};
 use self::options::Options;
+use self::paths::backup_directory;
 use self::plan::{MemberState, Plan, Planner, Scope};
 use self::release::Release;
 use self::run::Run;
-use self::target::{Target, backup_directory};
+use self::target::Target;
 use crate::backup::BackupOptions;
 use crate::directory::{Directory, Files};
 use crate::sources::{Sources, distinct};
@@ -53,7 +64,7 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     let mut targets = choose(&directory, &sources, &options)?;
 
     let mut ssh = Ssh::new(&options.ssh);
-    let missed = inspect(&mut targets, &mut ssh, sources.config_dir(), &options)?;
+    let missed = inspect(&directory, &mut targets, &mut ssh, sources.config_dir(), &options)?;
     let mut cluster = Cluster::new(&directory, &targets, options.uses_tunnel.then_some(&ssh))?;
     let (survey, (record, recorded)) = (cluster.survey()?, record::read(&directory)?);
 
@@ -67,7 +78,9 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     let members: Vec<MemberState> = targets.iter().map(Target::state).collect();
     let planner = Planner { intent: &options.intent, record, members: &members, survey: &survey };
     let plan = planner.plan().map_err(anyhow::Error::from)?;
-    if let Some(progress) = cluster.progress(&survey)?.filter(|_| options.intent.scope == Scope::Everything) {
+    if options.intent.scope == Scope::Everything
+        && let Some(progress) = cluster.progress(&survey)?
+    {
         progress.ensure_not_behind(recorded, &directory)?;
     }
 
@@ -84,7 +97,9 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
 
     println!("{}", report::plan_text(&plan, &planner, &targets));
     if !options.is_dry_run {
-        confirm(&plan, &options)?;
+        if plan != Plan::default() {
+            confirm(&options)?;
+        }
         let (directory, config_dir, options) = (&directory, sources.config_dir(), &options);
         Run { directory, config_dir, options, record, recorded, targets, cluster, survey, makes_backup_directory }
             .carry_out(&plan)?;
@@ -128,7 +143,7 @@ fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow
         let wanted = sources.find(&entry.name).expect("each entry has a source").config(&sources.shared);
         let is_named = options.chosen.is_empty() || options.chosen.contains(&entry.name);
         let is_chosen = is_named && !options.intent.skipped.contains(&entry.name);
-        targets.push(Target::read(directory, entry, wanted, is_chosen)?);
+        targets.push(Target { is_chosen, ..Target::read(directory, entry.name.clone(), entry, wanted)? });
     }
     ensure!(targets.iter().any(|target| target.is_chosen), "--skip leaves no member to deploy");
     Ok(targets)
@@ -137,7 +152,13 @@ fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow
 /// Locks and reads every machine that is not skipped. All operators lock in the same order, so they cannot deadlock.
 ///
 /// Returns the members whose certificates must wait for a later run. The others get theirs, because those may be expiring.
-fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Options) -> anyhow::Result<Vec<String>> {
+fn inspect(
+    directory: &Directory,
+    targets: &mut [Target],
+    ssh: &mut Ssh,
+    config_dir: &str,
+    options: &Options,
+) -> anyhow::Result<Vec<String>> {
     let release = options.release.as_deref().map(Release::find).transpose()?;
     let machine_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let holder = format!(
@@ -153,7 +174,7 @@ fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Op
         match ssh.connect(&target.entry.host).map(Machine) {
             Ok(machine) => {
                 machine.lock(&name, &holder)?;
-                let reading = target.inspect(machine, config_dir, release.as_ref(), options.intent.scope);
+                let reading = target.inspect(directory, machine, config_dir, release.as_ref(), options.intent.scope);
                 reading.with_context(|| format!("cannot read the machine of {name}"))?;
             }
             Err(error) if target.is_chosen && options.intent.scope != Scope::Certificates => {
@@ -193,6 +214,21 @@ fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &m
         }
 
         let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen) else { continue };
+        let mut named =
+            remote.facts.writable.iter().flat_map(|value| value.split(' ')).map(|word| word.trim_matches(['-', '"']));
+        if let Some(named) = named.find(|named| named.starts_with('/') && Path::new(path).starts_with(named)) {
+            let texts = if remote.machine.is_directory(named)? || makes_backup_directory {
+                &mut findings.warnings
+            } else {
+                &mut findings.objections
+            };
+            texts.push(format!(
+                "{name} cannot start while the backup's storage is down, because a file in {} has ReadWritePaths={named}. \
+                 Remove that line",
+                unit::DROP_INS
+            ));
+        }
+
         if makes_backup_directory {
             // Creating the parents, too, would put the backup on the local disk if its storage is not mounted.
             let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or("/");
@@ -201,8 +237,8 @@ fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &m
             }
         } else if !remote.machine.is_writable(path)? {
             findings.warnings.push(format!(
-                "{name} cannot write the backup to {path}. Mount the storage there, give the user quorate the same ID on all \
-                 machines, and restart the member"
+                "{name} cannot write the backup to {path}. Mount the storage there, and give the service's user the same ID \
+                 on all machines"
             ));
         }
     }
@@ -228,8 +264,8 @@ fn tell(findings: &Findings, options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn confirm(plan: &Plan, options: &Options) -> Result<(), Failure> {
-    if options.is_confirmed || *plan == Plan::default() {
+fn confirm(options: &Options) -> Result<(), Failure> {
+    if options.is_confirmed {
         return Ok(());
     }
 

@@ -2,17 +2,20 @@
 
 use super::machine::Installation;
 use super::options::Options;
+use super::paths::data_directories;
 use super::plan::Scope;
+use super::process::Process;
 use super::release::is_older;
 use super::target::{Remote, Target, urls};
+use super::unit::{self, CONFIG_DIR};
 use crate::certificate::Certificate;
 use crate::directory::Directory;
 use crate::document::Document;
-use crate::sources::{CONFIG_FILE, Sources, is_generated};
+use crate::sources::{CONFIG_FILE, OWN_FILE, Sources, is_generated};
 use crate::{backup, installed};
 use quorate_cli_common::survey::Survey;
+use std::path::Path;
 
-const PACKAGE_CONFIG_DIR: &str = "/etc/quorate";
 const TOKEN: &str = "initial-cluster-token";
 
 /// All findings are collected, so that the operator has seen every objection before one flag overrides them all.
@@ -38,12 +41,28 @@ impl Review<'_> {
         let mut findings = Findings::default();
         for target in self.targets {
             let Some(remote) = &target.remote else { continue };
+            if let Some(occupant) = &remote.occupant {
+                let text = format!(
+                    "the machine of {} has a server that this directory does not describe: {occupant}. For a running cluster, \
+                     write the directory with `quorate adopt`. For a second server beside that one, pass --overwrite",
+                    target.name()
+                );
+                if target.is_chosen && self.options.intent.scope == Scope::Everything && !self.options.overwrites {
+                    findings.errors.push(text);
+                    continue;
+                }
+                findings.warnings.push(text);
+            }
             self.check_origin(target, remote, &mut findings)?;
             if !target.is_chosen {
                 continue;
             }
 
             self.check_files(target, remote, &mut findings)?;
+            self.check_adoption(target, remote, &mut findings);
+            if self.options.intent.scope != Scope::Certificates {
+                self.check_service(target, remote, &mut findings)?;
+            }
             self.check_program(target, remote, &mut findings);
             check_moved_data(target, remote, &mut findings)?;
             self.check_peer_trust(target, remote, &mut findings)?;
@@ -70,8 +89,8 @@ impl Review<'_> {
         if remote.installed_bytes.is_empty() || installed::is_example(&remote.installed) {
             if target.is_chosen && remote.has_data {
                 findings.objections.push(format!(
-                    "the machine of {name} has data, but not the configuration of this member. Unless you have restored \
-                     that data for {name}, stop the service there and move the data away"
+                    "the machine of {name} has data, but not the configuration of this member. If the data is a cluster's that \
+                     you want to keep, run that cluster, and use `quorate adopt`. Go on only if you have restored it for {name}"
                 ));
             }
             return Ok(());
@@ -81,8 +100,16 @@ impl Review<'_> {
         if !is_own && remote.has_data && remote.installed.get(TOKEN) != target.wanted.get(TOKEN) {
             findings.errors.push(format!(
                 "the machine of {name} belongs to another cluster, because its {TOKEN} differs. Check the directory and \
-                 the addresses"
+                 the addresses. `quorate adopt` writes the directory of a running cluster"
             ));
+            return Ok(());
+        }
+
+        if let Err(error) = installed::parse(name, &remote.installed_bytes) {
+            let is_replaced = target.is_chosen && remote.changed.contains_key(CONFIG_FILE);
+            findings
+                .objections
+                .extend(is_replaced.then(|| format!("{error:#}. It was edited there, and would be replaced")));
             return Ok(());
         }
 
@@ -117,15 +144,90 @@ impl Review<'_> {
         Ok(())
     }
 
+    fn check_adoption(&self, target: &Target, remote: &Remote, findings: &mut Findings) {
+        let (name, Some(adoption)) = (target.name(), &target.adoption) else { return };
+        let scope = self.options.intent.scope;
+        if scope == Scope::Certificates && (remote.is_as_adopted || remote.facts.has_old_unit) {
+            findings
+                .errors
+                .push(format!("{name} still runs with its old files. Deploy it once without --certificates-only"));
+        }
+        if scope == Scope::Everything
+            && !remote.has_data
+            && target.wanted.string("initial-cluster-state") != Some("auto")
+        {
+            findings.errors.push(format!(
+                "the machine of {name} has no data. Check that its disk is mounted. To let it join again, set \
+                 `initial-cluster-state: auto` in {}",
+                self.directory.show(&format!("{name}/{OWN_FILE}"))
+            ));
+        }
+
+        if remote.is_as_adopted && remote.facts.is_running() {
+            match Process::read(&remote.machine, &[&adoption.unit]) {
+                Ok(process) if process.adoption.fingerprint == adoption.fingerprint => {}
+                Ok(_) => findings.objections.push(format!(
+                    "the settings or certificates of {name} have changed since `quorate adopt`, and would be set back. Adopt \
+                     the cluster again, into a new directory"
+                )),
+                Err(error) => findings.objections.push(format!("{name} does not run as it was adopted: {error:#}")),
+            }
+        }
+    }
+
+    /// Finds the mistakes that `--check-config` cannot see.
+    fn check_service(&self, target: &Target, remote: &Remote, findings: &mut Findings) -> anyhow::Result<()> {
+        let name = target.name();
+        if let Some(line) = target.files.get(backup::CREDENTIALS_FILE).and_then(|text| backup::shell_line(text)) {
+            findings.errors.push(format!(
+                "line {line} of the file environment has a word such as `export` before its name. systemd would ignore the \
+                 line, and log its secret. Write NAME=VALUE"
+            ));
+        }
+        if unit::is_edited(&remote.installed_drop_in) {
+            findings.objections.push(format!(
+                "{}/{} on {} was edited there. Move your settings to override.conf",
+                unit::DROP_INS,
+                unit::PATHS_DROP_IN,
+                target.entry.host
+            ));
+        }
+
+        for path in data_directories(&target.wanted).filter(|path| Path::new(path) != Path::new(unit::STATE_DIRECTORY))
+        {
+            if !remote.machine.suits_data(path)? {
+                let is_started = self.options.intent.scope == Scope::Everything;
+                let texts = if is_started { &mut findings.errors } else { &mut findings.warnings };
+                texts.push(format!(
+                    "the service of {name} may not write to {path}. Name a new directory inside it, or give it to the \
+                     service's user, which a deployment with --no-start creates"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn check_program(&self, target: &Target, remote: &Remote, findings: &mut Findings) {
         let name = target.name();
+        // The old unit of an adopted member may run another copy of the program.
+        let next = remote.update.as_ref().map(|update| update.version.as_str()).or(remote.facts.installation.version());
+        if let (Some(running), Some(next)) = (&remote.facts.running_version, next)
+            && remote.is_as_adopted
+            && is_older(next, running)
+            && !self.options.may_downgrade
+        {
+            findings.errors.push(format!(
+                "{name} runs the release {running}, and would get {next}. Pass --release, or --downgrade"
+            ));
+        }
+
         match (&remote.facts.installation, &remote.update) {
             (Installation::Missing { .. }, None) => findings.errors.push(format!(
                 "the machine of {name} does not have Quorate. Pass --release with the directory of its packages or archives"
             )),
-            (Installation::Missing { .. }, Some(_)) if self.sources.config_dir() != PACKAGE_CONFIG_DIR => {
+            (Installation::Missing { .. }, Some(_)) if self.sources.config_dir() != CONFIG_DIR => {
                 findings.errors.push(format!(
-                    "the packaged service reads {PACKAGE_CONFIG_DIR}. Install Quorate and a unit for {} on the machine of {name}",
+                    "the packaged service reads {CONFIG_DIR}. Install Quorate and a unit for {} on the machine of {name}",
                     self.sources.config_dir()
                 ));
             }
@@ -162,7 +264,12 @@ impl Review<'_> {
         for (peer, far) in
             peers.filter_map(|peer| Some((peer, peer.remote.as_ref().filter(|far| far.facts.is_running())?)))
         {
-            let read = |key| peer_file(&far.installed, key).map_or(Ok(Vec::new()), |path| far.machine.read(path));
+            let read = |key| {
+                let Some(path) = peer_file(&far.installed, key) else { return Ok(Vec::new()) };
+                let adoption = peer.adoption.as_ref().filter(|_| far.is_as_adopted || far.facts.has_old_unit);
+                let original = adoption.and_then(|adoption| adoption.originals.get(path.rsplit('/').next()?));
+                far.machine.read(original.map_or(path, String::as_str))
+            };
             if is_rejected(certificate.1, &read("trusted-ca-file")?) || is_rejected(&read("cert-file")?, cas.1) {
                 findings.objections.push(format!(
                     "the new certificates of {} and the installed ones of {} reject each other, as when a step of a CA's \

@@ -1,15 +1,14 @@
-//! The flags of `quorate deploy`.
+//! The flags of `quorate deploy`, of which `adopt` and `retire` have some.
 
 use super::plan::{Intent, Scope};
+use crate::update::RELEASE_DIRECTORY;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The subdirectory that stands for `--release`.
-pub(crate) const RELEASE_DIRECTORY: &str = "release";
-
+#[derive(Default)]
 pub(super) struct Options {
     /// The directory, as the operator has typed it.
     pub(super) directory: String,
@@ -29,16 +28,40 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn read(values: &Values) -> Result<Self, Failure> {
+    /// Reads the arguments, and the flags of all three commands.
+    pub(super) fn read_connection(values: &Values) -> Result<Self, Failure> {
         let [directory, chosen @ ..] = &values.words[..] else {
             return Err(Failure::arguments("name the directory that `quorate init` wrote"));
         };
+        if values.text("ssh").trim().is_empty() {
+            return Err(Failure::arguments("--ssh is empty"));
+        }
+        Ok(Self {
+            directory: directory.clone(),
+            chosen: chosen.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
+            uses_tunnel: values.is_set("tunnel"),
+            ssh: values.text("ssh").to_owned(),
+            ..Self::default()
+        })
+    }
+
+    /// Also reads the flags that `deploy` and `retire` share.
+    pub(super) fn read_common(values: &Values) -> Result<Self, Failure> {
+        let skipped = values.each("skip").flat_map(|names| names.split(',')).filter(|name| !name.is_empty());
+        Ok(Self {
+            intent: Intent { skipped: skipped.map(str::to_owned).collect(), ..Intent::default() },
+            is_dry_run: values.is_set("dry-run"),
+            is_confirmed: values.is_set("yes"),
+            wait: values.duration("wait"),
+            ..Self::read_connection(values)?
+        })
+    }
+
+    pub(super) fn read(values: &Values) -> Result<Self, Failure> {
+        let common = Self::read_common(values)?;
         let modes = ["certificates-only", "no-start", "bootstrap", "restart"];
         if let [one, other, ..] = modes.into_iter().filter(|flag| values.is_set(flag)).collect::<Vec<_>>()[..] {
             return Err(Failure::arguments(format!("--{one} and --{other} exclude each other")));
-        }
-        if values.text("ssh").trim().is_empty() {
-            return Err(Failure::arguments("--ssh is empty"));
         }
 
         let scope = match (values.is_set("certificates-only"), values.is_set("no-start")) {
@@ -46,33 +69,27 @@ impl Options {
             (_, true) => Scope::Files,
             _ => Scope::Everything,
         };
-        let skipped = values.each("skip").flat_map(|names| names.split(',')).filter(|name| !name.is_empty());
         let intent = Intent {
             scope,
             may_bootstrap: values.is_set("bootstrap"),
             restarts_all: values.is_set("restart"),
             may_interrupt_quorum: values.is_set("interrupt-quorum"),
-            skipped: skipped.map(str::to_owned).collect(),
+            skipped: common.intent.skipped,
         };
         let release = match values.given("release") {
             Some("") => None,
             Some(given) => Some(path(given)),
-            None => Some(path(directory).join(RELEASE_DIRECTORY)).filter(|default| default.symlink_metadata().is_ok()),
+            None => Some(path(&common.directory).join(RELEASE_DIRECTORY))
+                .filter(|default| default.symlink_metadata().is_ok()),
         };
 
         Ok(Self {
-            directory: directory.clone(),
-            chosen: chosen.iter().map(|name| name.trim_end_matches('/').to_owned()).collect(),
             intent,
             release,
-            is_dry_run: values.is_set("dry-run"),
-            is_confirmed: values.is_set("yes"),
             overwrites: values.is_set("overwrite"),
             may_downgrade: values.is_set("downgrade"),
             verifies_certificates: !values.is_set("no-verify"),
-            uses_tunnel: values.is_set("tunnel"),
-            ssh: values.text("ssh").to_owned(),
-            wait: values.duration("wait"),
+            ..common
         })
     }
 }

@@ -49,7 +49,8 @@ pub(super) struct MemberState {
 pub(super) struct MachineState {
     pub(super) is_running: bool,
     pub(super) has_data: bool,
-    pub(super) has_new_certificates: bool,
+    /// Whether anything differs that needs no restart: certificates, or how the unit starts.
+    pub(super) has_live_changes: bool,
     /// Whether anything differs that a member reads only at its start.
     pub(super) has_other_changes: bool,
     /// Whether such a change is installed already, and the member has not restarted since.
@@ -59,8 +60,8 @@ pub(super) struct MachineState {
 /// A step, with the index of its member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Installs the certificates, which a running member reloads.
-    Certificates(usize),
+    /// Installs the changes that need no restart.
+    Reload(usize),
     /// Installs everything, and leaves the service as it is.
     Install(usize),
     /// Installs everything, and starts or restarts the member.
@@ -110,7 +111,7 @@ pub(super) enum Refusal {
     )]
     UnfinishedBootstrap,
     #[error(
-        "the machine of {0} has data, but the cluster has no such member. If it was removed, delete its subdirectory, or \
+        "the machine of {0} has data, but the cluster has no such member. If it was removed, run `quorate retire`, or \
          move its data away to add it again. If it has missed a recovery, run `quorate recover` again"
     )]
     Removed(String),
@@ -143,7 +144,7 @@ fn hint(error: &StopError) -> String {
 impl Step {
     pub(super) fn member(self) -> usize {
         match self {
-            Self::Certificates(member) | Self::Install(member) | Self::Activate(member) => member,
+            Self::Reload(member) | Self::Install(member) | Self::Activate(member) => member,
         }
     }
 }
@@ -212,18 +213,18 @@ impl Planner<'_> {
     }
 
     fn steps_of(&self, index: usize, machine: MachineState) -> Result<Vec<Step>, Refusal> {
-        let certificates = machine.has_new_certificates.then_some(Step::Certificates(index));
-        let differs = machine.has_new_certificates || machine.has_other_changes;
+        let reload = machine.has_live_changes.then_some(Step::Reload(index));
+        let differs = machine.has_live_changes || machine.has_other_changes;
         match self.intent.scope {
-            Scope::Certificates => return Ok(certificates.into_iter().collect()),
+            Scope::Certificates => return Ok(reload.into_iter().collect()),
             Scope::Files if machine.has_other_changes => return Ok(vec![Step::Install(index)]),
-            Scope::Files => return Ok(certificates.into_iter().collect()),
+            Scope::Files => return Ok(reload.into_iter().collect()),
             Scope::Everything => self.ensure_belongs(&self.members[index], machine)?,
         }
 
         let needs_restart = machine.has_other_changes || machine.is_restart_due || self.intent.restarts_all;
         Ok(match (machine.is_running, machine.has_data) {
-            (true, true) => certificates.into_iter().chain(needs_restart.then_some(Step::Activate(index))).collect(),
+            (true, true) => reload.into_iter().chain(needs_restart.then_some(Step::Activate(index))).collect(),
             // The member waits for its cluster already.
             (true, false) if !differs && !needs_restart => Vec::new(),
             _ => vec![Step::Activate(index)],

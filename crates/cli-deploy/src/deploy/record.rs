@@ -5,9 +5,9 @@
 
 use super::plan::Record;
 use crate::directory::{Directory, Files};
+use crate::update::RECORD_FILE;
 use anyhow::{Context, bail};
 
-pub(crate) const RECORD_FILE: &str = "cluster-id";
 const BOOTSTRAPPING: &str = "bootstrapping";
 const REVISION: &str = "revision ";
 const HAS_AUTHENTICATION: &str = "authentication on";

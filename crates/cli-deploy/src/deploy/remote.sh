@@ -15,6 +15,10 @@ stage=$state/stage-$$
 restart_due=$state/restart-due
 lock_file=/run/quorate-deploy.lock
 drop_ins=/etc/systemd/system/quorate.service.d
+# This drop-in keeps a unit from starting. Masking fails for a unit whose own file is in /etc.
+blocker=disabled-by-quorate.conf
+# The service's user. An adopted member also has its group and its other groups here.
+account=(quorate)
 
 # lock SECONDS HOLDER: fails, and prints the present holder, if the lock is not free in time.
 lock() {
@@ -23,12 +27,28 @@ lock() {
   rm -rf "$state"/stage-*
 }
 
-# Prints a line with a name and a value for each fact.
+# property NAME UNIT
+property() { systemctl show --value --property="$1" -- "$2"; }
+
+is_stopped() { [[ $1 = inactive || $1 = failed ]]; }
+
+# The old unit may be gone, or have become an alias of ours.
+is_other_unit() { [ -n "$1" ] && [ "$(property Id "$1")" != quorate.service ] && is_present "$1"; }
+
+is_present() { [ "$(property LoadState "$1")" != not-found ] || ! is_stopped "$(property ActiveState "$1")"; }
+
+# inspect OLD-UNIT: prints a line with a name and a value for each fact. While the old unit runs, it is the service.
 inspect() {
-  local active pid program
-  active=$(systemctl show --value --property=ActiveState quorate)
-  pid=$(systemctl show --value --property=MainPID quorate)
+  local active pid program old
+  active=$(property ActiveState quorate)
+  pid=$(property MainPID quorate)
+  if is_other_unit "$1"; then
+    old=$(property ActiveState "$1")
+    if ! is_stopped "$old" || [ ! -e "/etc/systemd/system/$1.d/$blocker" ]; then echo "old-unit"; fi
+    if ! is_stopped "$old" && is_stopped "$active"; then active=$old pid=$(member_process "$(property MainPID "$1")"); fi
+  fi
   echo "service $active"
+  echo "unit-file $(property UnitFileState quorate)"
   echo "architecture $(uname -m)"
   echo "stage $stage"
   if [ -e "$restart_due" ] || [[ $(readlink "/proc/$pid/exe") = *' (deleted)' ]]; then echo "restart-due"; fi
@@ -40,8 +60,77 @@ inspect() {
     # shellcheck disable=SC2016
     echo "dpkg $(dpkg-query --show --showformat='${db:Status-Status} ${Version}' quorate 2> /dev/null)"
   fi
-  cat "$drop_ins"/*.conf 2> /dev/null | sed -n 's/^ReadWritePaths=/writable /p'
+  grep -s --no-filename --exclude=deploy.conf ^ReadWritePaths= "$drop_ins"/*.conf | sed 's/^ReadWritePaths=/writable /'
 }
+
+# A member is known by the lock of its data directory, because its program may have any name. etcd has no such file.
+locks_of() { find "$@" -maxdepth 1 -lname '*/member/lock' -printf '%h %l\n' 2> /dev/null || true; }
+
+# member_process PID: prints the member among this process and its descendants, since a script may have started it.
+member_process() {
+  local status
+  if [ ! "/proc/$1/root" -ef / ]; then return 0; fi
+  if [ -n "$(locks_of "/proc/$1/fd")" ]; then echo "$1" && return; fi
+  grep -s --files-with-matches "^PPid:.$1\$" /proc/[0-9]*/status | while read -r status; do member_process "${status//[^0-9]/}"; done
+}
+
+# describe_member UNIT...: prints facts about the member of the first unit that runs one.
+describe_member() {
+  local unit pid
+  for unit; do
+    pid=$(member_process "$(property MainPID "$unit")")
+    [ -n "$pid" ] || continue
+    echo "pid $pid"
+    echo "unit $(property Id "$unit")"
+    echo "directory $(readlink "/proc/$pid/cwd")"
+    echo "lock $(locks_of "/proc/$pid/fd" | cut -d ' ' -f 2-)"
+    echo "user $(names passwd "$(grep ^Uid: "/proc/$pid/status" | cut -f 2)")"
+    echo "group $(names group "$(grep ^Gid: "/proc/$pid/status" | cut -f 2)")"
+    echo "groups $(names group "$(grep ^Groups: "/proc/$pid/status" | cut -f 2)")"
+    echo "dynamic-user $(property DynamicUser "$unit")"
+    echo "dependents $(property RequiredBy,BoundBy,ConsistsOf "$unit" | tr '\n' ' ')"
+    return
+  done
+}
+
+# names DATABASE IDS
+names() {
+  local id entry
+  for id in $2; do
+    entry=$(getent "$1" "$id") || entry=$id
+    printf '%s ' "${entry%%:*}"
+  done
+}
+
+unit_text() { systemctl cat -- "$1"; }
+
+# is_older_than_process FILE PID: compares in the kernel's ticks of 10 ms. Unlike the mtime, the ctime also shows a `mv` or `cp -p`.
+is_older_than_process() {
+  local uptime started link file
+  read -r uptime _ < /proc/uptime
+  started=$(($(date +%s%2N) - 10#${uptime/./} + $(sed 's/.*) //' "/proc/$2/stat" | cut -d ' ' -f 20)))
+  link=$(stat --format=%.2Z "$1")
+  file=$(stat --dereference --format=%.2Z "$1")
+  ((${link/./} <= started + 1 && ${file/./} <= started + 1))
+}
+
+# Prints the locks of the members in this machine's network, and the addresses at which any program listens.
+servers() {
+  local descriptors path
+  locks_of /proc/[0-9]*/fd | while read -r descriptors path; do
+    if [ "$descriptors/../ns/net" -ef /proc/self/ns/net ]; then echo "lock $path"; fi
+  done
+  cat /proc/net/tcp{,6} 2> /dev/null | sed -nE 's/^ *[0-9]+: ([^ ]+) [^ ]+ 0A .*/listener \1/p'
+}
+
+# Each of the next four functions prints names that end with a zero byte.
+resolve() { [ $# = 0 ] || realpath --canonicalize-missing --zero -- "$@"; }
+
+existing() { for path; do if [ -e "$path" ]; then printf '%s\0' "$path"; fi; done; }
+
+entries() { for path; do if [ -e "$path" ]; then find -H "$path" -mindepth 1 -maxdepth 1 ! -name lost+found -print0; fi; done; }
+
+file_names() { if [ -e "$1" ]; then find -H "$1" -maxdepth 1 -type f -printf '%f\0'; fi; }
 
 # list DIRECTORY...: prints one of the files in these directories. A directory that cannot be read is an error.
 list() {
@@ -51,10 +140,13 @@ list() {
   done
 }
 
-# A network file system may hang.
-is_directory() { timeout --signal=KILL 10 test -d "$1"; }
+# A network file system may hang, and a process that is stuck there must hold neither the reply nor the lock.
+is_directory() { timeout --signal=KILL 10 test -d "$1" &> /dev/null 9>&-; }
 
-is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1"; }
+is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1" &> /dev/null 9>&-; }
+
+# suits_data DIRECTORY: a user that does not exist yet owns no directory.
+suits_data() { [ ! -e "$1" ] || { has_user && is_writable "$1"; }; }
 
 show() { if [ -e "$1" ]; then head -c 1048576 "$1"; fi; }
 
@@ -73,17 +165,26 @@ receive() {
   cat >> "$stage/$1"
 }
 
-service_user() { if id quorate > /dev/null 2>&1; then echo quorate; else echo root; fi; }
+has_user() { id "${account[0]}" > /dev/null 2>&1; }
 
-as_service_user() { setpriv --reuid="$(service_user)" --regid="$(id -g "$(service_user)")" --init-groups "$@"; }
+service_user() { if has_user; then echo "${account[0]}"; else echo root; fi; }
+
+as_service_user() {
+  local user groups
+  user=$(service_user)
+  groups=$({ id -G "$user" | tr ' ' '\n' && for group in "${account[@]:1}"; do getent group "$group"; done | cut -d : -f 3; } | paste -s -d ,)
+  setpriv --reuid="$user" --regid="${groups%%,*}" --groups="$groups" "$@"
+}
 
 # add_user [DIRECTORY]: the user gets the ID of the owner of the backup's directory if that is free, since NFS goes by IDs.
 add_user() {
-  local owner same=()
-  if id quorate > /dev/null 2>&1; then return; fi
+  local owner group same=()
+  for group in "${account[@]:1}"; do [[ $group != *[^0-9]* ]] || getent group "$group" || groupadd --system "$group"; done
+  if has_user; then return; fi
   owner=$(timeout --signal=KILL 10 stat --format=%u "${1-}" 2> /dev/null) || owner=0
   if ((owner >= 100 && owner < 1000)) && ! getent passwd "$owner" > /dev/null; then same=(--uid "$owner"); fi
-  useradd --system --user-group "${same[@]}" --home-dir /var/lib/quorate --shell /usr/sbin/nologin quorate
+  if [ -n "${account[1]-}" ]; then group=--gid=${account[1]}; else group=--user-group; fi
+  useradd --system "$group" "${same[@]}" --home-dir /var/lib/quorate --shell /usr/sbin/nologin "${account[0]}"
 }
 
 # unpack package|archive: extracts the program from the staged release.
@@ -110,30 +211,55 @@ mark_restart_due() {
   sync "$state"
 }
 
-# A package up to release 0.5.0 would ask about the configuration, and restart the member.
+# install_package SECONDS: waits that long for dpkg's lock, which automatic upgrades take after a boot.
 install_package() {
-  DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 dpkg --force-confold --install "$stage/release"
+  local output end=$((SECONDS + $1))
+  # A package up to release 0.5.0 would ask about the configuration, and restart the member.
+  until output=$(DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 dpkg --force-confold --install "$stage/release" 2>&1); do
+    if [[ $output != *'locked by '* ]] || ((SECONDS >= end)); then echo "$output" && return 1; fi
+    sleep 1
+  done
   systemctl daemon-reload
 }
 
-# install_archive UNIT: replaces the program where it is. A machine without the service also gets its unit.
-install_archive() {
-  local program
-  program=$(command -v quorate) || program=/usr/local/bin/quorate
-  program=$(realpath -m "$program")
+program_path() { realpath -m "$(command -v quorate || echo /usr/local/bin/quorate)"; }
 
-  if [ "$(systemctl show --value --property=LoadState quorate)" = not-found ]; then
-    printf '%s' "${1/ExecStart=\/usr\/bin\/quorate/ExecStart=$program}" > "$stage/unit"
-    replace "$stage/unit" /etc/systemd/system/quorate.service root 644
+# Replaces the program where it is.
+install_archive() { replace "$stage/quorate" "$(program_path)" 0 755; }
+
+# install_unit TEXT [DROP-IN TEXT]...: a unit that exists is kept. A drop-in without a text is removed.
+install_unit() {
+  if [ "$(property LoadState quorate)" = not-found ]; then
+    write_file /etc/systemd/system/quorate.service "${1/ExecStart=\/usr\/bin\/quorate/ExecStart=$(program_path)}"
   fi
-  replace "$stage/quorate" "$program" root 755
+  shift
+  while [ $# -gt 0 ]; do
+    if [ -n "$2" ]; then write_file "$drop_ins/$1" "$2"; else rm -f "$drop_ins/$1"; fi
+    shift 2
+  done
+  rm -f "$drop_ins/$blocker"
+  systemctl daemon-reload
+}
+
+# write_file PATH TEXT
+write_file() {
+  mkdir -p "$stage"
+  printf '%s' "$2" > "$stage/text"
+  replace "$stage/text" "$1" 0 644
+}
+
+# remove_files DIRECTORY NAME...
+remove_files() {
+  local name
+  for name in "${@:2}"; do rm -f "$1/$name"; done
+  [ $# = 1 ] || sync "$1"
 }
 
 # install_files DIRECTORY NAME...
 install_files() {
   local directory=$1 name
   shift
-  for name; do replace "$stage/files/$name" "$directory/$name" quorate 600; done
+  for name; do replace "$stage/files/$name" "$directory/$name" "${account[0]}" 600; done
 }
 
 # replace SOURCE TARGET OWNER MODE: whoever reads the target, also after a crash, finds the old file or the new one.
@@ -146,27 +272,66 @@ replace() {
   sync "$directory"
 }
 
-make_directory() { [ -d "$1" ] || install -d -o quorate -g "$(id -g quorate)" -m 700 "$1"; }
+make_directory() { [ -d "$1" ] || install -d -o "${account[0]}" -g "$(id -g "${account[0]}")" -m 700 "$1"; }
 
 remove_empty_directory() { rmdir "$1"; }
 
-# allow_writes VALUE: lets the service write to one more directory.
-allow_writes() {
-  mkdir -p "$drop_ins"
-  printf '[Service]\nReadWritePaths=%s\n' "$1" >> "$drop_ins/deploy.conf"
-  sync "$drop_ins/deploy.conf"
-  systemctl daemon-reload
+# systemctl does not sync the links by which it enables a unit.
+sync_units() { find /etc/systemd/system -maxdepth 1 -type d -exec sync {} +; }
+
+enable_service() {
+  systemctl enable --quiet quorate
+  sync_units
 }
 
-# The start does not block, because a member is ready only once its cluster has a quorum.
+# block UNIT: stops a unit, and keeps reboots, dependencies and package upgrades from starting it.
+block() {
+  write_file "/etc/systemd/system/$1.d/$blocker" $'# Delete this file to use the unit again.\n[Unit]\nConditionPathExists=!/\n'
+  systemctl daemon-reload
+  if [ "$(property UnitFileState "$1")" = enabled ]; then systemctl disable --quiet -- "$1"; fi
+  systemctl stop -- "$1"
+}
+
+# restart OLD-UNIT: our unit is enabled before the old one is blocked, so that a reboot at any step starts the member.
 restart() {
   systemctl daemon-reload
+  enable_service
+  if is_other_unit "$1"; then block "$1"; fi
   systemctl stop quorate
   rm -f "$restart_due"
   systemctl reset-failed quorate 2> /dev/null || true
-  systemctl enable --quiet quorate
+  # The start does not block, because a member is ready only once its cluster has a quorum.
   systemctl start --no-block quorate
 }
+
+# disable UNIT...: stops and disables our service, and blocks these units.
+disable() {
+  local unit
+  for unit; do if is_present "$unit"; then block "$unit"; fi; done
+  if is_present quorate; then
+    systemctl disable --quiet quorate
+    systemctl stop quorate
+  fi
+  rm -f "$restart_due" "$drop_ins"/{deploy,zz-adopted}.conf
+  systemctl daemon-reload
+  sync_units
+}
+
+# delete_data DATA-DIR [WAL-DIR]: deletes only the names that a member gives, because these directories may hold other files.
+delete_data() {
+  local log=${2:-$1/member/wal} time='[0-9][0-9][0-9][0-9]-??-??T??-??-??.???' directory
+  [ ! -d "$log" ] || find -H "$log" -maxdepth 1 -regextype egrep -regex '.*/([0-9a-f]{16}\.(wal|spare)|lock|reserve)' -delete
+  for directory in "$log" "$1"; do
+    # shellcheck disable=SC2086
+    rm -rf "$directory"/etcd-$time "$directory"/{etcd-import,before-recovery-*}
+  done
+  rm -rf "$1"/fixtures/{client,peer}
+  # The directory member, or one in it, may be a mount point.
+  [ ! -d "$1/member" ] || find -H "$1/member" ! -type d -delete
+  rm -rf "$1/member" 2> /dev/null || true
+}
+
+use_account() { account=("$@"); }
 
 log() { journalctl --identifier=quorate --lines=5 --output=cat --no-pager --quiet; }
 
@@ -184,6 +349,9 @@ while read -r -t 30 -a words; do
     word=$(base64 -d <<< "${word#=}" && echo .)
     request+=("${word%.}")
   done
+
+  # The subshell below would forget the account.
+  if [ "${request[0]}" = use_account ]; then "${request[@]}"; fi
 
   # The payload is read to its end even if the function fails, so that no part of it is ever taken for a request.
   output=$(

@@ -2,6 +2,7 @@
 
 use super::plan::{Activation, Plan, Planner, Step};
 use super::target::{Remote, Target, is_certificate};
+use super::unit;
 use crate::document::Document;
 use crate::sources::{CONFIG_FILE, distinct};
 use serde_yaml_ng::Value;
@@ -20,7 +21,7 @@ pub(super) fn plan_text(plan: &Plan, planner: &Planner<'_>, targets: &[Target]) 
     for member in order {
         let (target, step) = (&targets[member], last_step(member).map(|at| plan.steps[at]));
         let action = match (&target.remote, step) {
-            (Some(remote), Some(step)) => action_text(planner, remote, step),
+            (Some(remote), Some(step)) => action_text(planner, target, remote, step),
             (Some(_), None) if target.is_chosen => "unchanged".to_owned(),
             _ => "left alone".to_owned(),
         };
@@ -36,6 +37,7 @@ pub(super) fn plan_text(plan: &Plan, planner: &Planner<'_>, targets: &[Target]) 
 
 fn condition(planner: &Planner<'_>, target: &Target) -> &'static str {
     match (&target.remote, planner.survey.member(target.name())) {
+        (Some(remote), _) if remote.occupant.is_some() => "occupied",
         (Some(remote), _) if !remote.has_data => "empty",
         (Some(remote), _) if !remote.facts.is_running() => "stopped",
         (_, Some(member)) if member.health.problem().is_none() => member.role.word(),
@@ -44,7 +46,7 @@ fn condition(planner: &Planner<'_>, target: &Target) -> &'static str {
     }
 }
 
-fn action_text(planner: &Planner<'_>, remote: &Remote, step: Step) -> String {
+fn action_text(planner: &Planner<'_>, target: &Target, remote: &Remote, step: Step) -> String {
     let mut changes = Vec::new();
     if let Some(update) = &remote.update {
         changes.push(match remote.facts.installation.version() {
@@ -54,10 +56,14 @@ fn action_text(planner: &Planner<'_>, remote: &Remote, step: Step) -> String {
     }
     changes.extend(remote.changed.keys().any(|name| is_certificate(name)).then(|| "certificates".to_owned()));
     changes.extend(remote.changed.keys().filter(|name| !is_certificate(name)).cloned());
-    changes.extend(remote.unwritable.iter().map(|path| format!("write access to {path}")));
+    changes.extend(remote.obsolete.iter().map(|name| format!("delete {name}")));
+    match target.old_unit().filter(|_| remote.facts.has_old_unit) {
+        Some(old) => changes.push(format!("{old} -> {}", unit::NAME)),
+        None => changes.extend((!remote.drop_ins.is_empty() || remote.needs_enabling).then(|| "unit".to_owned())),
+    }
 
     let then = match step {
-        Step::Certificates(_) => "no restart",
+        Step::Reload(_) => "no restart",
         Step::Install(_) => "no start or restart",
         Step::Activate(member) => match planner.activation(member) {
             Activation::Bootstrap => "bootstrap",

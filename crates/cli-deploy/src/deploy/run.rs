@@ -1,19 +1,18 @@
 //! Takes the steps of a plan. Before each one, it reads the machines and the cluster again, and asks the planner.
 
 use super::cluster::Cluster;
+use super::deadline::Deadline;
 use super::options::Options;
+use super::paths::{backup_directory, data_directories};
 use super::plan::{Activation, MemberState, Plan, Planner, Record, Refusal, Scope, Step};
 use super::record::{self, Progress};
-use super::target::{Target, backup_directory, data_directories, is_certificate, writable_value};
+use super::target::{Target, is_certificate};
 use crate::directory::Directory;
-use crate::init::USERS_FILE;
+use crate::update::USERS_FILE;
 use anyhow::{Context, bail, ensure};
 use quorate_cli_common::survey::{Role, Survey};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// A shorter wait is not worth a line.
-const SILENT_WAIT: Duration = Duration::from_secs(5);
 /// The members begin or move their backup by themselves, once all have tested its destination.
 const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time for which NFS caches a directory by default.
@@ -25,36 +24,12 @@ pub(super) struct Run<'a> {
     pub(super) options: &'a Options,
     pub(super) record: Record,
     pub(super) recorded: Progress,
-    pub(super) targets: Vec<Target>,
+    /// This field is dropped before `targets`: with ssh's `ControlMaster`, a machine's connection ends only after its tunnel.
     pub(super) cluster: Cluster,
+    pub(super) targets: Vec<Target>,
     pub(super) survey: Survey,
     /// Whether the directory of the backup is new. Otherwise, a missing one means that its storage is not mounted.
     pub(super) makes_backup_directory: bool,
-}
-
-/// Counts down `--wait`.
-struct Deadline {
-    began: Instant,
-    limit: Duration,
-    has_told: bool,
-}
-
-impl Deadline {
-    fn new(options: &Options) -> Self {
-        Self { began: Instant::now(), limit: options.wait, has_told: false }
-    }
-
-    /// Pauses before the next attempt. Returns `false` if the time is up.
-    fn pause(&mut self, reason: &str) -> bool {
-        if self.began.elapsed() >= self.limit {
-            return false;
-        }
-        if self.began.elapsed() >= SILENT_WAIT && !std::mem::replace(&mut self.has_told, true) {
-            eprintln!("Waiting, because {reason}");
-        }
-        std::thread::sleep(POLL_INTERVAL);
-        true
-    }
 }
 
 impl Run<'_> {
@@ -67,10 +42,16 @@ impl Run<'_> {
             self.record = Record::Bootstrapping;
         }
 
+        // The files that an older release has deployed are noted too, so that they can be deleted later.
+        for target in &self.targets {
+            let Some(remote) = &target.remote else { continue };
+            self.directory.add_deployed_names(target.name(), remote.deployed.iter().map(String::as_str))?;
+        }
+
         let mut remaining = Vec::new();
         for &step in &plan.steps {
             match step {
-                Step::Certificates(member) => self.install_certificates(member)?,
+                Step::Reload(member) => self.reload(member)?,
                 Step::Install(member) => {
                     self.install(member)?;
                     println!("{} has its files", self.targets[member].name());
@@ -102,7 +83,7 @@ impl Run<'_> {
         first.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
 
         // A client of NFS may remember for a while that the directory is missing.
-        let mut deadline = Deadline { limit: SHARING_TIMEOUT.min(self.options.wait), ..Deadline::new(self.options) };
+        let mut deadline = Deadline::after(SHARING_TIMEOUT.min(self.options.wait));
         for (name, remote, path_there) in remotes {
             let reason = format!("{creator} has {path}, but the machine of {name} does not see it");
             while !remote.machine.is_directory(path_there)? {
@@ -130,7 +111,7 @@ impl Run<'_> {
 
     /// Waits until the next of these members may be started or restarted, and returns it.
     fn await_next(&mut self, candidates: &[usize]) -> anyhow::Result<usize> {
-        let mut deadline = Deadline::new(self.options);
+        let mut deadline = Deadline::after(self.options.wait);
         loop {
             let members = self.observe()?;
             let planner = self.planner(&members);
@@ -159,7 +140,7 @@ impl Run<'_> {
         self.targets[member]
             .remote()?
             .machine
-            .restart()
+            .restart(self.targets[member].old_unit())
             .with_context(|| format!("{name} cannot be {}", activation.verb()))?;
 
         // Without a quorum, a member can become healthy only together with others, so that is checked at the end.
@@ -179,9 +160,18 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn install_certificates(&mut self, member: usize) -> anyhow::Result<()> {
-        self.install_files(member, is_certificate)?;
-        println!("{} has its certificates", self.targets[member].name());
+    fn reload(&mut self, member: usize) -> anyhow::Result<()> {
+        let (remote, name) = (self.targets[member].remote()?, self.targets[member].name().to_owned());
+        // Otherwise the unit changes together with the configuration that it fits.
+        if !remote.needs_restart() && (!remote.drop_ins.is_empty() || remote.needs_enabling) {
+            remote.machine.install_unit(&remote.drop_ins)?;
+            remote.needs_enabling.then(|| remote.machine.enable()).transpose()?;
+            println!("{name} has its unit");
+        }
+        if remote.changed.keys().any(|name| is_certificate(name)) {
+            self.install_files(member, is_certificate)?;
+            println!("{name} has its certificates");
+        }
         Ok(())
     }
 
@@ -189,25 +179,27 @@ impl Run<'_> {
     fn install(&mut self, member: usize) -> anyhow::Result<bool> {
         let target = &self.targets[member];
         let (remote, name) = (target.remote()?, target.name());
-        let differs = !remote.changed.is_empty() || remote.update.is_some() || !remote.unwritable.is_empty();
+        let differs = !remote.changed.is_empty() || remote.needs_restart();
         if differs && remote.facts.is_running() {
             remote.machine.mark_restart_due()?;
         }
+        remote.machine.add_user(backup_directory(&target.wanted))?;
         if let Some(update) = &remote.update {
-            remote.machine.add_user(backup_directory(&target.wanted))?;
             remote
                 .machine
-                .install_release(update.is_package)
+                .install_release(update.is_package, self.options.wait)
                 .with_context(|| format!("cannot install the release of {name}"))?;
         }
 
         for path in data_directories(&target.wanted).filter(|_| !remote.has_data) {
             remote.machine.make_directory(path).with_context(|| format!("cannot create {path}"))?;
         }
-        for path in &remote.unwritable {
-            remote.machine.allow_writes(&writable_value(path))?;
-        }
         self.install_files(member, |_| true)?;
+
+        // In this order, a reboot never finds a unit or a configuration that names a missing file.
+        let remote = self.targets[member].remote()?;
+        remote.machine.install_unit(&remote.drop_ins)?;
+        remote.machine.remove_files(self.config_dir, &remote.obsolete)?;
         Ok(differs)
     }
 
@@ -218,6 +210,7 @@ impl Run<'_> {
 
         // The history must also list the files that the operator has put into the member's directory.
         self.directory.add_to_history(&entry.name, names.iter().map(|name| files[*name].as_slice()))?;
+        self.directory.add_deployed_names(&entry.name, names.iter().copied())?;
         let installing = remote.machine.install_files(self.config_dir, &names);
         installing.with_context(|| format!("cannot install the files of {}", entry.name))?;
         remote.changed.retain(|name, _| !is_chosen(name));
@@ -226,7 +219,7 @@ impl Run<'_> {
 
     /// Waits until these members are healthy. A member that `must_join` has to get its vote, unless it is a replica.
     fn await_health(&mut self, members: &[usize], must_join: bool) -> anyhow::Result<()> {
-        let mut deadline = Deadline::new(self.options);
+        let mut deadline = Deadline::after(self.options.wait);
         loop {
             self.observe()?;
             let targets = || members.iter().map(|&member| &self.targets[member]);
@@ -269,13 +262,8 @@ impl Run<'_> {
         self.await_health(&chosen, false)?;
 
         if plan.is_bootstrap && self.directory.has(USERS_FILE) {
-            let output = self.cluster.ctl(&self.survey, &["auth", "apply", &self.directory.show(USERS_FILE)])?;
-            ensure!(
-                output.status.success(),
-                "cannot enable authentication: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
-            print!("{}", String::from_utf8_lossy(&output.stdout));
+            let users = self.cluster.apply_users(&self.survey, &self.directory.show(USERS_FILE))?;
+            println!("Authentication is on, with the users {}", users.join(", "));
         }
         let progress = self.cluster.progress(&self.survey)?.context("cannot read whether authentication is enabled")?;
         progress.ensure_not_behind(self.recorded, self.directory)?;
@@ -285,16 +273,19 @@ impl Run<'_> {
         }
 
         if !progress.has_authentication {
-            let open = format!(
-                "authentication is off. `quorate ctl auth apply {}` enables it",
-                self.directory.show(USERS_FILE)
-            );
+            let mut open = "authentication is off".to_owned();
+            if self.directory.has(USERS_FILE) {
+                open += &format!(". `quorate ctl auth apply {}` enables it", self.directory.show(USERS_FILE));
+            }
             ensure!(!self.options.intent.may_bootstrap, "the cluster was bootstrapped before, and {open}");
             eprintln!("Warning: {open}.");
         }
         self.report_versions(&chosen)?;
         let backup = self.check_backup(!plan.steps.is_empty());
-        self.report_warnings().and(backup)
+        for warning in self.cluster.warnings(&self.survey) {
+            eprintln!("{warning}");
+        }
+        backup
     }
 
     fn report_versions(&self, chosen: &[usize]) -> anyhow::Result<()> {
@@ -320,28 +311,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn report_warnings(&self) -> anyhow::Result<()> {
-        let health = self.cluster.ctl(&self.survey, &["health"])?;
-        for warning in String::from_utf8_lossy(&health.stderr).lines().filter(|line| line.starts_with("Warning: ")) {
-            eprintln!("{warning}");
-        }
-        Ok(())
-    }
-
     /// Fails if the backup is not where the configuration says, because empty members look for it only there.
     fn check_backup(&self, has_changed: bool) -> anyhow::Result<()> {
         let Some(url) = self.targets.iter().find_map(|target| target.wanted.string("quorate-backup-to")) else {
             return Ok(());
         };
         let limit = if has_changed { BACKUP_START_TIMEOUT.min(self.options.wait) } else { Duration::ZERO };
-        let mut deadline = Deadline { limit, ..Deadline::new(self.options) };
+        let mut deadline = Deadline::after(limit);
         let reason = format!("the backup does not run to {url}");
         loop {
-            let status = self.cluster.ctl(&self.survey, &["backup", "status"])?.stdout;
-            let status = String::from_utf8_lossy(&status);
-            let running_to =
-                status.strip_prefix("Backup to ").and_then(|rest| rest.lines().next()?.split_once(": running"));
-            if running_to.is_some_and(|(place, _)| is_same_place(place, url)) {
+            let running_to = self.cluster.backup_destination(&self.survey);
+            if matches!(&running_to, Ok(Some(place)) if is_same_place(place, url)) {
                 return Ok(());
             }
             if deadline.pause(&reason) {
@@ -351,7 +331,7 @@ impl Run<'_> {
             // The operator may have stopped the backup on purpose.
             let advice = format!("`quorate ctl backup start {url}` starts it, or says why it cannot");
             ensure!(
-                running_to.is_none() && !self.makes_backup_directory,
+                running_to?.is_none() && !self.makes_backup_directory,
                 "{reason}, so members that lose all their data would bootstrap an empty cluster. {advice}"
             );
             eprintln!("Warning: {reason}. {advice}.");

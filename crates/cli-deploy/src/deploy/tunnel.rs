@@ -1,7 +1,6 @@
 //! `--tunnel`: reaches each member's client port through ssh, for a workstation behind a bastion.
 
 use super::connection::Ssh;
-use super::target::Target;
 use anyhow::{Context, ensure};
 use quorate_dns::authority;
 use quorate_go_compat::urls::parse;
@@ -16,6 +15,13 @@ const IS_OPEN: &str = "quorate-is-open";
 /// The tunnel ends when this command does, and it does so when its input is closed, however this process ends.
 const KEEP_OPEN: &str = "echo quorate-is-open; cat";
 
+/// The way to one member.
+pub(super) struct Access<'a> {
+    /// Its machine, if ssh reaches it.
+    pub(super) host: Option<&'a String>,
+    pub(super) urls: Vec<String>,
+}
+
 #[derive(Default)]
 pub(super) struct Tunnels {
     /// For each client URL, the endpoint of a local socket that leads to it.
@@ -26,7 +32,7 @@ pub(super) struct Tunnels {
 
 impl Tunnels {
     /// Opens a tunnel to each machine that was reached. The members that are skipped are reached through the first one.
-    pub(super) fn open(ssh: &Ssh, targets: &[Target]) -> anyhow::Result<Self> {
+    pub(super) fn open(ssh: &Ssh, members: &[Access<'_>]) -> anyhow::Result<Self> {
         let sockets = std::env::temp_dir().join(format!("quorate-{:08x}", rand::random::<u32>()));
         DirBuilder::new()
             .mode(0o700)
@@ -37,10 +43,10 @@ impl Tunnels {
         // Without this, ssh reports each connection that a restarting member refuses.
         let quiet = || vec!["-oLogLevel=ERROR".to_owned(), "-oExitOnForwardFailure=yes".to_owned()];
         let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        let first = targets.iter().find(|target| target.remote.is_some());
-        for target in targets {
-            let Some(via) = target.remote.as_ref().map_or(first, |_| Some(target)) else { break };
-            for url in target.client_urls() {
+        let first = members.iter().find_map(|member| member.host);
+        for member in members {
+            let Some(via) = member.host.or(first) else { break };
+            for url in member.urls.clone() {
                 let Some(address) =
                     parse(&url).ok().filter(|address| !address.is_unix() && !tunnels.routes.contains_key(&url))
                 else {
@@ -49,10 +55,7 @@ impl Tunnels {
                 // The socket's name is the one that the certificate must have. ssh cannot create a name with a colon.
                 let (far, number) = (authority(&address.host, address.port), tunnels.routes.len().to_string());
                 let _ = symlink(&number, sockets.join(&far));
-                options
-                    .entry(&via.entry.host)
-                    .or_insert_with(quiet)
-                    .push(format!("-L{}:{far}", sockets.join(number).display()));
+                options.entry(via).or_insert_with(quiet).push(format!("-L{}:{far}", sockets.join(number).display()));
                 let scheme = if address.is_encrypted() { "unixs" } else { "unix" };
                 tunnels.routes.insert(url, format!("{scheme}://{}", sockets.join(far).display()));
             }

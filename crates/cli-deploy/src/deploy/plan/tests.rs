@@ -18,14 +18,14 @@ struct Node {
 impl Node {
     fn all() -> Vec<Self> {
         let node = |bits: u8| {
-            let [is_running, has_data, has_new_certificates, has_other_changes, is_reachable, answers] =
+            let [is_running, has_data, has_live_changes, has_other_changes, is_reachable, answers] =
                 std::array::from_fn(|bit| bits >> bit & 1 == 1);
             let state =
-                MachineState { is_running, has_data, has_new_certificates, has_other_changes, is_restart_due: false };
+                MachineState { is_running, has_data, has_live_changes, has_other_changes, is_restart_due: false };
             Self { state, is_reachable, answers }
         };
         // A certificate that differs together with other files adds no case.
-        (0..64).map(node).filter(|node| !(node.state.has_new_certificates && node.state.has_other_changes)).collect()
+        (0..64).map(node).filter(|node| !(node.state.has_live_changes && node.state.has_other_changes)).collect()
     }
 
     fn votes(&self) -> bool {
@@ -100,7 +100,7 @@ fn deploy(nodes: &mut [Node], intent: &Intent, record: Record) -> Option<Vec<Ste
             let has_data = nodes[index].state.has_data || had_quorum;
             nodes[index].state = MachineState { is_running: true, has_data, ..MachineState::default() };
         }
-        nodes[index].state.has_new_certificates = false;
+        nodes[index].state.has_live_changes = false;
         taken.push(remaining.remove(0));
     }
 }
@@ -158,10 +158,10 @@ fn plan(nodes: &[Node], intent: &Intent, record: Record) -> Result<Plan, Refusal
 
 #[test]
 fn certificates_need_no_restart_and_the_leader_is_last() {
-    let renewed = healthy(MachineState { has_new_certificates: true, ..MachineState::default() });
+    let renewed = healthy(MachineState { has_live_changes: true, ..MachineState::default() });
     let interrupted = healthy(MachineState { is_restart_due: true, ..MachineState::default() });
     let steps = plan(&[changed(), renewed, interrupted], &Intent::default(), Record::Nothing).unwrap().steps;
-    assert_eq!(steps, [Step::Certificates(1), Step::Activate(2), Step::Activate(0)]);
+    assert_eq!(steps, [Step::Reload(1), Step::Activate(2), Step::Activate(0)]);
 }
 
 #[test]
