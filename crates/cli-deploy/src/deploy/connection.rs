@@ -123,6 +123,13 @@ impl Ssh {
     }
 }
 
+/// The shell decodes this form without starting a process.
+fn escaped(argument: &str) -> String {
+    let escape =
+        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("\\x{byte:02x}") };
+    argument.bytes().map(escape).collect()
+}
+
 fn send_heartbeats(pipes: &Weak<Mutex<Pipes>>) {
     loop {
         std::thread::sleep(HEARTBEAT_INTERVAL);
@@ -136,7 +143,7 @@ fn send_heartbeats(pipes: &Weak<Mutex<Pipes>>) {
 impl Connection {
     /// Calls a function of `remote.sh`. `payload` follows the request, for the function to read.
     pub(super) fn request(&self, function: &'static str, arguments: &[&str], payload: &[u8]) -> anyhow::Result<Reply> {
-        let words: Vec<String> = arguments.iter().map(|argument| format!(" ={}", BASE64.encode(argument))).collect();
+        let words: Vec<String> = arguments.iter().map(|argument| format!(" ={}", escaped(argument))).collect();
         let request = [format!("{function} {}{}\n", payload.len(), words.concat()).as_bytes(), payload].concat();
 
         let pipes = self.pipes.as_ref().expect("only `drop` takes them");

@@ -172,7 +172,7 @@ impl Machine {
 
     /// Follows the symbolic links in these paths.
     pub(super) fn resolve(&self, paths: &[&str]) -> anyhow::Result<Vec<String>> {
-        self.names("resolve", paths)
+        if paths.is_empty() { Ok(Vec::new()) } else { self.names("resolve", paths) }
     }
 
     pub(super) fn existing(&self, paths: &[String]) -> anyhow::Result<Vec<String>> {

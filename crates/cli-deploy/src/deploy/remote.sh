@@ -2,8 +2,8 @@
 # The part of `quorate deploy` that runs on a machine, as root. It holds the machine's lock, and ends with the connection.
 #
 # A request is a line with the name of a function below, the size of the payload that follows the line, and the arguments. Each
-# argument is "=" and base64, so that none is ever code. The reply is a line with the exit code and the output in base64. A
-# request that has arrived is finished, even if the connection breaks meanwhile.
+# argument is "=" and its bytes, with \xNN for all but letters and digits, so that none is ever code. The reply is a line with the
+# exit code and the output in base64. A request that has arrived is finished, even if the connection breaks meanwhile.
 
 export LC_ALL=C PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 umask 022
@@ -124,7 +124,7 @@ servers() {
 }
 
 # Each of the next four functions prints names that end with a zero byte.
-resolve() { [ $# = 0 ] || realpath --canonicalize-missing --zero -- "$@"; }
+resolve() { realpath --canonicalize-missing --zero -- "$@"; }
 
 existing() { for path; do if [ -e "$path" ]; then printf '%s\0' "$path"; fi; done; }
 
@@ -152,7 +152,8 @@ show() { if [ -e "$1" ]; then head -c 1048576 "$1"; fi; }
 
 # sums FILE...: prints a line for each file, with its checksum or with "-" if it is missing.
 sums() {
-  local file
+  local file all
+  if [ $# -gt 0 ] && all=$(sha256sum -- "$@" 2> /dev/null); then echo "${all//\\/}" && return; fi
   for file; do
     if [ -e "$file" ]; then sha256sum < "$file"; else echo -; fi
   done
@@ -345,9 +346,8 @@ while read -r -t 30 -a words; do
   [ "${#words[@]}" -gt 0 ] || continue
   request=("${words[0]}")
   for word in "${words[@]:2}"; do
-    # The dot keeps the line ends that the shell would cut off.
-    word=$(base64 -d <<< "${word#=}" && echo .)
-    request+=("${word%.}")
+    printf -v word %b "${word#=}"
+    request+=("$word")
   done
 
   # The subshell below would forget the account.
@@ -355,6 +355,10 @@ while read -r -t 30 -a words; do
 
   # The payload is read to its end even if the function fails, so that no part of it is ever taken for a request.
   output=$(
+    if [ "${words[1]}" = 0 ]; then
+      (set -e; "${request[@]}") < /dev/null 2>&1 | tail -c 2000000 | base64 -w 0
+      exit "${PIPESTATUS[0]}"
+    fi
     timeout 120 head -c "${words[1]}" | { (set -e; "${request[@]}") 2>&1; code=$?; cat > /dev/null; exit $code; } |
       tail -c 2000000 | base64 -w 0
     codes=("${PIPESTATUS[@]}")
