@@ -3,7 +3,7 @@ package stories
 import "testing"
 
 // handMade starts three members with mTLS as the user etcd, under the unit etcd. m1 has variables, m2 has flags in a script and a
-// wal-dir, and m3 has a configuration file.
+// wal-dir, and m3 has a configuration file. Stopping the unit of m2 ends only the script, as with KillMode=process.
 const handMade = `quorate init pki m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --config-dir=/etc/etcd --data-dir=/var/lib/etcd/default
 sed -i '/^auto-compaction\|^enable-v2\|^cors/d; s/state: auto/state: new/' pki/cluster.yaml
 quorate init pki && sed -i '$a cors: https://10.0.0.100:443' pki/m?/quorate.yaml
@@ -22,7 +22,7 @@ for n in 1 2 3; do
 	printf '%s\n' [Service] User=etcd Nice=1 EnvironmentFile=-/etc/etcd/variables "ExecStart=${commands[n]}" > $m/etc/systemd/system/etcd.service
 done
 flags m1 | sed -E 's/^--//; :a; s/^([^=]*)-/\1_/; ta; s/^[^=]*/ETCD_\U&/' > $MACHINES/10.0.0.1/etc/etcd/variables
-echo etcd $(flags m2) '--wal-dir /var/lib/etcd/log & trap "kill $!" TERM; wait' > $MACHINES/10.0.0.2/etc/etcd/start
+echo etcd $(flags m2) '--wal-dir /var/lib/etcd/log 7>&- & wait' > $MACHINES/10.0.0.2/etc/etcd/start
 cp pki/root/ca.crt ca.pem && cp pki/root/client.crt root.pem && cp pki/root/client.key root-key.pem
 for n in 1 2 3; do ssh 10.0.0.$n systemctl enable --now etcd; done`
 
@@ -42,6 +42,13 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	}
 	s.prints(". prod/env; cat prod/cluster.yaml", "cors: https://10.0.0.100:443\n", "warning-apply-duration: 7000000000")
 	s.succeeds("! grep 'compaction\\|enable-v2' prod/*/quorate.yaml")
+
+	// The configuration of our unit may be that of a second cluster on the same machines.
+	s.succeeds("sed -i 's/^name: default/name: m1/' $MACHINES/10.0.0.1/etc/quorate/quorate.yaml")
+	for _, command := range []string{"adopt other 10.0.0.1", "deploy prod --overwrite", "retire prod m1"} {
+		s.fails("quorate "+command, "configured for another member")
+	}
+	s.succeeds("rm $MACHINES/10.0.0.1/etc/quorate/quorate.yaml")
 
 	// No deployment activates an edit that never ran, or undoes one that did.
 	s.succeeds("echo 'max-txn-ops: 1' >> $MACHINES/10.0.0.3/etc/etcd/quorate.yaml")

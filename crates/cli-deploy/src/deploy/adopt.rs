@@ -5,6 +5,7 @@
 use super::cluster::Cluster;
 use super::connection::Ssh;
 use super::machine::Machine;
+use super::occupant;
 use super::options::Options;
 use super::paths::{self, backup_directory, data_directories};
 use super::process::Process;
@@ -14,9 +15,10 @@ use super::tunnel::Access;
 use super::unit::{self, CONFIG_DIR};
 use crate::backup::BackupOptions;
 use crate::directory::{Directory, Files, Port};
-use crate::document::Entry;
+use crate::document::{Document, Entry};
+use crate::installed;
 use crate::member::check_name;
-use crate::sources::{ADOPTION_FILE, Sources, distinct};
+use crate::sources::{ADOPTION_FILE, CONFIG_FILE, Sources, distinct};
 use crate::update::{self, ENVIRONMENT_FILE, ROOT, ROOT_FILES};
 use anyhow::{Context, anyhow, ensure};
 use quorate_cli_common::failure::Failure;
@@ -91,6 +93,11 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
     member.adoption.host = Some(host.to_owned());
 
     let Process { config, files, adoption, warnings } = &mut member;
+    if config.get("force-new-cluster").is_some_and(|value| value.as_bool() == Some(true)) {
+        config.remove("force-new-cluster");
+        warnings.push("force-new-cluster is left out, because each start would remove all other members".to_owned());
+    }
+
     let copies: Vec<String> = files.keys().map(|name| format!("{CONFIG_DIR}/{name}")).collect();
     for (path, contents) in copies.iter().zip(files.values()) {
         let present = machine.read(path)?;
@@ -108,6 +115,9 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
 
     let mut others = paths::all(config);
     if let Some(old) = adoption.old_unit() {
+        let present = installed::salvage(&machine.read(&format!("{CONFIG_DIR}/{CONFIG_FILE}"))?, &Document::default());
+        occupant::ensure_unit_is_free(&machine.inspect(Some(old))?, &present, config)?;
+
         let text = machine.unit_text(old)?;
         let is_transient = ["\nRuntimeDirectory=", "\nLoadCredential"].iter().any(|key| text.contains(key));
         for path in others.iter().filter(|path| path.starts_with("/run/") || path.starts_with("/var/run/")) {
@@ -146,7 +156,8 @@ fn reachable_urls(member: &Process, host: &str, options: &Options) -> anyhow::Re
     let is_here = is_loopback(&format!("//{}:", host.rsplit('@').next().unwrap_or(host)));
     ensure!(
         is_here || options.uses_tunnel,
-        "{} advertises only {} to clients. Pass --tunnel, here and to `quorate deploy`",
+        "{} advertises only {} to clients. Put its own address into advertise-client-urls, and restart it. For a \
+         single-node cluster, you can instead pass --tunnel, here and to `quorate deploy`",
         member.name(),
         local.join(",")
     );

@@ -16,6 +16,8 @@ pub(super) struct Adoption {
     pub(super) user: String,
     pub(super) group: String,
     pub(super) other_groups: Vec<String>,
+    /// Whether the process had `CAP_NET_BIND_SERVICE`, for ports below 1024.
+    pub(super) may_bind_low_ports: bool,
     /// For each copy in the member's directory, the path of the original. Other programs may read it, so it is never deleted.
     pub(super) originals: BTreeMap<String, String>,
     /// A checksum of the process's settings and certificates.

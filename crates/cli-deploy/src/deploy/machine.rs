@@ -27,6 +27,8 @@ pub(super) struct Facts {
     pub(super) is_restart_due: bool,
     /// Whether the unit under which the member was adopted is running, or could start.
     pub(super) has_old_unit: bool,
+    /// Whether our unit is running beside a member under that unit.
+    pub(super) runs_both_units: bool,
     /// Whether our unit would not start at a boot.
     pub(super) is_disabled: bool,
     pub(super) has_log_directory: bool,
@@ -106,6 +108,7 @@ impl Facts {
             installation,
             writable: fact_values(text, "writable").map(str::to_owned).collect(),
             has_old_unit: fact("old-unit").is_some(),
+            runs_both_units: fact("both-units").is_some(),
             is_disabled: fact("unit-file") == Some("disabled"),
         }
     }

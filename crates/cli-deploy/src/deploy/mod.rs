@@ -175,7 +175,7 @@ fn inspect(
             Ok(machine) => {
                 machine.lock(&name, &holder)?;
                 let reading = target.inspect(directory, machine, config_dir, release.as_ref(), options.intent.scope);
-                reading.with_context(|| format!("cannot read the machine of {name}"))?;
+                reading.with_context(|| format!("cannot use the machine of {name}"))?;
             }
             Err(error) if target.is_chosen && options.intent.scope != Scope::Certificates => {
                 bail!("{error:#}. Nothing was changed. To go on without {name}, pass --skip={name}");

@@ -1,11 +1,24 @@
 //! Finds a server that runs on a member's machine, and that the directory does not describe.
 
-use super::machine::fact_values;
+use super::machine::{Facts, fact_values};
 use super::paths::data_directories;
 use super::target::{Remote, urls};
 use crate::document::Document;
+use crate::installed::is_example;
+use anyhow::ensure;
 use quorate_go_compat::urls::parse;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// Fails if our unit belongs to another member than the one that is to move there from its old unit.
+pub(super) fn ensure_unit_is_free(facts: &Facts, installed: &Document, adopted: &Document) -> anyhow::Result<()> {
+    let [present, own] = [installed, adopted].map(|config| config.string("data-dir").map(Path::new));
+    ensure!(
+        !facts.runs_both_units && (present.is_none() || present == own || is_example(installed)),
+        "quorate.service there runs or is configured for another member, and a machine can have only one deployed member"
+    );
+    Ok(())
+}
 
 /// Returns the evidence for such a server.
 pub(super) fn find(remote: &Remote, wanted: &Document) -> anyhow::Result<Option<String>> {
@@ -14,12 +27,13 @@ pub(super) fn find(remote: &Remote, wanted: &Document) -> anyhow::Result<Option<
         return Ok(None);
     }
 
-    // A member that waits for its cluster holds the lock of its empty directory.
-    let own = [wanted, &remote.installed].into_iter().flat_map(data_directories).filter(|_| is_running);
+    let own = [wanted, &remote.installed].into_iter().flat_map(data_directories);
     let own = remote.machine.resolve(&own.collect::<Vec<_>>())?;
     let servers = remote.machine.servers()?;
     let mut locked = fact_values(&servers, "lock").map(|lock| lock.trim_end_matches("/member/lock"));
-    if let Some(path) = locked.find(|path| !own.iter().any(|own| own == path)) {
+    // A member that waits for its cluster holds its own lock, and one with data cannot be mistaken for its neighbor.
+    let is_foreign = |path: &&str| if own.iter().any(|own| own == path) { !is_running } else { !remote.has_data };
+    if let Some(path) = locked.find(is_foreign) {
         return Ok(Some(format!("a member runs there with its data in {path}")));
     }
 

@@ -74,6 +74,7 @@ impl Process {
                 .filter(|name| *name != fact("group"))
                 .map(str::to_owned)
                 .collect(),
+            may_bind_low_ports: fact("low-ports") == "1",
             originals: BTreeMap::new(),
             fingerprint: String::new(),
             found_checksum: checksum(&machine.read(&format!("{CONFIG_DIR}/{CONFIG_FILE}"))?),
@@ -169,7 +170,8 @@ fn read_unchanged(machine: &Machine, pid: &str, path: &str) -> anyhow::Result<Ve
     let contents = machine.read(path)?;
     ensure!(
         machine.is_older_than_process(path, pid)?,
-        "the file has changed since the member started, so it may have settings that never ran. Check it, and restart the member"
+        "the file has changed since the member started, so it may have settings that never ran. Check it, and restart the \
+         member. If its start script writes the file, move that step to ExecStartPre="
     );
     Ok(contents)
 }

@@ -39,13 +39,16 @@ is_present() { [ "$(property LoadState "$1")" != not-found ] || ! is_stopped "$(
 
 # inspect OLD-UNIT: prints a line with a name and a value for each fact. While the old unit runs, it is the service.
 inspect() {
-  local active pid program old
+  local active pid program old old_pid
   active=$(property ActiveState quorate)
   pid=$(property MainPID quorate)
   if is_other_unit "$1"; then
     old=$(property ActiveState "$1")
     if ! is_stopped "$old" || [ ! -e "/etc/systemd/system/$1.d/$blocker" ]; then echo "old-unit"; fi
-    if ! is_stopped "$old" && is_stopped "$active"; then active=$old pid=$(member_process "$(property MainPID "$1")"); fi
+    if ! is_stopped "$old"; then
+      old_pid=$(member_process "$(property MainPID "$1")")
+      if is_stopped "$active"; then active=$old pid=$old_pid; elif [ -n "$old_pid" ]; then echo "both-units"; fi
+    fi
   fi
   echo "service $active"
   echo "unit-file $(property UnitFileState quorate)"
@@ -87,6 +90,7 @@ describe_member() {
     echo "user $(names passwd "$(grep ^Uid: "/proc/$pid/status" | cut -f 2)")"
     echo "group $(names group "$(grep ^Gid: "/proc/$pid/status" | cut -f 2)")"
     echo "groups $(names group "$(grep ^Groups: "/proc/$pid/status" | cut -f 2)")"
+    echo "low-ports $((0x$(grep ^CapEff: "/proc/$pid/status" | cut -f 2) >> 10 & 1))"
     echo "dynamic-user $(property DynamicUser "$unit")"
     echo "dependents $(property RequiredBy,BoundBy,ConsistsOf "$unit" | tr '\n' ' ')"
     return
@@ -287,10 +291,20 @@ enable_service() {
 
 # block UNIT: stops a unit, and keeps reboots, dependencies and package upgrades from starting it.
 block() {
+  local pid
+  pid=$(member_process "$(property MainPID "$1")")
   write_file "/etc/systemd/system/$1.d/$blocker" $'# Delete this file to use the unit again.\n[Unit]\nConditionPathExists=!/\n'
   systemctl daemon-reload
   if [ "$(property UnitFileState "$1")" = enabled ]; then systemctl disable --quiet -- "$1"; fi
   systemctl stop -- "$1"
+
+  # With KillMode=process, systemd stops only the script that has started the member.
+  local end=$((SECONDS + 90))
+  if [ -n "$(member_process "$pid")" ]; then kill "$pid" || true; fi
+  while [ -n "$(member_process "$pid")" ]; do
+    if ((SECONDS >= end)); then echo "the process $pid of $1 does not exit" && return 1; fi
+    sleep 0.2
+  done
 }
 
 # restart OLD-UNIT: our unit is enabled before the old one is blocked, so that a reboot at any step starts the member.

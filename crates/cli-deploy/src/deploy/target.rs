@@ -77,8 +77,11 @@ pub(super) fn urls(config: &Document, key: &str) -> Vec<String> {
     urls
 }
 
+/// Returns whether a URL leads to the machine that dials it.
 pub(super) fn is_loopback(url: &str) -> bool {
-    ["//localhost:", "//127.", "//[::1]:", "unix://", "unixs://"].iter().any(|host| url.contains(host))
+    ["//localhost:", "//127.", "//[::1]:", "//0.0.0.0:", "//[::]:", "unix://", "unixs://"]
+        .iter()
+        .any(|host| url.contains(host))
 }
 
 impl Remote {
@@ -161,6 +164,10 @@ impl Target {
         });
         let installed_bytes = adopted.map_or(bytes, |adoption| adoption.configuration.clone().into_bytes());
         let installed = parse(&installed_bytes);
+        if facts.has_old_unit {
+            let is_own = directory.is_in_history(&self.subdirectory, &installed_bytes)?;
+            occupant::ensure_unit_is_free(&facts, &installed, if is_own { &installed } else { &self.wanted })?;
+        }
 
         let in_scope: Vec<_> =
             self.files.iter().filter(|(name, _)| scope != Scope::Certificates || is_certificate(name)).collect();

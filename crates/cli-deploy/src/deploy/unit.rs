@@ -60,8 +60,12 @@ pub(super) fn adoption_drop_in(adoption: &Adoption) -> String {
     }
     if user == "root" {
         text += "CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_NET_BIND_SERVICE\n";
+    } else if adoption.may_bind_low_ports {
+        text += "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
     }
     if adoption.unit == NAME {
+        // The unit may have been written for a start script.
+        text += "Type=notify\nTimeoutStartSec=infinity\nPIDFile=\nKillMode=control-group\n";
         text += &format!(
             "EnvironmentFile=-{CONFIG_DIR}/environment\nExecStart=\nExecStart=quorate server --config-file={CONFIG_DIR}/quorate.yaml\n"
         );
@@ -90,7 +94,9 @@ pub(super) fn lost_directives(other: &str) -> Vec<String> {
     let lost: Vec<String> = directives(other)
         .into_iter()
         .filter(|directive| !own.contains(directive) && !replaced.split(' ').any(|key| key == directive.0))
-        .filter(|(_, value)| !value.split_whitespace().all(|word| word.starts_with("network")))
+        .filter(|(_, value)| {
+            !value.split_whitespace().all(|word| word.starts_with("network") || word == "CAP_NET_BIND_SERVICE")
+        })
         .map(
             |(key, value)| {
                 if key.starts_with("Exec") || key.starts_with("Set") { key } else { format!("{key}={value}") }
@@ -114,6 +120,18 @@ mod tests {
             assert!(text.contains("[Unit]\nRequiresMountsFor=/data \"/a 1%%\"\n") && text.contains(line), "{text}");
             assert!(!text.contains(backup) && !is_edited(&text) && is_edited(&(text + "Nice=1\n")));
         }
+    }
+
+    #[test]
+    fn an_adopted_member_keeps_its_user_and_its_low_ports() {
+        let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, \
+                      fingerprint: f, found-checksum: c, configuration: c}";
+        let text = adoption_drop_in(&serde_yaml_ng::from_str(record).unwrap());
+        assert!(
+            text.contains(
+                "User=u\nGroup=g\nSupplementaryGroups=a b\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbient"
+            )
+        );
     }
 
     #[test]
