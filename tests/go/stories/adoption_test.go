@@ -19,7 +19,7 @@ for n in 1 2 3; do
 	m=$MACHINES/10.0.0.$n
 	echo etcd:x:9998:9998::/:/bin/false >> $m/etc/passwd && echo etcd:x:9998: > $m/etc/group
 	cp -r pki/m$n $m/etc/etcd && install -d -m 700 $m/lib/etcd && chown -R 9998 $m/{etc,lib}/etcd
-	printf '%s\n' [Service] User=etcd Nice=1 EnvironmentFile=-/etc/etcd/variables "ExecStart=${commands[n]}" > $m/etc/systemd/system/etcd.service
+	printf '%s\n' [Service] User=etcd Restart=always Nice=1 EnvironmentFile=-/etc/etcd/variables "ExecStart=${commands[n]}" > $m/etc/systemd/system/etcd.service
 done
 flags m1 | sed -E 's/^--//; :a; s/^([^=]*)-/\1_/; ta; s/^[^=]*/ETCD_\U&/' > $MACHINES/10.0.0.1/etc/etcd/variables
 echo etcd $(flags m2) '--wal-dir /var/lib/etcd/log 7>&- & wait' > $MACHINES/10.0.0.2/etc/etcd/start
@@ -57,12 +57,14 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	s.await("quorate ctl health", "cluster is healthy")
 	s.refuses("quorate deploy prod", "of m3 have changed since `quorate adopt`")
 	s.prints("quorate deploy prod m1 m2", "etcd.service -> quorate.service; restart\nGo ahead", "Healthy")
-	s.prints("ssh 10.0.0.1 'systemctl start etcd; systemctl show ActiveState etcd'", "inactive")
+	s.prints("ssh 10.0.0.1 'systemctl start etcd; systemctl show ActiveState etcd; systemctl cat quorate'", "inactive", "Restart=always")
 
 	// m3 still runs under its old unit, and other programs may read its keys.
 	s.refuses("quorate retire prod m3 --dry-run", "keep the data in /var/lib/etcd/default")
 	s.prints("quorate retire prod m3", "m3 is removed", "/etc/etcd/peer.key", "the members' CA")
 	s.succeeds("ssh 10.0.0.3 'ls /etc/etcd/peer.key && rm -r /var/lib/etcd/default/member'")
+	s.succeeds("ssh 10.0.0.3 'install -D /dev/null /var/lib/etcd/default/member/wal/0-0.wal'")
+	s.fails("quorate retire prod m3 --delete-data", "may have passed to another")
 
 	// The directory has no key of the old CAs.
 	s.fails("quorate cert renew prod", "quorate cert authority add")

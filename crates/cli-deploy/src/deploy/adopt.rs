@@ -133,6 +133,7 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
                 unit::DROP_INS
             ));
         }
+        adoption.restart = unit::restart_directives(&text);
     }
     if data_directories(config).any(|path| path.starts_with("/var/lib/etcd")) {
         warnings.push("the data stays in /var/lib/etcd, which a purge of etcd's package deletes".to_owned());

@@ -18,6 +18,8 @@ pub(super) struct Adoption {
     pub(super) other_groups: Vec<String>,
     /// Whether the process had `CAP_NET_BIND_SERVICE`, for ports below 1024.
     pub(super) may_bind_low_ports: bool,
+    /// The old unit's lines about restarts, on which a member may rely if its address appears late in a boot.
+    pub(super) restart: Vec<String>,
     /// For each copy in the member's directory, the path of the original. Other programs may read it, so it is never deleted.
     pub(super) originals: BTreeMap<String, String>,
     /// A checksum of the process's settings and certificates.

@@ -192,7 +192,7 @@ impl Machine {
         self.names("file_names", &[directory])
     }
 
-    /// Returns whether a directory is missing, or the service's user may write to it.
+    /// Returns whether the service's user may write to a directory, or could reach it once it is created.
     pub(super) fn suits_data(&self, path: &str) -> anyhow::Result<bool> {
         Ok(self.0.request("suits_data", &[path], &[])?.is_success)
     }

@@ -199,7 +199,7 @@ impl Review<'_> {
                 let is_started = self.options.intent.scope == Scope::Everything;
                 let texts = if is_started { &mut findings.errors } else { &mut findings.warnings };
                 texts.push(format!(
-                    "the service of {name} may not write to {path}. Name a new directory inside it, or give it to the \
+                    "the service of {name} may not write to {path}. Name a new directory that it can reach, or give this one to the \
                      service's user, which a deployment with --no-start creates"
                 ));
             }

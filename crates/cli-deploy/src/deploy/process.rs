@@ -52,7 +52,7 @@ impl Process {
         ensure!(fact("dynamic-user") != "yes", "{unit} has DynamicUser=. Give it a user of its own");
         ensure!(
             unit == unit::NAME || fact("dependents").is_empty(),
-            "{} would stop together with {unit}. Replace that dependency with Wants={}",
+            "{} would stop together with {unit}. Replace that dependency with Wants={unit}, and add After={}",
             fact("dependents"),
             unit::NAME
         );
@@ -75,6 +75,7 @@ impl Process {
                 .map(str::to_owned)
                 .collect(),
             may_bind_low_ports: fact("low-ports") == "1",
+            restart: Vec::new(),
             originals: BTreeMap::new(),
             fingerprint: String::new(),
             found_checksum: checksum(&machine.read(&format!("{CONFIG_DIR}/{CONFIG_FILE}"))?),

@@ -150,7 +150,12 @@ is_directory() { timeout --signal=KILL 10 test -d "$1" &> /dev/null 9>&-; }
 is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1" &> /dev/null 9>&-; }
 
 # suits_data DIRECTORY: a user that does not exist yet owns no directory.
-suits_data() { [ ! -e "$1" ] || { has_user && is_writable "$1"; }; }
+suits_data() {
+  local parent=$1
+  if [ -e "$1" ]; then has_user && is_writable "$1"; return; fi
+  until [ -e "$parent/" ]; do parent=${parent%/*}; done
+  if has_user; then as_service_user test -x "$parent/"; else setpriv --reuid=65534 --regid=65534 --clear-groups test -x "$parent/"; fi
+}
 
 show() { if [ -e "$1" ]; then head -c 1048576 "$1"; fi; }
 

@@ -9,6 +9,7 @@ use super::deadline::Deadline;
 use super::options::Options;
 use super::paths::{self, backup_directory, data_directories};
 use super::plan::{MemberState, Planner, Record};
+use super::process::Process;
 use super::removal::entries_to_remove;
 use super::target::{Remote, Target};
 use super::{CHANGES_PENDING, choose, confirm, generate, inspect, record, unit};
@@ -22,7 +23,7 @@ use crate::update;
 use anyhow::{Context, bail, ensure};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
-use quorate_cli_common::survey::{Member, Survey};
+use quorate_cli_common::survey::{Health, Member, Survey};
 use quorate_go_compat::flags::Values;
 
 const RETIRED: &str = ".retired";
@@ -109,7 +110,7 @@ impl Retirement<'_> {
             progress.ensure_not_behind(record::read(self.directory)?.1, self.directory)?;
         }
         self.cluster.ensure_root(&survey)?;
-        self.ensure_own_machine()?;
+        self.ensure_own_machine(&survey)?;
 
         let (name, host) = (self.leaving.name(), &self.leaving.entry.host);
         let voters = survey.voters().filter(|voter| entries.iter().all(|entry| entry.id != voter.id));
@@ -140,21 +141,39 @@ impl Retirement<'_> {
     }
 
     /// The address may have passed to another machine, or the machine to another cluster.
-    fn ensure_own_machine(&self) -> anyhow::Result<()> {
+    fn ensure_own_machine(&self, survey: &Survey) -> anyhow::Result<()> {
         let Target { remote: Some(remote), wanted, entry, .. } = &self.leaving else { return Ok(()) };
         let advice = format!("To leave the machine alone, pass --skip={}", entry.name);
         if let Some(occupant) = &remote.occupant {
             bail!("{} has a server that this directory does not describe: {occupant}. {advice}", entry.host);
         }
 
-        let is_own = if remote.installed_bytes.is_empty() || is_example(&remote.installed) {
-            !remote.facts.is_running()
+        let is_own = if remote.is_as_adopted || remote.installed_bytes.is_empty() || is_example(&remote.installed) {
+            self.is_own_without_config(remote, survey)?
         } else {
             self.directory.is_in_history(&self.leaving.subdirectory, &remote.installed_bytes)?
                 || ["name", "initial-cluster-token"].iter().all(|key| remote.installed.get(key) == wanted.get(key))
         };
-        ensure!(is_own, "{} has the configuration of another member or cluster. {advice}", entry.host);
+        ensure!(is_own, "{} may have passed to another member or cluster. {advice}", entry.host);
         Ok(())
+    }
+
+    /// Judges a machine that has no deployed configuration, which would prove whose it is.
+    fn is_own_without_config(&self, remote: &Remote, survey: &Survey) -> anyhow::Result<bool> {
+        let (name, is_running) = (self.leaving.name(), remote.facts.is_running());
+        let is_of_etcd = remote.has_data && !remote.machine.has_files(&[format!("{}/member/store", self.data()[0])])?;
+        let Some(adoption) = self.leaving.adoption.as_ref().filter(|_| remote.is_as_adopted) else {
+            return Ok(!is_running && !is_of_etcd);
+        };
+        if is_running && survey.member(name).is_some_and(|member| member.health == Health::Healthy) {
+            return Ok(true);
+        }
+
+        // A removed member has no process to read, since it exits after each start.
+        let process = Process::read(&remote.machine, &[&adoption.unit]);
+        let is_other = process.is_ok_and(|process| process.adoption.fingerprint != adoption.fingerprint);
+        let is_in_use_again = self.leaving.subdirectory != name && remote.facts.has_old_unit;
+        Ok(!(is_of_etcd || is_other || is_in_use_again && self.deletes_data))
     }
 
     /// Returns the member's data directories, without an edit that was never deployed.

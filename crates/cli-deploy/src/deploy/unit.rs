@@ -55,6 +55,7 @@ fn logs(config: &Document) -> impl Iterator<Item = &str> {
 pub(super) fn adoption_drop_in(adoption: &Adoption) -> String {
     let Adoption { user, group, other_groups, .. } = adoption;
     let mut text = format!("{HEADER}[Service]\nUser={user}\nGroup={group}\n");
+    text.extend(adoption.restart.iter().flat_map(|line| [line, "\n"]));
     if !other_groups.is_empty() {
         text += &format!("SupplementaryGroups={}\n", other_groups.join(" "));
     }
@@ -80,6 +81,11 @@ fn directives(text: &str) -> Vec<(String, String)> {
     pairs.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()
 }
 
+pub(super) fn restart_directives(other: &str) -> Vec<String> {
+    let chosen = directives(other).into_iter().filter(|(key, _)| key == "Restart" || key == "RestartSec");
+    chosen.map(|(key, value)| format!("{key}={value}")).collect()
+}
+
 /// Returns whether somebody has added a setting to the installed [`PATHS_DROP_IN`].
 pub(super) fn is_edited(drop_in: &str) -> bool {
     let own = ["RequiresMountsFor", "ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp"];
@@ -89,7 +95,7 @@ pub(super) fn is_edited(drop_in: &str) -> bool {
 /// Returns the settings of another unit for which ours has no counterpart. A command is left out, since it may hold a secret.
 pub(super) fn lost_directives(other: &str) -> Vec<String> {
     let replaced = "Description Documentation Type NotifyAccess User Group SupplementaryGroups Environment EnvironmentFile \
-                    ExecStart WorkingDirectory PermissionsStartOnly LimitNOFILE RestartSec TimeoutStartSec WantedBy Alias";
+                    ExecStart WorkingDirectory PermissionsStartOnly LimitNOFILE Restart RestartSec TimeoutStartSec WantedBy Alias";
     let own = directives(TEXT);
     let lost: Vec<String> = directives(other)
         .into_iter()
@@ -124,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_adopted_member_keeps_its_user_and_its_low_ports() {
-        let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, \
+        let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, restart: [], \
                       fingerprint: f, found-checksum: c, configuration: c}";
         let text = adoption_drop_in(&serde_yaml_ng::from_str(record).unwrap());
         assert!(
