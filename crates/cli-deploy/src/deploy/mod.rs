@@ -2,35 +2,46 @@
 //!
 //! The command locks and reads the machines (`target`), asks the cluster (`cluster`), plans (`plan`), looks for what would
 //! be lost (`objections`), lets each machine check its new files (`staging`), and only then changes anything (`run`).
+//! `adopt` and `retire` use the same parts for the beginning and the end of a machine's life.
 //!
 //! Invariant: it keeps no progress of its own. Each run plans from what it finds, so repeating it is always enough.
 
+mod adopt;
+mod adoption;
 mod cluster;
 mod connection;
+mod deadline;
 mod machine;
 mod objections;
+mod occupant;
 mod options;
+mod paths;
 mod plan;
+mod process;
 mod record;
 mod release;
+mod removal;
 mod report;
+mod retire;
 mod run;
 mod staging;
 mod target;
 mod tunnel;
+mod unit;
 
-pub(crate) use options::RELEASE_DIRECTORY;
-pub(crate) use record::RECORD_FILE;
+pub(crate) use adopt::adopt;
+pub(crate) use retire::retire;
 
 use self::cluster::Cluster;
 use self::connection::Ssh;
 use self::machine::Machine;
 use self::objections::{Findings, Review};
 use self::options::Options;
-use self::plan::{MemberState, Plan, Scope, Situation};
+use self::paths::backup_directory;
+use self::plan::{MemberState, Plan, Planner, Scope};
 use self::release::Release;
 use self::run::Run;
-use self::target::{Target, backup_directory};
+use self::target::Target;
 use crate::backup::BackupOptions;
 use crate::directory::{Directory, Files};
 use crate::sources::{Sources, distinct};
@@ -53,7 +64,7 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     let mut targets = choose(&directory, &sources, &options)?;
 
     let mut ssh = Ssh::new(&options.ssh);
-    let missed = inspect(&mut targets, &mut ssh, sources.config_dir(), &options)?;
+    let missed = inspect(&directory, &mut targets, &mut ssh, sources.config_dir(), &options)?;
     let mut cluster = Cluster::new(&directory, &targets, options.uses_tunnel.then_some(&ssh))?;
     let (survey, (record, recorded)) = (cluster.survey()?, record::read(&directory)?);
 
@@ -65,9 +76,11 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
         tell(&findings, &options)?;
     }
     let members: Vec<MemberState> = targets.iter().map(Target::state).collect();
-    let situation = Situation { order: &options.order, record, members: &members, survey: &survey };
-    let plan = situation.plan().map_err(anyhow::Error::from)?;
-    if let Some(progress) = cluster.progress(&survey)?.filter(|_| options.order.scope == Scope::Everything) {
+    let planner = Planner { intent: &options.intent, record, members: &members, survey: &survey };
+    let plan = planner.plan().map_err(anyhow::Error::from)?;
+    if options.intent.scope == Scope::Everything
+        && let Some(progress) = cluster.progress(&survey)?
+    {
         progress.ensure_not_behind(recorded, &directory)?;
     }
 
@@ -77,14 +90,16 @@ pub(crate) fn deploy(values: &Values) -> Result<(), Failure> {
     {
         review.stage(target, &mut findings).with_context(|| format!("cannot check the files of {}", target.name()))?;
     }
-    if options.order.scope != Scope::Certificates {
+    if options.intent.scope != Scope::Certificates {
         check_members(&review, makes_backup_directory, &mut findings)?;
     }
     tell(&findings, &options)?;
 
-    println!("{}", report::plan_text(&plan, &situation, &targets));
+    println!("{}", report::plan_text(&plan, &planner, &targets));
     if !options.is_dry_run {
-        confirm(&plan, &options)?;
+        if plan != Plan::default() {
+            confirm(&options)?;
+        }
         let (directory, config_dir, options) = (&directory, sources.config_dir(), &options);
         Run { directory, config_dir, options, record, recorded, targets, cluster, survey, makes_backup_directory }
             .carry_out(&plan)?;
@@ -127,8 +142,8 @@ fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow
     for entry in sources.member_entries(directory)? {
         let wanted = sources.find(&entry.name).expect("each entry has a source").config(&sources.shared);
         let is_named = options.chosen.is_empty() || options.chosen.contains(&entry.name);
-        let is_chosen = is_named && !options.order.skipped.contains(&entry.name);
-        targets.push(Target::read(directory, entry, wanted, is_chosen)?);
+        let is_chosen = is_named && !options.intent.skipped.contains(&entry.name);
+        targets.push(Target { is_chosen, ..Target::read(directory, entry.name.clone(), entry, wanted)? });
     }
     ensure!(targets.iter().any(|target| target.is_chosen), "--skip leaves no member to deploy");
     Ok(targets)
@@ -137,7 +152,13 @@ fn choose(directory: &Directory, sources: &Sources, options: &Options) -> anyhow
 /// Locks and reads every machine that is not skipped. All operators lock in the same order, so they cannot deadlock.
 ///
 /// Returns the members whose certificates must wait for a later run. The others get theirs, because those may be expiring.
-fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Options) -> anyhow::Result<Vec<String>> {
+fn inspect(
+    directory: &Directory,
+    targets: &mut [Target],
+    ssh: &mut Ssh,
+    config_dir: &str,
+    options: &Options,
+) -> anyhow::Result<Vec<String>> {
     let release = options.release.as_deref().map(Release::find).transpose()?;
     let machine_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let holder = format!(
@@ -148,15 +169,15 @@ fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Op
     );
 
     let mut missed = Vec::new();
-    for target in targets.iter_mut().filter(|target| !options.order.skipped.contains(&target.entry.name)) {
+    for target in targets.iter_mut().filter(|target| !options.intent.skipped.contains(&target.entry.name)) {
         let name = target.entry.name.clone();
         match ssh.connect(&target.entry.host).map(Machine) {
             Ok(machine) => {
                 machine.lock(&name, &holder)?;
-                let reading = target.inspect(machine, config_dir, release.as_ref(), options.order.scope);
-                reading.with_context(|| format!("cannot read the machine of {name}"))?;
+                let reading = target.inspect(directory, machine, config_dir, release.as_ref(), options.intent.scope);
+                reading.with_context(|| format!("cannot use the machine of {name}"))?;
             }
-            Err(error) if target.is_chosen && options.order.scope != Scope::Certificates => {
+            Err(error) if target.is_chosen && options.intent.scope != Scope::Certificates => {
                 bail!("{error:#}. Nothing was changed. To go on without {name}, pass --skip={name}");
             }
             Err(error) => {
@@ -171,35 +192,53 @@ fn inspect(targets: &mut [Target], ssh: &mut Ssh, config_dir: &str, options: &Op
 /// Returns whether no machine has been told of its backup's directory yet.
 fn is_backup_new(targets: &[Target]) -> bool {
     let has_setting = |target: &Target| {
-        target.site.as_ref().is_some_and(|site| backup_directory(&site.installed) == backup_directory(&target.wanted))
+        target
+            .remote
+            .as_ref()
+            .is_some_and(|remote| backup_directory(&remote.installed) == backup_directory(&target.wanted))
     };
-    targets.iter().any(|target| target.site.as_ref().is_some_and(|site| site.has_data))
+    targets.iter().any(|target| target.remote.as_ref().is_some_and(|remote| remote.has_data))
         && !targets.iter().any(has_setting)
 }
 
 /// Finds the members that run but are not healthy, and the machines that lack the backup's storage.
 fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &mut Findings) -> anyhow::Result<()> {
     for target in review.targets {
-        let (name, Some(site)) = (target.name(), &target.site) else { continue };
+        let (name, Some(remote)) = (target.name(), &target.remote) else { continue };
         let listed = review
             .survey
             .member(name)
-            .filter(|member| member.role.is_voter() && site.has_data && site.facts.is_running());
+            .filter(|member| member.role.is_voter() && remote.has_data && remote.facts.is_running());
         if let Some(problem) = listed.and_then(|member| member.health.problem()) {
             findings.warnings.push(format!("{name} is not healthy: {problem}"));
         }
 
         let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen) else { continue };
+        let mut named =
+            remote.facts.writable.iter().flat_map(|value| value.split(' ')).map(|word| word.trim_matches(['-', '"']));
+        if let Some(named) = named.find(|named| named.starts_with('/') && Path::new(path).starts_with(named)) {
+            let texts = if remote.machine.is_directory(named)? || makes_backup_directory {
+                &mut findings.warnings
+            } else {
+                &mut findings.objections
+            };
+            texts.push(format!(
+                "{name} cannot start while the backup's storage is down, because a file in {} has ReadWritePaths={named}. \
+                 Remove that line",
+                unit::DROP_INS
+            ));
+        }
+
         if makes_backup_directory {
             // Creating the parents, too, would put the backup on the local disk if its storage is not mounted.
             let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or("/");
-            if !site.machine.is_directory(parent)? {
+            if !remote.machine.is_directory(parent)? {
                 findings.errors.push(format!("the machine of {name} lacks {parent}. Mount the backup's storage there"));
             }
-        } else if !site.machine.is_writable(path)? {
+        } else if !remote.machine.is_writable(path)? {
             findings.warnings.push(format!(
-                "{name} cannot write the backup to {path}. Mount the storage there, give the user quorate the same ID on all \
-                 machines, and restart the member"
+                "{name} cannot write the backup to {path}. Mount the storage there, and give the service's user the same ID \
+                 on all machines"
             ));
         }
     }
@@ -225,8 +264,8 @@ fn tell(findings: &Findings, options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn confirm(plan: &Plan, options: &Options) -> Result<(), Failure> {
-    if options.is_confirmed || *plan == Plan::default() {
+fn confirm(options: &Options) -> Result<(), Failure> {
+    if options.is_confirmed {
         return Ok(());
     }
 
