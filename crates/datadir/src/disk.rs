@@ -92,6 +92,11 @@ impl RealDisk {
         Self { reserve, ..self }
     }
 
+    /// Moves the reserve to `path` if it is of use only as a segment of the log. Returns whether it did.
+    pub(crate) fn take_reserve_as_segment(&self, path: &str) -> bool {
+        self.reserve.as_ref().is_some_and(|reserve| reserve.become_segment(self.base(), &self.path(path)))
+    }
+
     /// Runs a call that adds a name to a directory, which may need a new block.
     fn add_name<T>(&self, call: impl Fn() -> rustix::io::Result<T>) -> io::Result<T> {
         with_reserve(self.reserve.as_deref(), 0, || Ok(call()?))
@@ -357,7 +362,14 @@ impl DiskFile for RealFile {
         }
     }
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.file().set_len(length)
+        let grows = self.reserve.is_some() && length > self.len()?;
+        self.file().set_len(length)?;
+
+        // A segment of the log with holes would fail as soon as the disk is full. It works without its blocks until then.
+        if grows && rustix::fs::fstatvfs(self.file()).is_ok_and(|disk| available_bytes(disk) / 4 >= length) {
+            let _ = rustix::fs::fallocate(self.file(), rustix::fs::FallocateFlags::empty(), 0, length);
+        }
+        Ok(())
     }
     fn len(&self) -> io::Result<u64> {
         Ok(self.file().metadata()?.len())

@@ -10,12 +10,14 @@
 //!
 //! Closed files are not checked, because some file systems keep an inode number only while the file is open.
 
+mod buffered;
 mod deferred;
 
 use crate::disk::{Durability, FileId, RealDisk, Reserve, file_id, is_open, read_at};
 use crate::layout::{DataDirectories, RESERVE, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
+use buffered::Buffers;
 use deferred::DeferredFile;
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer, waits_while_busy};
 use rustix::fs::OFlags;
@@ -80,9 +82,18 @@ impl HeldDirectories {
             RealDisk::within(member.handle.try_clone()?, Path::new(""), durability).spending(Some(reserve.clone()));
 
         let state = Arc::<State>::default();
-        let held =
-            |disk, directory| HeldDisk { disk: Arc::new(disk), directory, files: Arc::default(), state: state.clone() };
-        Ok(Self { member: held(member_disk, member), wal: held(wal_disk, wal), reserve })
+        let held = |disk, directory, buffers| HeldDisk {
+            disk: Arc::new(disk),
+            directory,
+            buffers,
+            files: Arc::default(),
+            state: state.clone(),
+        };
+        Ok(Self {
+            member: held(member_disk, member, Some(Buffers::new(reserve.clone()))),
+            wal: held(wal_disk, wal, None),
+            reserve,
+        })
     }
 
     /// Returns the disk of the directory `member`.
@@ -104,6 +115,12 @@ impl HeldDirectories {
         let in_place = [&self.member, &self.wal].map(|disk| disk.check(&mut lock(&disk.files), &[], usize::MAX));
         if was_displaced && in_place == [true; 2] {
             state.set_change(None);
+        }
+
+        if let Some(buffers) = self.member.buffers.as_ref().filter(|_| !self.member.is_displaced()) {
+            // The lock keeps other threads from creating one of these files again meanwhile.
+            let _files = lock(&self.member.files);
+            buffers.flush();
         }
         self.change()
     }
@@ -222,6 +239,8 @@ type Files = BTreeMap<String, Option<FileId>>;
 struct HeldDisk {
     disk: Arc<RealDisk>,
     directory: Arc<Directory>,
+    /// The disk of the log has none, since it syncs every write.
+    buffers: Option<Arc<Buffers>>,
     /// The lock is held across each change of a name, so that no check takes the member's own change for someone else's.
     files: Arc<Mutex<Files>>,
     state: Arc<State>,
@@ -305,11 +324,18 @@ impl HeldDisk {
     }
 
     fn open_with(&self, files: &mut Files, path: &str, flags: OFlags) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.disk.open_file(path, flags)?;
+        // The log creates only segments, and its next step is to fill them with zeros.
+        let is_reserve = flags == CREATE && self.buffers.is_none() && self.disk.take_reserve_as_segment(path);
+        let file = self.disk.open_file(path, if is_reserve { OFlags::empty() } else { flags })?;
         let id = file_id(&file)?;
         let opened = self.disk.opened(file)?;
         files.insert(path.to_owned(), Some(id));
-        Ok(opened)
+
+        let Some(buffers) = &self.buffers else { return Ok(opened) };
+        if flags == CREATE {
+            buffers.discard(id);
+        }
+        Ok(buffers.wrap(id, opened))
     }
 }
 

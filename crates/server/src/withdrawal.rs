@@ -87,7 +87,10 @@ impl Withdrawal {
                 continue;
             };
 
-            if can_others_serve(member.peers(), impairment).await {
+            // A quarantined member has no copy to save, and its repair may fill the link over which it would ask.
+            let has_other_leader = member.handle().status().leader != 0 && !member.handle().is_leader();
+            let stays_withdrawn = impairment == Impairment::Quarantined && has_other_leader && self.reason().is_some();
+            if stays_withdrawn || can_others_serve(member.peers(), impairment).await {
                 unconfirmed_checks = 0;
                 match impairment {
                     Impairment::Displaced => self.begin(&CallError::Displaced.to_string()),

@@ -1,16 +1,19 @@
 package faults
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 
@@ -87,17 +90,7 @@ func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
 	s.DataDir = filepath.Join(disk, "data")
 	s.Start("", "new")
 	s.AwaitReady()
-	awaitReserve := func() {
-		Eventually(t, ReadyLimit, "a full reserve", func() (err error) {
-			var file unix.Stat_t
-			f.hosts[s].do(func() { err = unix.Stat(filepath.Join(s.DataDir, "member", "reserve"), &file) })
-			if err == nil && file.Size != 48<<20 {
-				return Wanted("it has %d bytes", file.Size)
-			}
-			return err
-		})
-	}
-	awaitReserve()
+	awaitReserve(t, f, s)
 
 	var filler *os.File
 	var err error
@@ -123,5 +116,72 @@ func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
 	})
 
 	Must(t, filler.Truncate(0))
-	awaitReserve()
+	awaitReserve(t, f, s)
+}
+
+// Blocks that the member frees go to the share of ext4 that only the filling process may use.
+func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("the amounts are those of Quorate's log")
+	}
+	f := emptyField(t, 1, nemesis{flags: []string{"--snapshot-count=100"}})
+	s := f.prepare(0)
+	disk := f.hosts[s].thin(filepath.Join(filepath.Dir(s.DataDir), "disk"))
+	s.DataDir = filepath.Join(disk.folder, "data")
+	s.Wrapper = []string{"setpriv", "--bounding-set=-sys_resource", "--inh-caps=-all"}
+	f.hosts[s].do(func() {
+		disk.run("umount", disk.folder)
+		disk.run("tune2fs", "-m", "25", disk.image())
+	})
+	disk.mount()
+	s.Start("", "new")
+	s.AwaitReady()
+	awaitReserve(t, f, s)
+
+	filler := filepath.Join(disk.folder, "filler")
+	f.hosts[s].do(func() {
+		disk.run("sh", "-c", `! cat /dev/zero > "$0"`, filler)
+		disk.run("mount", "-o", "remount,resuid=1,resgid=1", disk.folder)
+	})
+
+	// These puts need more than the two segments that the log has at its start.
+	client, values := connect(t, f.observer, s), make([]byte, 36_000_000)
+	rand.Read(values)
+	chunks := slices.Collect(slices.Chunk(values, 300_000))
+	for number, value := range chunks {
+		_, err := client.Put(limited(t), fmt.Sprint(number), string(value))
+		Must(t, err)
+	}
+	readAll := func() {
+		for number, value := range chunks {
+			if found, err := client.Get(limited(t), fmt.Sprint(number)); err != nil || found.Count != 1 || !bytes.Equal(found.Kvs[0].Value, value) {
+				t.Fatalf("key %d is wrong: %v", number, err)
+			}
+		}
+	}
+	readAll()
+
+	// A defragmentation ends with a checkpoint, so the next start reads the store's files.
+	f.hosts[s].do(func() { Must(t, os.Remove(filler)) })
+	Eventually(t, ReadyLimit, "a defragmentation", func() error {
+		_, err := pb.NewMaintenanceClient(s.Conn()).Defragment(limited(t), &pb.DefragmentRequest{})
+		return err
+	})
+	s.Kill()
+	disk.forget()
+	s.Start("", "new")
+	s.AwaitReady()
+	readAll()
+}
+
+func awaitReserve(t *testing.T, f *field, s *Server) {
+	Eventually(t, ReadyLimit, "a full reserve", func() (err error) {
+		var file unix.Stat_t
+		f.hosts[s].do(func() { err = unix.Stat(filepath.Join(s.DataDir, "member", "reserve"), &file) })
+		if err == nil && file.Size != 48<<20 {
+			return Wanted("it has %d bytes", file.Size)
+		}
+		return err
+	})
 }

@@ -2,30 +2,40 @@
 //!
 //! A write that finds the disk full shrinks the file, and is repeated. The steps are small, because the process that has filled the
 //! disk takes whatever is left over. Only a start releases the last [`RESTART_BYTES`], since it needs space to replay the log.
+//!
+//! Freed blocks may never reach the member: ext4 first refills the share that only root may use. The reserve then counts as
+//! *useless*, and the member lives on blocks that it has already. Those are the log's files, and last the reserve's own.
 
-use crate::layout::RESERVE;
-use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate, openat, statat};
+use crate::layout::{RESERVE, WAL_SEGMENT_BYTES};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate, fstatvfs, openat, renameat, statat};
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::os::fd::BorrowedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 
 /// The part of the reserve that a running member keeps. The log that waits to be applied when a disk fills up is seldom larger.
 pub const RESTART_BYTES: u64 = 16 << 20;
 /// The least that one step frees.
 const STEP_BYTES_MIN: u64 = 32 << 10;
+/// The reserve is useless if a call fails although this much more than its size was freed for it.
+const IN_VAIN_BYTES: u64 = 2 << 20;
 
 /// The reserve of a running member. The file is not kept open, so that an operator can free its space by deleting it.
 #[derive(Debug)]
 pub struct Reserve {
     directory: File,
     resizing: Mutex<()>,
+    is_useless: AtomicBool,
     /// The bytes that the last step has left to spend.
     spent: Mutex<Option<u64>>,
 }
 
 impl Reserve {
     pub(crate) fn in_directory(directory: File) -> Self {
-        Self { directory, resizing: Mutex::default(), spent: Mutex::default() }
+        Self { directory, resizing: Mutex::default(), is_useless: AtomicBool::default(), spent: Mutex::default() }
     }
 
     /// Returns the size of the file, or 0 if there is none.
@@ -43,15 +53,58 @@ impl Reserve {
         self.spent.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
+    /// Returns whether `error` is that of a full disk on which freed blocks do not reach this member.
+    pub(crate) fn is_useless_against(&self, error: &io::Error) -> bool {
+        is_full(error) && self.is_useless.load(SeqCst)
+    }
+
+    /// Moves a useless reserve to `path` below `base`, where it is a segment full of zeros. Returns whether it did.
+    pub(super) fn become_segment(&self, base: BorrowedFd<'_>, path: &Path) -> bool {
+        if !self.is_useless.load(SeqCst) {
+            return false;
+        }
+        let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.bytes() == WAL_SEGMENT_BYTES && renameat(&self.directory, RESERVE, base, path).is_ok()
+    }
+
     /// Grows the reserve's `file` to `bytes`. A failure leaves its size as it was.
     pub(crate) fn grow(&self, file: &File, bytes: u64) -> io::Result<()> {
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = file.metadata()?.len();
-        Ok(fallocate(file, FallocateFlags::empty(), 0, bytes).inspect_err(|_| drop(file.set_len(before)))?)
+        let before = file.metadata()?;
+        // The file may have become a segment since it was opened.
+        if statat(&self.directory, RESERVE, AtFlags::empty())?.st_ino != before.ino() {
+            return Err(ErrorKind::NotFound.into());
+        }
+
+        fallocate(file, FallocateFlags::empty(), 0, bytes).inspect_err(|_| drop(file.set_len(before.len())))?;
+        if bytes >= 2 * RESTART_BYTES {
+            self.is_useless.store(false, SeqCst);
+        }
+        Ok(())
     }
 
-    fn spend(&self, bytes: u64) -> io::Result<()> {
+    /// Repeats a call that has found the disk full, and frees `bytes` before each attempt.
+    fn spend_on<T>(&self, bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        // Other threads wait, so that none takes the reserve for used up while it proves useless.
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
+        let spendable = self.spendable_bytes();
+        loop {
+            let has_freed = self.shrink(bytes).is_ok();
+            match call() {
+                Err(error) if is_full(&error) && has_freed => {}
+                Err(error) if is_full(&error) => {
+                    // Other writes may have taken the freed blocks instead, and then the disk has none left.
+                    let has_blocks = || fstatvfs(&self.directory).is_ok_and(|disk| disk.f_bfree > disk.f_bavail);
+                    self.is_useless.fetch_or(spendable >= bytes + IN_VAIN_BYTES && has_blocks(), SeqCst);
+                    *self.spent.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
+                    return Err(error);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn shrink(&self, bytes: u64) -> io::Result<()> {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let file = File::from(openat(&self.directory, RESERVE, flags, Mode::empty())?);
         let length = file.metadata()?.len();
@@ -72,11 +125,12 @@ pub(super) fn with_reserve<T>(
     bytes: u64,
     call: impl Fn() -> io::Result<T>,
 ) -> io::Result<T> {
-    let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-    loop {
-        match (call(), reserve) {
-            (Err(error), Some(reserve)) if is_full(&error) => reserve.spend(bytes).map_err(|_| error)?,
-            (outcome, _) => return outcome,
-        }
+    match (call(), reserve) {
+        (Err(error), Some(reserve)) if is_full(&error) => reserve.spend_on(bytes, call),
+        (outcome, _) => outcome,
     }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

@@ -34,7 +34,9 @@ pub(super) fn release_reserve_if_full(directories: &DataDirectories) -> bool {
         );
     }
 
-    if (FREED_BYTES_MIN..needed).contains(&free_bytes(&directories.member()).saturating_add(spendable)) {
+    // The writes of a start spend the reserve in steps, too, which leaves nothing to the process that fills the disk.
+    let is_spent = spendable < RESTART_BYTES;
+    if is_spent && (FREED_BYTES_MIN..needed).contains(&free_bytes(&directories.member())) {
         // The reserve may be missing already.
         let _ = remove_file(directories.reserve());
     }
@@ -50,7 +52,7 @@ pub(super) async fn log_spending(directories: DataDirectories, held: HeldDirecto
             tracing::warn!(
                 path = directories.data.display().to_string(),
                 "reserve-bytes-left" = left_bytes,
-                advice = "free some disk space now, because this member exits when its reserve is used up",
+                advice = "free some disk space now, because this member exits when its reserve and its log are used up",
                 "the disk is full; this member spends its reserve"
             );
         }
