@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 const POINTS_MAX: u64 = 4_096;
 /// The number of leases that are compared. Each takes 8 bytes.
 const LEASES_MAX: usize = 16_384;
+/// The number of passwords that are compared. Each takes 4 bytes.
+const PASSWORDS_MAX: usize = 16_384;
 
 /// Notes the revision after each entry that an import replays.
 pub(super) struct Recorder {
@@ -65,7 +67,7 @@ impl Recorder {
         summary
             .points
             .retain(|point| point.index == first || point.index == summary.commit || point.index + POINTS_MAX > last);
-        (summary.auth_revision, summary.auth_hash) = auth_of(end.checkpoint());
+        describe_auth(&mut summary, end.checkpoint());
 
         summary.lease_ids = end.checkpoint().leases.iter().map(|lease| lease.id).collect();
         summary.lease_ids.sort_unstable();
@@ -85,7 +87,7 @@ pub(super) fn of_data_file(source: &EtcdFiles) -> anyhow::Result<(TakeoverSummar
 
     let (mut summary, file) = (outline(source), checkpoint_of(source.content.clone(), taken));
     summary.points[0].revision = file.revision;
-    (summary.auth_revision, summary.auth_hash) = auth_of(&file);
+    describe_auth(&mut summary, &file);
     Ok((summary, history.finish(taken.bump_marker)))
 }
 
@@ -103,9 +105,8 @@ fn outline(EtcdFiles { content, tail, .. }: &EtcdFiles) -> TakeoverSummary {
     }
 }
 
-/// Returns the auth revision, and a hash of the users and roles. Each member of etcd 3.4 salts a password by itself, so only the
-/// revision stands for the passwords.
-fn auth_of(checkpoint: &Checkpoint) -> (u64, u64) {
+/// Adds the users and roles. The passwords stay out of their hash, because each member of etcd 3.4 salts a password by itself.
+fn describe_auth(summary: &mut TakeoverSummary, checkpoint: &Checkpoint) {
     let AuthRecord { enabled, revision, users, mut roles, .. } = checkpoint.auth.clone().unwrap_or_default();
     roles.sort_by(|one, other| one.name.cmp(&other.name));
     for role in &mut roles {
@@ -114,13 +115,16 @@ fn auth_of(checkpoint: &Checkpoint) -> (u64, u64) {
 
     let mut users: Vec<User> = users.into_iter().filter_map(|record| record.user).collect();
     users.sort_by(|one, other| one.name.cmp(&other.name));
+    summary.passwords = users.iter().take(PASSWORDS_MAX).map(|user| hash_of(&[&user.password]) as u32).collect();
+
     let bare = |User { name, roles, .. }| UserRecord {
         user: Some(User { name, roles, ..User::default() }),
         ..UserRecord::default()
     };
 
     let compared = AuthRecord { enabled, users: users.into_iter().map(bare).collect(), roles, ..AuthRecord::default() };
+    summary.auth_hash = hash_of(&[&compared.encode_to_vec()]);
 
     // The comparison needs a number that each change raises, and enabling authentication does not raise etcd's revision.
-    (revision.max(1).saturating_mul(2) | u64::from(enabled), hash_of(&[&compared.encode_to_vec()]))
+    summary.auth_revision = revision.max(1).saturating_mul(2) | u64::from(enabled);
 }

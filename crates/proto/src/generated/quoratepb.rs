@@ -1599,6 +1599,7 @@ pub struct TakeoverSummary {
     /// No entry after this index changes users or roles.
     #[prost(uint64, tag = "4")]
     pub auth_index: u64,
+    /// Twice etcd's auth revision, plus 1 if authentication is enabled.
     #[prost(uint64, tag = "5")]
     pub auth_revision: u64,
     /// A hash of the users and roles at the last point, without passwords.
@@ -1618,6 +1619,9 @@ pub struct TakeoverSummary {
     /// The index of the last such entry for each of them.
     #[prost(uint64, repeated, tag = "11")]
     pub change_indexes: ::prost::alloc::vec::Vec<u64>,
+    /// A checksum of the salted password hash of each of the first users, in the order of their names.
+    #[prost(fixed32, repeated, tag = "12")]
+    pub passwords: ::prost::alloc::vec::Vec<u32>,
 }
 /// The revision of an etcd member after an entry of its log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

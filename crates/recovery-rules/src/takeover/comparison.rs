@@ -34,7 +34,7 @@ pub struct EtcdHash {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
     Equal,
-    /// The data is equal at an earlier entry, or only the keys were compared.
+    /// The data is equal at an earlier entry, or only some of it could be compared.
     PartlyEqual,
     Differs(Difference),
     /// The voter runs etcd, and has applied writes that this member lacks. This member's log is old, or one of them has diverged.
@@ -168,7 +168,23 @@ impl Comparison {
         let confirming = voters.iter().filter(|(id, finding)| {
             *finding == Finding::Equal || *finding == Finding::PartlyEqual && settles_all_doubts(*id)
         });
-        2 * (confirming.count() + 1) > voters.len() + 1
+        2 * (confirming.count() + 1) > voters.len() + 1 && !self.has_odd_password(voters)
+    }
+
+    /// Returns whether a majority shares a password hash that this member lacks. Two hashes alone prove nothing, because each member
+    /// of etcd 3.4 chooses its own salt.
+    fn has_odd_password(&self, voters: &[(u64, Finding)]) -> bool {
+        let Some(own) = &self.own else { return false };
+        let summaries = voters.iter().filter_map(|(id, _)| match self.others.get(id)? {
+            Evidence::Quorate(report) => report.summary.as_ref().filter(|other| auth(other) == auth(own)),
+            _ => None,
+        });
+        let summaries: Vec<&Summary> = summaries.collect();
+
+        own.passwords.iter().enumerate().any(|(user, ours)| {
+            let others = || summaries.iter().filter_map(|other| other.passwords.get(user)).filter(|hash| *hash != ours);
+            others().any(|hash| 2 * others().filter(|other| *other == hash).count() > voters.len() + 1)
+        })
     }
 
     pub(super) fn finding(&self, id: u64) -> Finding {
@@ -191,8 +207,10 @@ impl Comparison {
         let span = common_span(point, own, other);
         let theirs =
             hashes.iter().find(|it| (it.revision, it.compact_revision) == (span.revision, span.compact_revision));
-        let is_whole =
-            applied_index(own) <= point.index && auth(own) == auth(other) && leases_differ(own, other).is_some();
+        let is_whole = applied_index(own) <= point.index
+            && auth(own) == auth(other)
+            && own.passwords == other.passwords
+            && leases_differ(own, other).is_some();
         match self.compare_keys(own, span, theirs.map(|it| it.hash)) {
             Finding::PartlyEqual if is_whole => Finding::Equal,
             finding => finding,

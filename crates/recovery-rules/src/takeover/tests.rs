@@ -248,3 +248,12 @@ fn a_diverged_member_with_more_revisions_follows_the_takeover_that_it_saw() {
     tell(diverged, running(table(3), 8, &[]));
     assert_eq!(diverged.step(), Step::Follow(table(3)));
 }
+
+#[test]
+fn a_password_differs_only_from_one_that_a_majority_shares() {
+    for (passwords, wanted) in [([[1, 4], [2, 5], [3, 6]], 3), ([[1, 4], [2, 4], [3, 6]], 2)] {
+        let all = passwords.map(|own| (TakeoverSummary { passwords: own.to_vec(), ..data(9, 10) }, SOUND));
+        assert_eq!(source(&compared(&all)), Some(wanted));
+        assert_eq!(source(&compared(&all[1..])), None, "the third voter gets time to start");
+    }
+}

@@ -94,6 +94,11 @@ fn differences(surveyed: &[Surveyed]) -> String {
 fn omissions(surveyed: &[Surveyed], comparison: &Comparison) -> String {
     let mut omissions = Vec::from_iter(comparison.omissions.iter().copied());
     let answers = || surveyed.iter().flat_map(|each| &each.answer);
+    if answers().any(|answer| answer.may_need_login) {
+        omissions.push(
+            "Passwords, which etcd does not show. Set those again that were set during an upgrade from etcd 3.4.",
+        );
+    }
     if answers().any(|answer| answer.serves_v2) {
         omissions.push("The keys of the v2 API.");
     }
