@@ -173,3 +173,19 @@ func TestATakeoverBesideAWaitingMemberOfTheLastRelease(t *testing.T) {
 	first.AwaitReady()
 	SameText(t, "the data", state(t, first), want)
 }
+
+// Restarts of early releases of etcd 3.4 leave each member with another auth revision, and with other dead leases.
+func TestHarmlessDifferencesOfEtcd34StopNoTakeover(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, oldEtcd(t), 2, quickElections...)
+	for _, s := range c.Members {
+		awaitClusterVersion(t, s)
+	}
+	grant(t, c.Members[0], -7, 3600)
+	PutKey(t, c.Members[0], "key", "value")
+	c.Equal()
+	editDataFile(t, c, c.Members[1], func(tx *bbolt.Tx) error { return cmp.Or(raiseAuthRevision(tx), dropLast("lease")(tx)) })
+
+	changeTogether(t, c, c.Members...)
+	c.AwaitReady()
+}

@@ -22,6 +22,7 @@ const PASSWORDS_MAX: usize = 16_384;
 /// Notes the revision after each entry that an import replays.
 pub(super) struct Recorder {
     summary: TakeoverSummary,
+    is_of_3_4: bool,
     observed: usize,
     end: Option<PointInTime>,
 }
@@ -42,7 +43,7 @@ impl Recorder {
         let mut last_changes = BTreeMap::new();
         last_changes.extend(tail.recent.leases.iter().copied());
         (summary.changed_leases, summary.change_indexes) = last_changes.into_iter().unzip();
-        Self { summary, observed: 0, end: None }
+        Self { summary, is_of_3_4: is_of_3_4(source), observed: 0, end: None }
     }
 
     /// Takes the store before each entry, and after the last one.
@@ -67,9 +68,10 @@ impl Recorder {
         summary
             .points
             .retain(|point| point.index == first || point.index == summary.commit || point.index + POINTS_MAX > last);
-        describe_auth(&mut summary, end.checkpoint());
+        describe_auth(&mut summary, end.checkpoint(), self.is_of_3_4);
 
-        summary.lease_ids = end.checkpoint().leases.iter().map(|lease| lease.id).collect();
+        // Some releases of etcd forget leases with negative ids at a restart, and leave them in that member's file.
+        summary.lease_ids = end.checkpoint().leases.iter().map(|lease| lease.id).filter(|id| *id > 0).collect();
         summary.lease_ids.sort_unstable();
         summary.has_more_leases = summary.lease_ids.len() > LEASES_MAX;
         summary.lease_ids.truncate(LEASES_MAX);
@@ -87,7 +89,7 @@ pub(super) fn of_data_file(source: &EtcdFiles) -> anyhow::Result<(TakeoverSummar
 
     let (mut summary, file) = (outline(source), checkpoint_of(source.content.clone(), taken));
     summary.points[0].revision = file.revision;
-    describe_auth(&mut summary, &file);
+    describe_auth(&mut summary, &file, is_of_3_4(source));
     Ok((summary, history.finish(taken.bump_marker)))
 }
 
@@ -106,7 +108,7 @@ fn outline(EtcdFiles { content, tail, .. }: &EtcdFiles) -> TakeoverSummary {
 }
 
 /// Adds the users and roles. The passwords stay out of their hash, because each member of etcd 3.4 salts a password by itself.
-fn describe_auth(summary: &mut TakeoverSummary, checkpoint: &Checkpoint) {
+fn describe_auth(summary: &mut TakeoverSummary, checkpoint: &Checkpoint, is_of_3_4: bool) {
     let AuthRecord { enabled, revision, users, mut roles, .. } = checkpoint.auth.clone().unwrap_or_default();
     roles.sort_by(|one, other| one.name.cmp(&other.name));
     for role in &mut roles {
@@ -127,4 +129,13 @@ fn describe_auth(summary: &mut TakeoverSummary, checkpoint: &Checkpoint) {
 
     // The comparison needs a number that each change raises, and enabling authentication does not raise etcd's revision.
     summary.auth_revision = revision.max(1).saturating_mul(2) | u64::from(enabled);
+
+    // Up to etcd 3.4.7, a restart can raise the revision of one member. So it counts only against a majority, as a password does.
+    if is_of_3_4 {
+        summary.passwords.push(std::mem::take(&mut summary.auth_revision) as u32);
+    }
+}
+
+fn is_of_3_4(source: &EtcdFiles) -> bool {
+    source.content.checkpoint.cluster_version.starts_with("3.4.")
 }

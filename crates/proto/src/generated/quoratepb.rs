@@ -1599,7 +1599,7 @@ pub struct TakeoverSummary {
     /// No entry after this index changes users or roles.
     #[prost(uint64, tag = "4")]
     pub auth_index: u64,
-    /// Twice etcd's auth revision, plus 1 if authentication is enabled.
+    /// Twice etcd's auth revision, plus 1 if authentication is enabled. For etcd 3.4 it is 0, and the number ends `passwords`.
     #[prost(uint64, tag = "5")]
     pub auth_revision: u64,
     /// A hash of the users and roles at the last point, without passwords.

@@ -176,7 +176,7 @@ impl Comparison {
     fn has_odd_password(&self, voters: &[(u64, Finding)]) -> bool {
         let Some(own) = &self.own else { return false };
         let summaries = voters.iter().filter_map(|(id, _)| match self.others.get(id)? {
-            Evidence::Quorate(report) => report.summary.as_ref().filter(|other| auth(other) == auth(own)),
+            Evidence::Quorate(report) => report.summary.as_ref().filter(|other| is_auth_equal(own, other)),
             _ => None,
         });
         let summaries: Vec<&Summary> = summaries.collect();
@@ -208,7 +208,7 @@ impl Comparison {
         let theirs =
             hashes.iter().find(|it| (it.revision, it.compact_revision) == (span.revision, span.compact_revision));
         let is_whole = applied_index(own) <= point.index
-            && auth(own) == auth(other)
+            && is_auth_equal(own, other)
             && own.passwords == other.passwords
             && leases_differ(own, other).is_some();
         match self.compare_keys(own, span, theirs.map(|it| it.hash)) {
@@ -284,12 +284,12 @@ fn difference_at(point: Point, one: &Summary, other: &Summary) -> Option<Differe
     // A member whose users and roles are those of the common entry can differ from the other one only by fewer changes.
     let is_settled = |it: &Summary| it.auth_index <= point.index;
     let must_agree = |it: &Summary, later: &Summary| {
-        is_settled(it) && (is_settled(later) || it.auth_revision >= later.auth_revision)
+        is_settled(it) && (is_settled(later) || (1..=it.auth_revision).contains(&later.auth_revision))
     };
 
     let differences = [
         (one.points.iter().chain(&other.points).any(contradicts), Difference::Revision),
-        (auth(one) != auth(other) && (must_agree(one, other) || must_agree(other, one)), Difference::Auth),
+        (!is_auth_equal(one, other) && (must_agree(one, other) || must_agree(other, one)), Difference::Auth),
         (leases_differ(one, other) == Some(true), Difference::Leases),
     ];
     differences.into_iter().find_map(|(holds, difference)| holds.then_some(difference))
@@ -318,8 +318,10 @@ fn holds(summary: &Summary, span: Span) -> bool {
         && span.revision <= end(summary).revision
 }
 
-fn auth(summary: &Summary) -> (u64, u64) {
-    (summary.auth_revision, summary.auth_hash)
+/// An auth revision of 0 is unknown.
+fn is_auth_equal(one: &Summary, other: &Summary) -> bool {
+    one.auth_hash == other.auth_hash
+        && (one.auth_revision == other.auth_revision || one.auth_revision.min(other.auth_revision) == 0)
 }
 
 fn applied_index(summary: &Summary) -> u64 {

@@ -10,7 +10,8 @@ const CLOSED: &str =
 const NO_SOURCE: &str = "a member runs without data, and none with the data answers. If it has set etcd's files aside, start the \
      member that has imported them. If it was started on an empty directory, stop it";
 const REMEDY: &str = "Start Quorate on the remaining voters. If that is impossible or does not help, start etcd again on all \
-     members, follow `quorate ctl check migration`, and then change all members together";
+     members, follow `quorate ctl check migration`, and then change all members together. If the members wait again although \
+     the check passes, migrate from a snapshot (docs/import.md)";
 
 impl Takeover {
     /// The reason for this member's wait, for the log and `/readyz`.

@@ -38,6 +38,7 @@ fn data(index: u64, revision: i64) -> TakeoverSummary {
     TakeoverSummary {
         points: vec![TakeoverPoint { term: 1, index, revision }],
         commit: index,
+        auth_revision: 1,
         lease_ids: vec![7],
         ..TakeoverSummary::default()
     }
@@ -182,7 +183,7 @@ fn a_diverged_member_is_passed_over() {
         ((data(12, 9), SOUND), "its revision differs"),
         ((data(12, 13), 3), "its keys differ"),
         ((TakeoverSummary { auth_hash: 1, auth_index: 11, ..data(12, 13) }, SOUND), "its users or roles differ"),
-        ((TakeoverSummary { auth_revision: 1, ..data(12, 13) }, SOUND), "its users or roles differ"),
+        ((TakeoverSummary { auth_revision: 2, ..data(12, 13) }, SOUND), "its users or roles differ"),
         ((TakeoverSummary { lease_ids: Vec::new(), ..data(12, 13) }, SOUND), "its leases differ"),
     ] {
         let members = compared(&[(data(9, 10), SOUND), (data(9, 10), SOUND), diverged]);

@@ -178,6 +178,7 @@ mod tests {
         );
         check(|answer| answer.flags = flags_in(&json!({"cmdline": ["etcd", "--force-new-cluster"]})), "Remove --force");
         check(|answer| (answer.is_v2_open, answer.may_need_login) = (true, true), "Enable v2 authentication");
+        check(|answer| (answer.status.version, answer.may_need_login) = ("3.4.3".to_owned(), true), "Upgrade m2");
         check(|answer| answer.status.leader = 0, "Connect m2");
         check(|answer| answer.status.raft_index = 2 * LAG_MAX, "Wait until");
         check(|answer| answer.raft_members = vec![1, 2, 3, 4], "Run this check at another member");

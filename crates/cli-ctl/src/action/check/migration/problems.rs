@@ -135,7 +135,7 @@ fn of_absence(name: &str, absence: &Absence) -> Option<String> {
     }
 }
 
-fn of_member(name: &str, Answer { status, flags, .. }: &Answer, commit: u64) -> Vec<String> {
+fn of_member(name: &str, Answer { status, flags, may_need_login, .. }: &Answer, commit: u64) -> Vec<String> {
     let mut problems = Vec::new();
     for (flag, value) in flags {
         if let Some(Fate::Refused(remedy)) = retired::setting(flag, value) {
@@ -151,6 +151,11 @@ fn of_member(name: &str, Answer { status, flags, .. }: &Answer, commit: u64) -> 
 
     if Release::parse(&status.version).is_none() {
         problems.push(format!("Give {name} a release from etcd 3.4 to 3.8. Other data directories are not tested."));
+    }
+    if *may_need_login && (0..=7).any(|patch| status.version == format!("3.4.{patch}")) {
+        problems.push(format!(
+            "Upgrade {name} to the last etcd 3.4. With authentication, its release can lose writes at a kill."
+        ));
     }
     if status.leader == 0 {
         problems.push(format!("Connect {name} to the others. It has no leader, so its data was not compared."));
