@@ -84,6 +84,11 @@ impl Certificate {
         self.parsed().verify_signature(Some(ca.parsed().public_key())).is_ok()
     }
 
+    /// Returns whether [`new_ca`] has made this CA.
+    pub(crate) fn is_generated_ca(&self) -> bool {
+        self.names.common_name.starts_with("Quorate ")
+    }
+
     pub(crate) fn not_after(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.names.not_after.try_into().unwrap_or(0))
     }

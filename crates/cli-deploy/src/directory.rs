@@ -165,10 +165,10 @@ impl Directory {
     }
 
     /// Reads a certificate that is to be reissued. A stray certificate of another cluster must not become valid in this one.
-    pub(crate) fn leaf(&self, file: &str, cas: &CaBundle) -> anyhow::Result<Certificate> {
+    pub(crate) fn leaf(&self, file: &str, cas: &[Certificate]) -> anyhow::Result<Certificate> {
         let mut chain = self.certificates(file)?;
         let links = chain.windows(2).take_while(|pair| pair[0].is_signed_by(&pair[1])).count();
-        let is_own = chain[..=links].iter().any(|link| cas.all.iter().any(|ca| link.is_signed_by(ca)));
+        let is_own = chain[..=links].iter().any(|link| cas.iter().any(|ca| link.is_signed_by(ca)));
         ensure!(is_own, "{} is not signed by a CA of this directory: move it away", self.show(file));
         Ok(chain.remove(0))
     }

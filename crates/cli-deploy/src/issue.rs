@@ -120,6 +120,15 @@ pub(crate) fn member(values: &Values) -> Result<(), Failure> {
     let name = named.as_ref().map_or(word, |member| &member.name).clone();
     let new = named.filter(|member| !is_issued(&directory, member));
     if let Some(member) = &new {
+        let retired = format!("{}/{name}", update::RETIRED);
+        let config = directory.read_if_present(&format!("{retired}/{CONFIG_FILE}"))?;
+        if config.is_some_and(|config| !config.contains(&format!("{name}={}", member.entry().peer_urls))) {
+            return Err(Failure::failed(format!(
+                "{name} was retired on another machine, and repeating that command would hit the new member. Choose another \
+                 name, or delete {} if you are done with the old machine",
+                directory.show(&retired)
+            )));
+        }
         if directory.has(&format!("{name}/peer.crt")) {
             return Err(Failure::failed(format!(
                 "{} exists, and nothing is overwritten. `quorate cert renew {} {word}` adds hosts to its certificates",
@@ -238,7 +247,7 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
         }
 
         let cas = if port == Port::Peer { &peers } else { &clients };
-        let mut names = directory.leaf(&file, cas)?.subject();
+        let mut names = directory.leaf(&file, &cas.all)?.subject();
         for host in extended.iter().filter(|member| member.name == *subdirectory).flat_map(|member| &member.hosts) {
             if !names.hosts.contains(host) {
                 names.hosts.push(host.clone());

@@ -6,6 +6,7 @@
 
 use super::certificate::{Certificate, new_ca};
 use super::directory::{CaBundle, Directory, Files, LEAVES, Port};
+use super::sources::ADOPTION_FILE;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
@@ -20,7 +21,31 @@ fn for_each_port(values: &Values, step: fn(&Directory, Port) -> Result<(), Failu
         return Err(wanted());
     }
     let directory = Directory::open(path(directory))?;
+    if ports.contains(&Port::Client) {
+        ensure_one_client_ca(&directory)?;
+    }
     ports.into_iter().try_for_each(|port| step(&directory, port))
+}
+
+/// A rotation gives members and clients the same `ca.crt`, but an adopted cluster may have a CA for each direction.
+fn ensure_one_client_ca(directory: &Directory) -> anyhow::Result<()> {
+    let cas = directory.certificates(Port::Client.ca_file())?;
+    for member in directory.leaf_directories()? {
+        let file = format!("{member}/server.crt");
+        if directory.has(&format!("{member}/{ADOPTION_FILE}")) && directory.has(&file) {
+            anyhow::ensure!(
+                directory.leaf(&file, &cas).is_ok(),
+                "{} is not signed by the clients' CA, so clients would reject the members. Rotate these CAs with your own tool",
+                directory.show(&file)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// An adopted file may hold a chain of CAs without any rotation.
+fn has_new_ca(cas: &[Certificate]) -> bool {
+    cas.len() > 1 && cas[0].is_generated_ca()
 }
 
 /// `cert authority add`. It does not need the old CA's key, so it is also the way out when that key is lost.
@@ -36,7 +61,7 @@ fn add_ca(directory: &Directory, port: Port) -> Result<(), Failure> {
     let old_key = has_key.then(|| directory.ca_bundle(port)).transpose()?.map(|cas| cas.signer.key());
 
     let (mut files, bundle) = (Files::default(), old.iter().map(Certificate::pem).collect::<String>());
-    let is_rotating = old.len() > 1 && has_key;
+    let is_rotating = has_new_ca(&old) && has_key;
     if is_rotating {
         distribute(directory, port, &bundle, &mut files)?;
     } else {
@@ -68,7 +93,7 @@ fn add_ca(directory: &Directory, port: Port) -> Result<(), Failure> {
 /// Returns the CAs of a port, and fails unless a rotation is in progress.
 fn rotating_cas(directory: &Directory, port: Port) -> Result<CaBundle, Failure> {
     let cas = directory.ca_bundle(port)?;
-    if directory.signing_port(port) != port || cas.all.len() == 1 {
+    if directory.signing_port(port) != port || !has_new_ca(&cas.all) {
         let reason = format!("the {} have no old CA: begin with `quorate cert authority add`", port.word());
         return Err(Failure::failed(reason));
     }
@@ -84,7 +109,7 @@ fn outdated(directory: &Directory, port: Port, cas: &CaBundle) -> anyhow::Result
             .map(|(leaf, _)| format!("{subdirectory}/{leaf}"))
             .filter(|stem| directory.has(&format!("{stem}.crt")))
         {
-            let certificate = directory.leaf(&format!("{stem}.crt"), cas)?;
+            let certificate = directory.leaf(&format!("{stem}.crt"), &cas.all)?;
             if !certificate.is_signed_by(&cas.all[0]) {
                 found.push((stem, certificate));
             }

@@ -16,6 +16,8 @@ pub(crate) const USERS_FILE: &str = "users.json";
 pub(crate) const RECORD_FILE: &str = "cluster-id";
 /// The subdirectory that stands for `--release`.
 pub(crate) const RELEASE_DIRECTORY: &str = "release";
+/// `quorate retire` moves a member's subdirectory into this one.
+pub(crate) const RETIRED: &str = ".retired";
 pub(crate) const ROOT: &str = "root";
 /// The files of the user root, each with the variable that names it.
 pub(crate) const ROOT_FILES: [(&str, &str); 3] =

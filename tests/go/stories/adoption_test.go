@@ -48,7 +48,9 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	for _, command := range []string{"adopt other 10.0.0.1", "deploy prod --overwrite", "retire prod m1"} {
 		s.fails("quorate "+command, "configured for another member")
 	}
-	s.succeeds("rm $MACHINES/10.0.0.1/etc/quorate/quorate.yaml")
+	s.succeeds("ssh 10.0.0.1 'rm /etc/quorate/quorate.yaml && chmod 700 /etc/quorate'")
+	s.fails("quorate deploy prod --skip=m2,m3", "may not enter /etc/quorate")
+	s.succeeds("ssh 10.0.0.1 chmod 755 /etc/quorate")
 
 	// No deployment activates an edit that never ran, or undoes one that did.
 	s.succeeds("echo 'max-txn-ops: 1' >> $MACHINES/10.0.0.3/etc/etcd/quorate.yaml")
@@ -76,6 +78,16 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	s.succeeds("ssh 10.0.0.2 'touch /var/lib/etcd/log/other; cp /etc/quorate/{server,web}.key'")
 	s.prints("quorate retire prod m2 --delete-data", "other files are left: /var/lib/etcd/log/other\n", "/etc/quorate/web.key")
 	s.prints("echo \"<$(ls $MACHINES/10.0.0.2/etc/quorate)>\"", "<web.key>")
+	s.succeeds("quorate adopt again 10.0.0.1 && grep Restart=always again/m1/adopted.yaml")
+	s.fails("quorate cert member prod m2=10.0.0.4", "was retired on another machine")
+	s.succeeds(`ssh 10.0.0.2 'echo ExecStart=etcd > /etc/systemd/system/quorate.service.d/disabled-by-quorate.conf'`)
+	s.fails("quorate init fresh m2=10.0.0.2 && quorate deploy fresh --bootstrap", "unit of a retired member")
+
+	// The file of an adopted CA may hold a chain, and need not have signed the servers.
+	s.succeeds("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=own -keyout again/peer-ca.key -out own.crt")
+	s.prints("cat own.crt ca.pem > again/peer-ca.crt && quorate cert authority add again members", "The members have a new CA")
+	s.fails("cp own.crt again/ca.crt && quorate cert authority add again clients", "not signed by the clients' CA")
+
 	s.refuses("quorate retire prod m1", "it is the only voter")
 	s.survivesReboot("m1")
 }

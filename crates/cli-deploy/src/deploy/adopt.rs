@@ -134,6 +134,16 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
             ));
         }
         adoption.restart = unit::restart_directives(&text);
+    } else {
+        ensure!(
+            adoption.user == "root" || !unit::has_root_commands(&machine.unit_text(unit::NAME)?),
+            "{} will get User={}. Begin its ExecStartPre= and ExecStartPost= commands with +, so that they keep running as root",
+            unit::NAME,
+            adoption.user
+        );
+        // An earlier adoption may have left these lines.
+        let deployed = machine.read(&format!("{}/{}", unit::DROP_INS, unit::PATHS_DROP_IN))?;
+        adoption.restart = unit::restart_directives(&String::from_utf8_lossy(&deployed));
     }
     if data_directories(config).any(|path| path.starts_with("/var/lib/etcd")) {
         warnings.push("the data stays in /var/lib/etcd, which a purge of etcd's package deletes".to_owned());

@@ -29,10 +29,13 @@ pub(super) struct Facts {
     pub(super) has_old_unit: bool,
     /// Whether our unit is running beside a member under that unit.
     pub(super) runs_both_units: bool,
+    /// Whether our unit is blocked, and would start a retired member with its old flags.
+    pub(super) has_retired_unit: bool,
     /// Whether our unit would not start at a boot.
     pub(super) is_disabled: bool,
     pub(super) has_log_directory: bool,
     pub(super) running_version: Option<String>,
+    pub(super) program_path: Option<String>,
     pub(super) installation: Installation,
     /// The values of `ReadWritePaths` in the operator's drop-ins.
     pub(super) writable: Vec<String>,
@@ -109,6 +112,8 @@ impl Facts {
             writable: fact_values(text, "writable").map(str::to_owned).collect(),
             has_old_unit: fact("old-unit").is_some(),
             runs_both_units: fact("both-units").is_some(),
+            program_path: fact("program-path").map(str::to_owned),
+            has_retired_unit: fact("retired-unit").is_some(),
             is_disabled: fact("unit-file") == Some("disabled"),
         }
     }
@@ -195,6 +200,11 @@ impl Machine {
     /// Returns whether the service's user may write to a directory, or could reach it once it is created.
     pub(super) fn suits_data(&self, path: &str) -> anyhow::Result<bool> {
         Ok(self.0.request("suits_data", &[path], &[])?.is_success)
+    }
+
+    /// Returns whether the service's user may enter a directory.
+    pub(super) fn may_enter(&self, path: &str) -> anyhow::Result<bool> {
+        Ok(self.0.request("may_enter", &[path], &[])?.is_success)
     }
 
     /// Returns whether any of these directories holds a file.

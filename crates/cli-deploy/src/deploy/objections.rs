@@ -184,6 +184,18 @@ impl Review<'_> {
                  line, and log its secret. Write NAME=VALUE"
             ));
         }
+        let config_dir = self.sources.config_dir();
+        if (remote.is_as_adopted || !remote.has_data) && !remote.machine.may_enter(config_dir)? {
+            findings
+                .errors
+                .push(format!("the service of {name} may not enter {config_dir}. Give that directory the mode 755"));
+        }
+        if remote.facts.has_retired_unit {
+            findings.errors.push(format!(
+                "the machine of {name} has the hand-made unit of a retired member. Delete {} there, and any {} of your own",
+                unit::DROP_INS, unit::NAME
+            ));
+        }
         if unit::is_edited(&remote.installed_drop_in) {
             findings.objections.push(format!(
                 "{}/{} on {} was edited there. Move your settings to override.conf",

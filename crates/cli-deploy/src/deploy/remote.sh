@@ -50,6 +50,10 @@ inspect() {
       if is_stopped "$active"; then active=$old pid=$old_pid; elif [ -n "$old_pid" ]; then echo "both-units"; fi
     fi
   fi
+  # A retired machine may keep a hand-made unit, with the flags of its former member.
+  if [ -e "$drop_ins/$blocker" ] && [[ $(unit_text quorate | grep ^ExecStart= | tail -n 1) != */quorate.yaml* ]]; then
+    echo "retired-unit"
+  fi
   echo "service $active"
   echo "unit-file $(property UnitFileState quorate)"
   echo "architecture $(uname -m)"
@@ -58,7 +62,7 @@ inspect() {
   if [ -d /var/log/quorate ]; then echo "log-directory"; fi
 
   if [ -e "/proc/$pid/exe" ]; then echo "running $(exec -a quorate "/proc/$pid/exe" --version)"; fi
-  if program=$(command -v quorate); then echo "program $("$program" --version)"; fi
+  if program=$(command -v quorate); then printf '%s\n' "program $("$program" --version)" "program-path $program"; fi
   if command -v dpkg-query > /dev/null; then
     # shellcheck disable=SC2016
     echo "dpkg $(dpkg-query --show --showformat='${db:Status-Status} ${Version}' quorate 2> /dev/null)"
@@ -150,9 +154,11 @@ is_directory() { timeout --signal=KILL 10 test -d "$1" &> /dev/null 9>&-; }
 is_writable() { as_service_user timeout --signal=KILL 10 test -d "$1" -a -w "$1" &> /dev/null 9>&-; }
 
 # suits_data DIRECTORY: a user that does not exist yet owns no directory.
-suits_data() {
+suits_data() { if [ -e "$1" ]; then has_user && is_writable "$1"; else may_enter "$1"; fi; }
+
+# may_enter DIRECTORY: a missing directory is judged by the nearest one above it.
+may_enter() {
   local parent=$1
-  if [ -e "$1" ]; then has_user && is_writable "$1"; return; fi
   until [ -e "$parent/" ]; do parent=${parent%/*}; done
   if has_user; then as_service_user test -x "$parent/"; else setpriv --reuid=65534 --regid=65534 --clear-groups test -x "$parent/"; fi
 }
@@ -232,10 +238,11 @@ install_package() {
   systemctl daemon-reload
 }
 
-program_path() { realpath -m "$(command -v quorate || echo /usr/local/bin/quorate)"; }
+# The unit must name a link and not its target, because the program behaves as its name says.
+program_path() { command -v quorate || echo /usr/local/bin/quorate; }
 
 # Replaces the program where it is.
-install_archive() { replace "$stage/quorate" "$(program_path)" 0 755; }
+install_archive() { replace "$stage/quorate" "$(realpath -m "$(program_path)")" 0 755; }
 
 # install_unit TEXT [DROP-IN TEXT]...: a unit that exists is kept. A drop-in without a text is removed.
 install_unit() {

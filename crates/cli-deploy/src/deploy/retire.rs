@@ -19,14 +19,12 @@ use crate::document::Document;
 use crate::installed::is_example;
 use crate::member::{MemberEntry, check_name};
 use crate::sources::{CONFIG_FILE, distinct};
-use crate::update;
+use crate::update::{self, RETIRED};
 use anyhow::{Context, bail, ensure};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_cli_common::survey::{Health, Member, Survey};
 use quorate_go_compat::flags::Values;
-
-const RETIRED: &str = ".retired";
 
 struct Retirement<'a> {
     /// The tunnels must close first, as in a deployment.

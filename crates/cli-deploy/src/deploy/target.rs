@@ -255,9 +255,13 @@ impl Target {
         // The log may be on a disk of its own without a `wal-dir`.
         let log = format!("{}/member/wal", self.wanted.string("data-dir").unwrap_or_default());
         let given: Vec<&str> = data_directories(&self.wanted).collect();
-        let resolved = remote.machine.resolve(&[&given[..], &[&log]].concat())?;
+        let program = remote.facts.program_path.as_deref().unwrap_or("/");
+        let mut resolved = remote.machine.resolve(&[&given[..], &[&log, program]].concat())?;
+        let program = resolved.pop().unwrap_or_default();
         let mounts = distinct(given.into_iter().chain(resolved.iter().map(String::as_str)));
-        let paths = unit::paths_drop_in(&self.wanted, &mounts);
+        let mut paths = unit::paths_drop_in(&self.wanted, &mounts, &program);
+        // These lines go into the drop-in that sorts first, so that `systemctl edit` can override them.
+        paths.extend(self.adoption.iter().flat_map(|adoption| &adoption.restart).flat_map(|line| [line, "\n"]));
         let adoption = self.adoption.as_ref().map(unit::adoption_drop_in).unwrap_or_default();
 
         let may_lack_backup =

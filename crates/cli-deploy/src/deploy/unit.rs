@@ -22,7 +22,7 @@ pub(super) const ADOPTION_DROP_IN: &str = "zz-adopted.conf";
 const HEADER: &str = "# `quorate deploy` replaces this file. Use `systemctl edit quorate` for your own settings.\n";
 
 /// `data_directories` must include the targets of symbolic links, which systemd does not follow to their mounts.
-pub(super) fn paths_drop_in(config: &Document, data_directories: &[String]) -> String {
+pub(super) fn paths_drop_in(config: &Document, data_directories: &[String], program: &str) -> String {
     let is_below = |path: &str, parents: &[&str]| parents.iter().any(|parent| Path::new(path).starts_with(parent));
     let word = |path: &String| {
         let word = path.replace('%', "%%");
@@ -37,7 +37,7 @@ pub(super) fn paths_drop_in(config: &Document, data_directories: &[String]) -> S
 
     let needed = paths::all(config);
     for (hidden, line) in [(["/home", "/root"], "ProtectHome=no\n"), (["/tmp", "/var/tmp"], "PrivateTmp=no\n")] {
-        if needed.iter().chain(data_directories).any(|path| is_below(path, &hidden)) {
+        if is_below(program, &hidden) || needed.iter().chain(data_directories).any(|path| is_below(path, &hidden)) {
             text += line;
         }
     }
@@ -55,7 +55,6 @@ fn logs(config: &Document) -> impl Iterator<Item = &str> {
 pub(super) fn adoption_drop_in(adoption: &Adoption) -> String {
     let Adoption { user, group, other_groups, .. } = adoption;
     let mut text = format!("{HEADER}[Service]\nUser={user}\nGroup={group}\n");
-    text.extend(adoption.restart.iter().flat_map(|line| [line, "\n"]));
     if !other_groups.is_empty() {
         text += &format!("SupplementaryGroups={}\n", other_groups.join(" "));
     }
@@ -86,9 +85,17 @@ pub(super) fn restart_directives(other: &str) -> Vec<String> {
     chosen.map(|(key, value)| format!("{key}={value}")).collect()
 }
 
+/// Returns whether a unit runs commands beside the member as root, which they would lose to the member's `User=`.
+pub(super) fn has_root_commands(text: &str) -> bool {
+    let all = directives(text);
+    let user = all.iter().rfind(|(key, _)| key == "User").map_or("root", |(_, user)| user.as_str());
+    user == "root" && all.iter().any(|(key, command)| key.starts_with("ExecStartP") && !command.starts_with('+'))
+}
+
 /// Returns whether somebody has added a setting to the installed [`PATHS_DROP_IN`].
 pub(super) fn is_edited(drop_in: &str) -> bool {
-    let own = ["RequiresMountsFor", "ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp"];
+    let own =
+        ["RequiresMountsFor", "ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp", "Restart", "RestartSec"];
     directives(drop_in).iter().any(|(key, _)| !own.contains(&key.as_str()))
 }
 
@@ -122,7 +129,7 @@ mod tests {
             [("/mnt/b", "ProtectSystem=full"), ("/usr/b", "ProtectSystem=no"), ("/home/b", "ProtectHome=no")]
         {
             let config = Document::read(&format!("quorate-backup-to: {backup}")).unwrap();
-            let text = paths_drop_in(&config, &["/data".to_owned(), "/a 1%".to_owned()]);
+            let text = paths_drop_in(&config, &["/data".to_owned(), "/a 1%".to_owned()], "/usr/bin/quorate");
             assert!(text.contains("[Unit]\nRequiresMountsFor=/data \"/a 1%%\"\n") && text.contains(line), "{text}");
             assert!(!text.contains(backup) && !is_edited(&text) && is_edited(&(text + "Nice=1\n")));
         }
@@ -138,6 +145,13 @@ mod tests {
                 "User=u\nGroup=g\nSupplementaryGroups=a b\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbient"
             )
         );
+    }
+
+    #[test]
+    fn the_unit_keeps_what_its_program_and_commands_need() {
+        assert!(paths_drop_in(&Document::default(), &[], "/home/a/quorate").contains("ProtectHome=no"));
+        assert!(has_root_commands("ExecStartPre=a"));
+        assert!(!has_root_commands("ExecStartPre=+a") && !has_root_commands("User=b\nExecStartPre=a"));
     }
 
     #[test]
