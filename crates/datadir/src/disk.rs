@@ -365,8 +365,13 @@ impl DiskFile for RealFile {
         let grows = self.reserve.is_some() && length > self.len()?;
         self.file().set_len(length)?;
 
-        // A segment of the log with holes would fail as soon as the disk is full. It works without its blocks until then.
-        if grows && rustix::fs::fstatvfs(self.file()).is_ok_and(|disk| available_bytes(disk) / 4 >= length) {
+        // A segment of the log with holes would fail as soon as the disk is full. It gets its blocks now, unless
+        // that would leave the store without space.
+        let can_spare = |available: u64| {
+            let spendable = self.reserve.as_deref().map_or(0, Reserve::spendable_bytes);
+            available / 4 >= length || available.min(spendable) >= length
+        };
+        if grows && rustix::fs::fstatvfs(self.file()).is_ok_and(|disk| can_spare(available_bytes(disk))) {
             let _ = rustix::fs::fallocate(self.file(), rustix::fs::FallocateFlags::empty(), 0, length);
         }
         Ok(())

@@ -161,6 +161,10 @@ func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
 		}
 	}
 	readAll()
+	s.Kill()
+	s.Start("", "new")
+	s.AwaitReady()
+	readAll()
 
 	// A defragmentation ends with a checkpoint, so the next start reads the store's files.
 	f.hosts[s].do(func() { Must(t, os.Remove(filler)) })

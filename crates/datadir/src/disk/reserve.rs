@@ -20,8 +20,6 @@ use std::sync::{Mutex, PoisonError};
 pub const RESTART_BYTES: u64 = 16 << 20;
 /// The least that one step frees.
 const STEP_BYTES_MIN: u64 = 32 << 10;
-/// The reserve is useless if a call fails although this much more than its size was freed for it.
-const IN_VAIN_BYTES: u64 = 2 << 20;
 
 /// The reserve of a running member. The file is not kept open, so that an operator can free its space by deleting it.
 #[derive(Debug)]
@@ -87,15 +85,13 @@ impl Reserve {
     fn spend_on<T>(&self, bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // Other threads wait, so that none takes the reserve for used up while it proves useless.
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
-        let spendable = self.spendable_bytes();
         loop {
             let has_freed = self.shrink(bytes).is_ok();
             match call() {
                 Err(error) if is_full(&error) && has_freed => {}
                 Err(error) if is_full(&error) => {
-                    // Other writes may have taken the freed blocks instead, and then the disk has none left.
-                    let has_blocks = || fstatvfs(&self.directory).is_ok_and(|disk| disk.f_bfree > disk.f_bavail);
-                    self.is_useless.fetch_or(spendable >= bytes + IN_VAIN_BYTES && has_blocks(), SeqCst);
+                    let withholds_blocks = fstatvfs(&self.directory).is_ok_and(|disk| disk.f_bfree > disk.f_bavail);
+                    self.is_useless.fetch_or(withholds_blocks, SeqCst);
                     *self.spent.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
                     return Err(error);
                 }
