@@ -24,7 +24,10 @@ pub(super) fn release_reserve_if_full(directories: &DataDirectories) -> bool {
     let log_directory = directories.wal_directory();
     let spendable = directories.reserve().metadata().map_or(0, |file| file.len().saturating_sub(RESTART_BYTES));
     let needed = bytes_to_start(&log_directory);
-    let spendable_by_log = if directories.wal.is_none() { spendable } else { 0 };
+
+    // On a full disk, the reserve is needed for writes, and must not go to spare segments.
+    let is_full = free_bytes(&log_directory) < FREED_BYTES_MIN;
+    let spendable_by_log = if directories.wal.is_none() && !is_full { spendable } else { 0 };
     let has_space = free_bytes(&log_directory) >= needed.saturating_sub(spendable_by_log);
     if !has_space {
         tracing::warn!(
