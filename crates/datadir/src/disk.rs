@@ -12,6 +12,7 @@ mod page_cache;
 mod reserve;
 
 pub use directories::{create_directory_durably, create_new_directory_durably};
+pub(crate) use reserve::RESERVE;
 pub use reserve::{RESTART_BYTES, Reserve};
 
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};

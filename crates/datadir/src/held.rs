@@ -13,8 +13,8 @@
 mod buffered;
 mod deferred;
 
-use crate::disk::{Durability, FileId, RealDisk, Reserve, file_id, is_open, read_at};
-use crate::layout::{DataDirectories, RESERVE, SUPERSEDED};
+use crate::disk::{Durability, FileId, RESERVE, RealDisk, Reserve, file_id, is_open, read_at};
+use crate::layout::{DataDirectories, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
 use buffered::Buffers;
@@ -70,8 +70,10 @@ impl HeldDirectories {
             None => member.clone(),
         };
 
-        let reserve = Arc::new(Reserve::in_directory(member.handle.try_clone()?));
         let is_one_file_system = wal.handle.metadata()?.dev() == member.handle.metadata()?.dev();
+        let own_paths =
+            directories.wal.clone().filter(|_| is_one_file_system).into_iter().chain([directories.member()]);
+        let reserve = Arc::new(Reserve::in_directory(member.handle.try_clone()?, own_paths.collect()));
 
         let (wal_root, _) = directories.wal_parts();
         let wal_name = wal.path.strip_prefix(wal_root).context("the log lies outside its directory")?;

@@ -1,6 +1,6 @@
 //! The layout of a data directory: the paths of its parts, and the sizes of their files.
 
-use crate::disk::create_marker;
+use crate::disk::{RESERVE, RESTART_BYTES, create_marker};
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
 use quorate_consensus::wal::WalConfig;
@@ -17,8 +17,6 @@ pub const MEMBER: &str = "member";
 pub const STORE: &str = "store";
 /// The log, in the member's directory; `--wal-dir` is that directory itself, wherever it lies.
 const WAL: &str = "wal";
-/// Name of the file in the member's directory that reserves disk space.
-pub(crate) const RESERVE: &str = "reserve";
 /// Name of the file in the member's directory that says that a recovery has replaced its cluster.
 pub(crate) const SUPERSEDED: &str = "replaced";
 /// The beginning of the name under which a start on etcd's data directory keeps etcd's files.
@@ -33,6 +31,7 @@ pub(crate) const PLACEHOLDER_TEXT: &str = "This file only tells start scripts th
 /// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
 /// and two spares, apart from the segments that followers may need.
 pub const WAL_SEGMENT_BYTES: u64 = 16 << 20;
+const _: () = assert!(WAL_SEGMENT_BYTES == RESTART_BYTES, "the rest of the reserve can become a segment");
 /// Size of a segment of the revision log. It bounds the bytes that one rewrite moves.
 pub const REVISION_SEGMENT_BYTES: u32 = 16 << 20;
 /// Size of the revision log's write buffer.

@@ -179,6 +179,40 @@ func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
 	readAll()
 }
 
+// Nobody can free space on such a disk, so the member must not go on into the part of its reserve that a restart needs.
+func TestAMemberThatFillsExt4AloneKeepsItsRestartReserve(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has no reserve")
+	}
+	f := emptyField(t, 1, nemesis{})
+	s := f.prepare(0)
+	disk := f.hosts[s].thin(filepath.Join(filepath.Dir(s.DataDir), "disk"))
+	s.DataDir = filepath.Join(disk.folder, "data")
+	s.Start("", "new")
+	s.AwaitReady()
+	awaitReserve(t, f, s)
+
+	// This file counts as the member's own data.
+	member := filepath.Join(s.DataDir, "member")
+	f.hosts[s].do(func() { disk.run("sh", "-c", `! cat /dev/zero > "$0"`, filepath.Join(member, "filler")) })
+	client, value := connect(t, f.observer, s), make([]byte, 1_000_000)
+	for number := range 200 {
+		rand.Read(value)
+		if _, err := client.Put(limited(t), fmt.Sprint(number), string(value)); err != nil {
+			break
+		}
+	}
+	s.AwaitExit(ReadyLimit)
+
+	var reserve unix.Stat_t
+	var err error
+	f.hosts[s].do(func() { err = unix.Stat(filepath.Join(member, "reserve"), &reserve) })
+	if err != nil || reserve.Size != 16<<20 {
+		t.Errorf("the reserve has %d bytes: %v", reserve.Size, err)
+	}
+}
+
 func awaitReserve(t *testing.T, f *field, s *Server) {
 	Eventually(t, ReadyLimit, "a full reserve", func() (err error) {
 		var file unix.Stat_t

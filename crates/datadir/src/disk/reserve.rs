@@ -6,25 +6,32 @@
 //! Freed blocks may never reach the member: ext4 first refills the share that only root may use. The reserve then counts as
 //! *useless*, and the member lives on blocks that it has already. Those are the log's files, and last the reserve's own.
 
-use crate::layout::{RESERVE, WAL_SEGMENT_BYTES};
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, fallocate, fstatvfs, openat, renameat, statat};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 
+/// Name of the file in the member's directory.
+pub(crate) const RESERVE: &str = "reserve";
 /// The part of the reserve that a running member keeps. The log that waits to be applied when a disk fills up is seldom larger.
 pub const RESTART_BYTES: u64 = 16 << 20;
 /// The least that one step frees.
 const STEP_BYTES_MIN: u64 = 32 << 10;
+/// A step that was too small is doubled up to this size.
+const STEP_BYTES_MAX: u64 = 1 << 20;
+/// The space that an operator may have to free once the member has lived on its log's blocks.
+const RECOVERY_BYTES: u64 = 64 << 20;
 
 /// The reserve of a running member. The file is not kept open, so that an operator can free its space by deleting it.
 #[derive(Debug)]
 pub struct Reserve {
     directory: File,
+    /// The member's directories on this file system.
+    own_paths: Vec<PathBuf>,
     resizing: Mutex<()>,
     is_useless: AtomicBool,
     /// The bytes that the last step has left to spend.
@@ -32,8 +39,14 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    pub(crate) fn in_directory(directory: File) -> Self {
-        Self { directory, resizing: Mutex::default(), is_useless: AtomicBool::default(), spent: Mutex::default() }
+    pub(crate) fn in_directory(directory: File, own_paths: Vec<PathBuf>) -> Self {
+        Self {
+            directory,
+            own_paths,
+            resizing: Mutex::default(),
+            is_useless: AtomicBool::default(),
+            spent: Mutex::default(),
+        }
     }
 
     /// Returns the size of the file, or 0 if there is none.
@@ -62,7 +75,7 @@ impl Reserve {
             return false;
         }
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.bytes() == WAL_SEGMENT_BYTES && renameat(&self.directory, RESERVE, base, path).is_ok()
+        self.bytes() == RESTART_BYTES && renameat(&self.directory, RESERVE, base, path).is_ok()
     }
 
     /// Grows the reserve's `file` to `bytes`. A failure leaves its size as it was.
@@ -81,23 +94,33 @@ impl Reserve {
         Ok(())
     }
 
-    /// Repeats a call that has found the disk full, and frees `bytes` before each attempt.
-    fn spend_on<T>(&self, bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    /// Repeats a call that has found the disk full, and frees space before each attempt, at first `bytes`.
+    fn spend_on<T>(&self, mut bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // Other threads wait, so that none takes the reserve for used up while it proves useless.
         let _resizing = self.resizing.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let has_freed = self.shrink(bytes).is_ok();
             match call() {
-                Err(error) if is_full(&error) && has_freed => {}
+                Err(error) if is_full(&error) && has_freed => bytes = (2 * bytes).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX),
                 Err(error) if is_full(&error) => {
-                    let withholds_blocks = fstatvfs(&self.directory).is_ok_and(|disk| disk.f_bfree > disk.f_bavail);
-                    self.is_useless.fetch_or(withholds_blocks, SeqCst);
+                    if !self.is_useless.load(SeqCst) && self.is_filled_by_others() {
+                        self.is_useless.store(true, SeqCst);
+                    }
                     *self.spent.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
                     return Err(error);
                 }
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Returns whether the file system withholds free blocks, and has other files that an operator can delete. A member that has
+    /// filled its disk alone must keep the rest of its reserve, since only that lets it start and compact.
+    fn is_filled_by_others(&self) -> bool {
+        let Ok(disk) = fstatvfs(&self.directory) else { return false };
+        let used = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
+        let own: io::Result<u64> = self.own_paths.iter().map(|path| allocated_bytes(path)).sum();
+        disk.f_bfree > disk.f_bavail && own.is_ok_and(|own| used >= own + RECOVERY_BYTES)
     }
 
     fn shrink(&self, bytes: u64) -> io::Result<()> {
@@ -125,6 +148,18 @@ pub(super) fn with_reserve<T>(
         (Err(error), Some(reserve)) if is_full(&error) => reserve.spend_on(bytes, call),
         (outcome, _) => outcome,
     }
+}
+
+/// Returns the space that the files below a directory take.
+fn allocated_bytes(directory: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        // Another thread may have removed the file.
+        let Ok(file) = entry.metadata() else { continue };
+        bytes += if file.is_dir() { allocated_bytes(&entry.path())? } else { file.blocks() * 512 };
+    }
+    Ok(bytes)
 }
 
 fn is_full(error: &io::Error) -> bool {
