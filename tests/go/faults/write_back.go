@@ -110,12 +110,18 @@ func newestSegment(d *thinDisk, wal string) string {
 	return slices.Max(segments)
 }
 
-// isSparse tells whether the newest segment of a log was made without filling it with zeros.
+// isSparse tells whether the newest segment of a log was made without filling it with zeros. Blocks that are allocated but were
+// never written count as a hole, too.
 func (d *thinDisk) isSparse(wal string) (sparse bool) {
 	d.host.do(func() {
-		var status unix.Stat_t
-		d.must(unix.Stat(newestSegment(d, wal), &status))
-		sparse = status.Blocks*512 < status.Size/2
+		file, err := os.Open(newestSegment(d, wal))
+		d.must(err)
+		defer file.Close()
+		size, err := file.Seek(0, io.SeekEnd)
+		d.must(err)
+		hole, err := file.Seek(0, unix.SEEK_HOLE)
+		d.must(err)
+		sparse = hole < size/2
 	})
 	return sparse
 }
