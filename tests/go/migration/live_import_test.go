@@ -170,7 +170,7 @@ func TestImportNoticesAnotherHistoryUnderTheSameNumbers(t *testing.T) {
 }
 
 // etcd logs a put without a user, and then refuses it. Its data file is put back, as if etcd was killed before it wrote the file.
-func TestImportNamesEntriesThatItRefuses(t *testing.T) {
+func TestImportLeavesOutAPutThatEtcdRefused(t *testing.T) {
 	t.Parallel()
 	old := Single(t, oldEtcd(t), "--bcrypt-cost=4")
 	addRoot(t, old)
@@ -186,7 +186,7 @@ func TestImportNamesEntriesThatItRefuses(t *testing.T) {
 
 	link := filepath.Join(t.TempDir(), "quorate")
 	Must(t, os.Symlink(Programs(t).Control, link))
-	if said := Succeed(t, t.TempDir(), link, "utl", "import", old.DataDir, "--data-dir", "new"); !strings.Contains(said, "Left out: 1 entries") {
+	if said := Succeed(t, t.TempDir(), link, "utl", "import", old.DataDir, "--data-dir", "new"); !strings.Contains(said, "0 leases, revision 1\n") {
 		t.Error(said)
 	}
 }
