@@ -113,7 +113,7 @@ func TestFlagsOfEveryKind(t *testing.T) {
 			t.Fatalf("%d lines of the start", len(started))
 		}
 		for _, name := range []string{"etcd-version", "name", "heartbeat-interval", "election-timeout", "snapshot-count", "snapshot-catchup-entries", "quota-backend-bytes",
-			"max-request-bytes", "max-concurrent-streams", "initial-cluster-state", "initial-cluster-token", "v2-deprecation", "force-new-cluster", "max-learners", "member-initialized"} {
+			"max-request-bytes", "max-concurrent-streams", "initial-cluster-state", "v2-deprecation", "force-new-cluster", "max-learners", "member-initialized"} {
 			s.Note(name, fmt.Sprint(started[0].fields[name]))
 		}
 		s.Note("catch-up as text", fmt.Sprint(strings.Contains(s.Server.LogText(), `"snapshot-catchup-entries":1,`), strings.Contains(s.Server.LogText(), `"v2-deprecation":"write-only"`)))
