@@ -17,13 +17,14 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 37] = [
+const EDGES: [(&str, &[&str]); 38] = [
+    ("quorate-platform", &[]),
     // The forms of text that users know from etcd's tools.
-    ("quorate-go-compat", &[]),
+    ("quorate-go-compat", &["quorate-platform"]),
     // Asking name servers: both who starts a member and who talks to one may have to.
-    ("quorate-dns", &[]),
+    ("quorate-dns", &["quorate-platform"]),
     ("quorate-etcd-releases", &[]),
-    ("quorate-profile", &[]),
+    ("quorate-profile", &["quorate-platform"]),
     ("quorate-proto", &[]),
     // The traits lie below the store, so that the store's own tests can use the disk of `testing`.
     ("quorate-disk", &[]),

@@ -24,8 +24,8 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
     }
     let root = Path::parse(directory.trim_matches('/')).map_err(|error| errors::refused("the URL", &error))?;
 
-    // With one of two providers built in, the HTTP client does not choose by itself. An earlier caller has installed the same.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    // The HTTP client takes its algorithms from the process. An earlier caller has installed the same.
+    let _ = quorate_net::tls::default_provider().install_default();
     let (max_retries, retry_timeout) = match purpose {
         Purpose::Upload | Purpose::Inspect => (2, Duration::from_secs(10)),
         Purpose::Read => (12, Duration::from_secs(180)),

@@ -173,7 +173,7 @@ mod tests {
 
     /// Gets an answer that announces ten bytes, of which the server sends `sent`, one for each tick.
     async fn get(sent: usize) -> Result<Bytes, HttpError> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = quorate_net::tls::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {

@@ -239,7 +239,8 @@ func TestKeysThatGoReads(t *testing.T) {
 	t.Parallel()
 	w := withOpenssl(t, `
 openssl genrsa -out rsa.key 2048; openssl genrsa -out large.key 4352; openssl genrsa -3 -out small-exponent.key 2048
-for name in rsa large small-exponent ec; do issue $name ca subjectAltName=DNS:m0.etcd; done
+openssl genrsa -out short.key 2047
+for name in rsa large small-exponent short ec; do issue $name ca subjectAltName=DNS:m0.etcd; done
 sed 's/PRIVATE KEY/RSA PRIVATE KEY/' rsa.key > rsa.labelled
 openssl rsa -in rsa.key -traditional | sed 's/RSA PRIVATE/PRIVATE/' > rsa.unlabelled
 sed 's/PRIVATE KEY/EC PRIVATE KEY/' ec.key > ec.labelled
@@ -248,7 +249,7 @@ sed '1a Comment: ours' ec.key > ec.headed
 openssl ec -in ec.key -no_public > ec.bare`)
 
 	OnBoth(t, func(t *testing.T, binary string) {
-		for _, key := range []string{"rsa.labelled", "rsa.unlabelled", "ec.labelled", "ec.odd", "ec.bare", "ec.headed", "large.key", "small-exponent.key"} {
+		for _, key := range []string{"rsa.labelled", "rsa.unlabelled", "ec.labelled", "ec.odd", "ec.bare", "ec.headed", "large.key", "small-exponent.key", "short.key"} {
 			name, _, _ := strings.Cut(key, ".")
 			s := w.serve(t, binary, name, key)
 			old := w.client(name)

@@ -2,8 +2,8 @@
 
 use p521::ecdsa::signature::{Signer as _, hazmat::PrehashVerifier};
 use ring::digest::{Algorithm, SHA256, SHA384, SHA512, SHA512_OUTPUT_LEN, digest};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::ring::default_provider;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384, ECDSA_P521, ECDSA_SHA256, ECDSA_SHA384, ECDSA_SHA512};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
@@ -11,11 +11,6 @@ use rustls::pki_types::{
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use std::sync::LazyLock;
-
-/// The algorithms of `ring` and those of this file.
-pub(super) fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, ..default_provider() }
-}
 
 /// TLS 1.3 takes the first algorithm of a scheme. In TLS 1.2 a scheme names only the hash, so a peer may use any curve with it.
 static ADDED: [(SignatureScheme, Ecdsa); 5] = [
@@ -26,7 +21,8 @@ static ADDED: [(SignatureScheme, Ecdsa); 5] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, Ecdsa { curve: ECDSA_P521, id: ECDSA_SHA256, hash: &SHA256 }),
 ];
 
-static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+/// The algorithms of `ring` and those of this file.
+pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let known = default_provider().signature_verification_algorithms;
     let (mut all, mut mapping) = (known.all.to_vec(), known.mapping.to_vec());
     mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, &[]));

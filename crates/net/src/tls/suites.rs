@@ -66,9 +66,18 @@ pub fn check_names(names: &[String]) -> Result<Vec<&str>, String> {
     }
 }
 
+/// Returns all algorithms that Quorate has: those of `ring`, and the signatures and key exchanges that it lacks.
+pub fn default_provider() -> CryptoProvider {
+    CryptoProvider {
+        signature_verification_algorithms: *super::curves::ALGORITHMS,
+        kx_groups: super::key_exchange::GROUPS.to_vec(),
+        ..rustls::crypto::ring::default_provider()
+    }
+}
+
 /// The algorithms to use. As in Go, names choose among the suites of TLS 1.2 only; those of 1.3 are always offered.
 pub(super) fn provider(settings: &TlsSettings) -> CryptoProvider {
-    let mut provider = super::curves::provider();
+    let mut provider = default_provider();
     if !settings.cipher_suites.is_empty() {
         let is_of_13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
         let mut suites: Vec<SupportedCipherSuite> =
