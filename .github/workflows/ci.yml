@@ -1,14 +1,15 @@
-# Every change gets the tests and linters of .ci/run. Each night and each tag get the release check instead.
-# A tag also gets the files of packaging/release, as a draft.
+# Every change gets the tests and linters of .ci/run. release.yml has the nightly release check.
 name: ci
 
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
-  schedule:
-    - cron: "17 2 * * *"
+  workflow_call:
+    inputs:
+      release-check:
+        description: Run the release check on the artifact `packages`.
+        type: boolean
 
 permissions:
   contents: read
@@ -16,12 +17,15 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: ${{ inputs.release-check && 300 || 90 }}
     env:
-      RELEASE_CHECK: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '1' || '0' }}
+      RELEASE_CHECK: ${{ inputs.release-check && '1' || '0' }}
+      QUORATE_PACKAGES: ${{ inputs.release-check && '/tmp/packages' || '' }}
+      # Other jobs share the runner's processors and disks, so a bound on time would fail at random.
+      SHARED_MACHINE: "1"
     # The tests make network namespaces, mount file systems and boot systemd. They compare with Debian's etcd 3.4.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4
@@ -39,8 +43,18 @@ jobs:
             /usr/local/cargo/registry
           key: builds-${{ env.RELEASE_CHECK }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '**/go.sum', 'xtask/src/releases.rs') }}
           restore-keys: builds-${{ env.RELEASE_CHECK }}-
-      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt llvm-tools
+      - if: inputs.release-check
+        uses: actions/download-artifact@v4
+        with:
+          name: packages
+          path: /tmp/packages
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
+      - if: failure() || cancelled()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-logs-${{ github.run_attempt }}
+          path: target/test-logs
 
   advisories:
     runs-on: ubuntu-24.04
@@ -49,22 +63,3 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
-
-  release:
-    if: github.ref_type == 'tag'
-    needs: [test, advisories]
-    # Its glibc is as old as the packages allow.
-    runs-on: ubuntu-22.04
-    timeout-minutes: 150
-    permissions:
-      contents: write
-    steps:
-      - uses: actions/checkout@v4
-      - run: |
-          sudo apt-get update
-          sudo apt-get install --yes debhelper fakeroot buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
-          rustup component add llvm-tools
-      - run: packaging/release
-      - run: gh release create --draft "$GITHUB_REF_NAME" target/packages/*
-        env:
-          GH_TOKEN: ${{ github.token }}

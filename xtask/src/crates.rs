@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::run::{Suite, cargo, is_release_check, required, root, target_dir, timed};
+use crate::shipped;
 
 /// The crates whose code runs in the simulator.
 const SIMULATED: [&str; 3] = ["store", "consensus", "backup"];
@@ -21,26 +22,17 @@ pub(crate) fn exists(name: &str) -> bool {
 /// The profile of the program that the suites drive, and of the simulator's long runs. It is optimized, and has every assertion.
 pub(crate) const CHECKED: &str = "checked";
 
-/// Where `packaging/build-program` puts the program that packages ship.
-const SHIPPED: &str = "target/pgo/quorate";
-
 /// Returns the program that the suites drive.
 pub(crate) fn program() -> PathBuf {
-    if is_release_check() { root().join(SHIPPED) } else { target_dir().join(CHECKED).join("quorate") }
+    if is_release_check() { shipped::program() } else { target_dir().join(CHECKED).join("quorate") }
 }
 
 /// Builds that program.
 pub(crate) fn build_program() -> Result<()> {
     timed("build the program", || match is_release_check() {
-        true => build_shipped().map(drop),
+        true => shipped::provide(),
         false => required(cargo().args(["build", "--locked", "--profile", CHECKED])),
     })
-}
-
-/// Builds the program that packages ship, and returns it.
-pub(crate) fn build_shipped() -> Result<PathBuf> {
-    required(&mut Command::new(root().join("packaging/build-program")))?;
-    Ok(root().join(SHIPPED))
 }
 
 /// Returns `cargo SUBCOMMAND` for the optimized simulator.

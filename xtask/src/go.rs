@@ -8,13 +8,13 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use crate::test_bin::{copy, link, test_bin};
-use crate::{cache, crates, releases, run};
+use crate::{cache, crates, releases, run, shipped};
 
 /// The oldest Go that etcd's modules build with.
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: roughly the longest first, so that the lanes end together.
-pub(crate) const SUITES: [&str; 21] = [
+const SUITES: [&str; 21] = [
     "faults",
     "cluster",
     "dashboard",
@@ -38,8 +38,25 @@ pub(crate) const SUITES: [&str; 21] = [
     "packages",
 ];
 
+/// The slow tests that only the release check runs. Each of their guarantees keeps a case in CI, which docs/testing.md names.
+const SLOW_TESTS: [(&str, &[&str]); 2] = [
+    ("faults", &["TestDrill"]),
+    (
+        "budgets",
+        &[
+            "TestEveryCallThroughTheProxyKeepsItsBudget",
+            "TestEveryCallOverWebSocketsKeepsItsBudget",
+            "TestALargeRevisionComesInFragments",
+            "TestTheProxyPassesASerializableRangeThatItCannotHold",
+        ],
+    ),
+];
+
+/// The suite that runs Kubernetes under a real kubelet, with the images of a release. It needs the machine for itself.
+pub(crate) const KUBELET: &str = "kubelet";
+
 /// The suites that run earlier releases.
-pub(crate) const UPGRADING: [&str; 5] = ["backup", "cluster", "faults", "migration", "tls"];
+pub(crate) const UPGRADING: [&str; 6] = ["backup", "cluster", "faults", KUBELET, "migration", "tls"];
 
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
 const KUBERNETES: &str = "kubernetes";
@@ -50,6 +67,24 @@ pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
 
 /// Kubernetes' model of its storage needs this Go, which the `go` command fetches. No other suite shares its compiled packages.
 const NEXT_GO: &str = "go1.27.3";
+
+/// Returns the names of all suites.
+pub(crate) fn all() -> Vec<&'static str> {
+    SUITES.into_iter().chain([KUBELET]).collect()
+}
+
+/// Returns the suites that this run tests. CI leaves out the two that take longest to compile or to run.
+pub(crate) fn tested() -> Vec<&'static str> {
+    all().into_iter().filter(|name| run::is_release_check() || ![KUBERNETES, KUBELET].contains(name)).collect()
+}
+
+/// Returns [`suite`] without the tests that this run leaves to the release check.
+pub(crate) fn suite_of_this_run(name: &str) -> Command {
+    let slow = SLOW_TESTS.iter().find(|(suite, _)| *suite == name).filter(|_| !run::is_release_check());
+    let mut command = suite(name);
+    command.args(slow.map(|(_, tests)| format!("-test.skip=^({})$", tests.join("|"))));
+    command
+}
 
 /// Where a suite is.
 fn directory(suite: &str) -> PathBuf {
@@ -66,9 +101,10 @@ fn tests_at_a_time(suite: &str) -> usize {
 /// The command that runs one suite.
 pub(crate) fn suite(name: &str) -> Command {
     let bin = test_bin();
+    let timeout = if name == KUBELET { "-test.timeout=90m" } else { "-test.timeout=30m" };
     let mut command = Command::new(bin.join(format!("{name}.test")));
     command
-        .args(["-test.v", "-test.timeout=30m", &format!("-test.parallel={}", tests_at_a_time(name))])
+        .args(["-test.v", timeout, &format!("-test.parallel={}", tests_at_a_time(name))])
         .current_dir(directory(name))
         .envs([
             ("QUORATE_BIN", bin.join("etcd")),
@@ -81,6 +117,7 @@ pub(crate) fn suite(name: &str) -> Command {
             ("OLD_ETCD", bin.join("etcd-old")),
             ("QUORATE_UTL", bin.join("etcdutl")),
             ("PEER_UTL", bin.join("etcdutl-peer")),
+            (shipped::PACKAGES, shipped::packages()),
         ]);
     for release in releases::tested() {
         if release.program().exists() && std::env::var_os(release.variable).is_none() {

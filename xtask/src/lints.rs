@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 
 use crate::generate;
 use crate::go::QUICK_COMPILATION;
-use crate::run::{Suite, Total, cargo, check, root};
-use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
+use crate::run::{Suite, Total, cargo, check, is_release_check, root, target_dir};
+use crate::rust_clients::{build_protoc, protoc, recipes_of_rust, rust_client};
 use crate::tidy::problems;
 use crate::tools::LeftOut;
 
@@ -16,10 +16,13 @@ use crate::tools::LeftOut;
 const FUZZ: &str = "fuzz/.targets/Cargo.toml";
 
 /// The shell scripts that shellcheck reads.
-const SCRIPTS: &str = "packaging/build* packaging/check* packaging/release packaging/train packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*.sh crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* .ci/run lint/run";
+const SCRIPTS: &str = "packaging/build* packaging/check* packaging/install-tools packaging/release packaging/train packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*.sh crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* .ci/run lint/run";
 
-/// The modules of our own Go code.
-const GO_MODULES: &str = "tests/go tests/kubernetes examples/go";
+/// The modules of our own Go code. Vetting the last one compiles Kubernetes, as its tests do, which only the release check runs.
+const GO_MODULES: [&str; 3] = ["tests/go", "examples/go", "tests/kubernetes"];
+
+/// The oldest Rust that the manifests and the manual promise.
+const OLDEST_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
 
 const CLIPPY: [&str; 5] = ["--quiet", "--all-targets", "--", "-D", "warnings"];
 const DOC: [&str; 5] = ["--quiet", "--locked", "--no-deps", "--document-private-items", "--keep-going"];
@@ -41,6 +44,7 @@ pub(crate) fn lints() -> Result<Total> {
         let rest = formats()?.and(clients()?).and(others(&mut left_out)?).and(tidy()?);
         anyhow::Ok(rest.and(workspace.join().expect("running a check does not panic")?))
     })?;
+    let total = if is_release_check() { total.and(documentation()?).and(oldest_rust()?) } else { total };
     left_out.tell();
     Ok(Total { left_out: left_out.count(), ..total })
 }
@@ -58,8 +62,30 @@ fn formats() -> Result<Total> {
 fn workspace() -> Result<Total> {
     Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace", "--all-features"]).args(CLIPPY))?
         .and(generate::check_is_current()?)
-        .and(features_are_shared()?)
-        .and(check("doc", cargo().args(["doc", "--workspace"]).args(DOC).envs(STRICT_DOC))?))
+        .and(features_are_shared()?))
+}
+
+fn documentation() -> Result<Total> {
+    Ok(check("doc", cargo().args(["doc", "--workspace"]).args(DOC).envs(STRICT_DOC))?
+        .and(check("doc of the recipes", recipes_of_rust("doc").args(DOC).envs(STRICT_DOC))?)
+        .and(check(
+            "package of the recipes",
+            recipes_of_rust("package").args(["--locked", "--allow-dirty", "--quiet"]),
+        )?))
+}
+
+/// Checks that the program and the library for applications compile with [`OLDEST_RUST`].
+fn oldest_rust() -> Result<Total> {
+    let script = format!(
+        "rustup toolchain install {OLDEST_RUST} --profile minimal --no-self-update
+        for manifest in Cargo.toml crates/client/Cargo.toml; do
+          rustup run {OLDEST_RUST} cargo check --quiet --locked --all-features --manifest-path $manifest || exit
+        done"
+    );
+
+    let mut command = shell(&script);
+    command.env("CARGO_TARGET_DIR", target_dir().join("oldest-rust")).env("PROTOC", protoc());
+    check(&format!("Rust {OLDEST_RUST}"), &mut command)
 }
 
 /// Checks that the tests switch on no feature in a crate of the program, which they would then compile again.
@@ -80,20 +106,16 @@ fn features_are_shared() -> Result<Total> {
 fn clients() -> Result<Total> {
     build_protoc()?;
     Ok(check("clippy of the rust client", rust_client("clippy").args(CLIPPY))?
-        .and(check("clippy of the recipes", recipes_of_rust("clippy").arg("--locked").args(CLIPPY))?)
-        .and(check("doc of the recipes", recipes_of_rust("doc").args(DOC).envs(STRICT_DOC))?)
-        .and(check(
-            "package of the recipes",
-            recipes_of_rust("package").args(["--locked", "--allow-dirty", "--quiet"]),
-        )?))
+        .and(check("clippy of the recipes", recipes_of_rust("clippy").arg("--locked").args(CLIPPY))?))
 }
 
 fn others(left_out: &mut LeftOut) -> Result<Total> {
+    let modules = GO_MODULES[..if is_release_check() { 3 } else { 2 }].join(" ");
     let checks = [
         (
             "go vet",
             format!(
-                "for module in {GO_MODULES}; do go -C $module vet '{QUICK_COMPILATION}' -composites=false ./... || exit; done"
+                "for module in {modules}; do go -C $module vet '{QUICK_COMPILATION}' -composites=false ./... || exit; done"
             ),
         ),
         ("scripts of shells", format!("shellcheck {SCRIPTS}")),

@@ -15,6 +15,7 @@ mod performance;
 mod releases;
 mod run;
 mod rust_clients;
+mod shipped;
 mod slowest;
 mod soak;
 mod steps;
@@ -51,8 +52,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test-clients   the published clients and the recipes, against the programs in target/test-bin
   missing        Debian's packages that the tests need and this machine lacks
   test-programs  builds the binary and the test programs into target/test-bin and runs nothing
+  test-peers     builds only real etcd and its tools there
 
-With RELEASE_CHECK=1, test --rest also runs the repeats, all seeds and the upgrades from every release, on the shipped program.";
+With RELEASE_CHECK=1, test --rest also runs the slow tests, all seeds and the upgrades from every release, on the files of a release.";
 
 /// The last lines of `cargo xtask test`.
 const NOT_RUN: &str = "
@@ -89,6 +91,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         ["test-programs"] => steps::test_programs(),
+        ["test-peers"] => steps::test_peers(),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use crate::run::{required, root};
 use crate::test_bin::test_bin;
-use crate::{crates, go, releases};
+use crate::{go, releases, shipped};
 
 /// Passes the arguments on: flags first, then the names of parts.
 pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
@@ -28,7 +28,7 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
         command.env(variable, path);
         Ok(())
     };
-    provide("QUORATE_BIN", &crates::build_shipped)?;
+    provide("QUORATE_BIN", &shipped::build_program)?;
     provide("PEER_BIN", &|| peer("etcd-peer"))?;
     provide("PEER_UTL", &|| peer("etcdutl-peer"))?;
     provide("OLD_ETCD", &go::old_etcd)?;

@@ -19,6 +19,15 @@ pub(crate) fn build_protoc() -> Result<()> {
     required(rust_client("build").args(["--quiet", "--package", "protoc", "--example", "protoc"]))
 }
 
+/// Returns the program that [`build_protoc`] builds.
+pub(crate) fn protoc() -> PathBuf {
+    target().join("debug/examples/protoc")
+}
+
+fn target() -> PathBuf {
+    target_dir().join("rust-client")
+}
+
 pub(crate) fn rust_client(subcommand: &str) -> Command {
     with_published_client(RUST_CLIENT, subcommand)
 }
@@ -36,9 +45,8 @@ pub(crate) fn kept_client_builds() -> Option<(&'static str, PathBuf)> {
 fn with_published_client(manifest: &str, subcommand: &str) -> Command {
     let mut command = plain_cargo();
     command.args([subcommand, "--manifest-path", manifest]).envs(kept_client_builds());
-    let target = target_dir().join("rust-client");
     // The published client compiles .proto files when it is built. Our protoc does that, so the machine needs none.
-    command.env("PROTOC", target.join("debug/examples/protoc")).env("CARGO_TARGET_DIR", target);
+    command.env("PROTOC", protoc()).env("CARGO_TARGET_DIR", target());
     command.envs([
         ("QUORATE_BIN", test_bin().join("etcd")),
         ("QUORATE", test_bin().join("quorate")),

@@ -11,7 +11,7 @@ use crate::run::{
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::test_bin::test_bin;
 use crate::tools::LeftOut;
-use crate::{clients, crates, go, releases};
+use crate::{clients, crates, go, releases, shipped};
 
 /// The names of the tests that run a recipe under a fault on real etcd. They show that the tests are right, and only a soak runs them.
 const RECIPES_ON_ETCD: &str = "::etcd";
@@ -54,7 +54,7 @@ pub(crate) fn test_rest(mut beside: Vec<Suite>) -> Result<Total> {
     beside.push(crates::many_seeds());
     let mut left_out = LeftOut::default();
     let total = if left_out.allows_processes() {
-        build_programs(&go::SUITES, left_out.allows(UPGRADE))?;
+        build_programs(&go::tested(), left_out.allows(UPGRADE))?;
 
         // Real processes wait much of the time. The simulator and the lints use the time that they leave.
         let beside = beside.into_iter().map(|(name, command)| (name, at_low_priority(&command))).collect();
@@ -96,12 +96,12 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
             command.args(pattern);
         }
         side_by_side(suites, CRATE_LANES)?
-    } else if go::SUITES.contains(&suite) {
+    } else if go::all().contains(&suite) {
         let needs_releases = go::UPGRADING.contains(&suite) && releases::is_there();
         build_programs(&[suite], needs_releases)?;
         tests(suite, go::suite(suite).args(pattern.map(|pattern| format!("-test.run={pattern}"))), Show::All)?
     } else {
-        bail!("{part} is no crate of the workspace, and none of the suites {}", go::SUITES.join(", "));
+        bail!("{part} is no crate of the workspace, and none of the suites {}", go::all().join(", "));
     };
 
     ensure!(total.passed + total.failed > 0, "no test of {part} matches");
@@ -119,21 +119,25 @@ fn build_programs(suites: &[&str], needs_releases: bool) -> Result<()> {
 }
 
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
-    let suites: Vec<&str> = go::SUITES.into_iter().filter(|name| left_out.allows(name)).collect();
+    let allowed = go::tested().into_iter().filter(|name| left_out.allows(name));
+    let (alone, suites): (Vec<&str>, Vec<&str>) = allowed.partition(|name| *name == go::KUBELET);
     let languages = clients::LANGUAGES.into_iter().filter(|name| left_out.allows(name)).collect();
     let packages = left_out.allows(PACKAGES).then(|| (PACKAGES.to_owned(), packages()));
 
     // Clients are fetched and compiled while the suites wait for their servers.
     let (suites, clients) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| timed("build the clients", || clients(languages)));
-        let suites = suites.iter().map(|name| (format!("go/{name}"), go::suite(name))).collect();
-        (side_by_side(suites, LANES), clients.join().expect("preparing clients does not panic"))
+        (side_by_side(go_suites(&suites), LANES), clients.join().expect("preparing clients does not panic"))
     });
     // `test` has run the golden cases on the unoptimized program. The release check owes them to the one that is shipped.
     let golden = is_release_check().then(|| ("golden cases".to_owned(), golden("etcd")));
     let model = is_release_check().then(|| ("Kubernetes' model".to_owned(), kubernetes_model()));
     let clients = packages.into_iter().chain(model).chain(clients?).chain(golden).collect();
-    Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?))
+    Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?).and(side_by_side(go_suites(&alone), 1)?))
+}
+
+fn go_suites(names: &[&str]) -> Vec<Suite> {
+    names.iter().map(|name| (format!("go/{name}"), go::suite_of_this_run(name))).collect()
 }
 
 /// Vets and runs Kubernetes' model-based suite. Only the release check pays for a second Go.
@@ -143,18 +147,22 @@ fn kubernetes_model() -> Command {
     command
 }
 
-/// Packs the program that was tested, installs it in a clean Debian, and uses it there. The release check also deploys it over the
-/// last release, which boots several machines many times.
+/// Packs the program that was tested, installs it in a clean Debian, and uses it there. The release check has its packages already.
+/// It also checks the other files of the release, and deploys it over the last one, which boots several machines many times.
 fn packages() -> Command {
-    let mut script = r#"packaging/build "$0" && packaging/check"#.to_owned();
-    if is_release_check() {
-        script.push_str(r#" && packaging/check-deploy "$@""#);
-    }
-
-    let last = &releases::tested()[0];
-    let program = std::env::var_os(last.variable).map_or_else(|| last.program(), Into::into);
     let mut command = Command::new("sh");
-    command.args(["-c", &script]).arg(crates::program()).arg(last.commit).arg(program).current_dir(root());
+    command.arg("-c").current_dir(root());
+
+    if is_release_check() {
+        let last = &releases::tested()[0];
+        let program = std::env::var_os(last.variable).map_or_else(|| last.program(), Into::into);
+        command.arg(r#"packaging/check-release && packaging/check && packaging/check-deploy "$0" "$1""#);
+        command.arg(last.commit).arg(program).env(shipped::PACKAGES, shipped::packages());
+    } else {
+        command.arg(r#"packaging/build "$0" && packaging/check"#).arg(crates::program()).env_remove(shipped::PACKAGES);
+        // Nobody downloads these packages, and the usual compression takes minutes.
+        command.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+    }
     command
 }
 
@@ -199,7 +207,13 @@ pub(crate) fn test_on_etcd() -> Result<Total> {
 
 /// `cargo xtask test-programs`
 pub(crate) fn test_programs() -> Result<Total> {
-    build_programs(&go::SUITES, releases::is_there())?;
+    build_programs(&go::tested(), releases::is_there())?;
+    Ok(Total::of_check(true))
+}
+
+/// `cargo xtask test-peers`
+pub(crate) fn test_peers() -> Result<Total> {
+    go::provide_peers()?;
     Ok(Total::of_check(true))
 }
 

@@ -48,6 +48,7 @@ func TestEveryBrokenPromiseIsFound(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir()) // for the pictures of what fits no order
 	// These histories have no real clock, so the bounds on time are tested in CI, too.
 	t.Setenv("RELEASE_CHECK", "1")
+	t.Setenv("SHARED_MACHINE", "")
 	if found := check(good()); len(found) > 0 {
 		t.Fatalf("problems in a good history: %q", found)
 	}

@@ -30,7 +30,10 @@ const (
 
 // expiryLimit is the deadline of a wait for leases to end. The release check gives them the grace. In CI it only ends a hang.
 func expiryLimit(grace time.Duration) time.Duration {
-	return lifeSeconds*time.Second + ByTier(ReadyLimit, grace)
+	if !BoundsTime() {
+		grace = ReadyLimit
+	}
+	return lifeSeconds*time.Second + grace
 }
 
 // traffic is the clients of a run, and what they saw.

@@ -11,6 +11,6 @@ func ByTier[T any](inCI, inReleaseCheck T) T {
 	return inCI
 }
 
-// BoundsTime tells whether a test may fail because something took too long. Only the release check does that: on CI's busy machine, a
-// bound is either flaky or so wide that it says nothing.
-func BoundsTime() bool { return ByTier(false, true) }
+// BoundsTime tells whether a test may fail because something took too long. Only the release check does that, and not with
+// SHARED_MACHINE=1: on a busy machine, a bound is either flaky or so wide that it says nothing.
+func BoundsTime() bool { return ByTier(false, os.Getenv("SHARED_MACHINE") != "1") }
