@@ -48,6 +48,14 @@ func (k keyExchange) check(t *testing.T, who string, conn *tls.Conn) {
 	}
 }
 
+func awaitConnection(t *testing.T, address string) (conn net.Conn) {
+	Eventually(t, ReadyLimit, "a connection to "+address, func() (err error) {
+		conn, err = net.Dial("tcp", address)
+		return err
+	})
+	return conn
+}
+
 func TestEveryPortAgreesOnEtcdsKeyExchange(t *testing.T) {
 	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
@@ -63,14 +71,9 @@ func TestEveryPortAgreesOnEtcdsKeyExchange(t *testing.T) {
 
 		for name, address := range map[string]string{"client port": s.Endpoint(), "peer port": peerPort, "proxy": proxy.Endpoint()} {
 			for _, exchange := range keyExchanges() {
-				var conn net.Conn
-				Eventually(t, ReadyLimit, name, func() (err error) {
-					conn, err = net.Dial("tcp", address)
-					return err
-				})
 				config := exchange.restrict(authority.Trusting(own))
 				config.ServerName, _, _ = net.SplitHostPort(address)
-				exchange.check(t, name, tls.Client(conn, config))
+				exchange.check(t, name, tls.Client(awaitConnection(t, address), config))
 			}
 		}
 	})
@@ -90,6 +93,10 @@ func TestEveryOutgoingConnectionAgreesOnEtcdsKeyExchange(t *testing.T) {
 			"proxy": func(t *testing.T, url string) {
 				listen := NewServer(t, binary, "proxy").Endpoint()
 				Beside(t, append([]string{binary, "grpc-proxy", "start", "--listen-addr", listen, "--endpoints", url, "--data-dir", t.TempDir()}, files...)...)
+
+				// Our proxy connects to its members at the first call.
+				awaitConnection(t, listen).Close()
+				Beside(t, Programs(t).PeerControl, "--endpoints", listen, "--command-timeout=1m", "get", "a")
 			},
 			"member": func(t *testing.T, url string) {
 				s := NewServer(t, binary, "m0")
