@@ -20,6 +20,9 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v4
+      - name: Check that the tag names the program's version
+        if: github.ref_type == 'tag'
+        run: grep --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
       - run: packaging/install-tools
       - run: packaging/release
@@ -48,8 +51,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - name: Check that the files are whole, and of the tag's version
-        run: sha256sum --check --strict SHA256SUMS && test -f "quorate_${GITHUB_REF_NAME#v}_amd64.deb"
+      - run: sha256sum --check --strict SHA256SUMS
       - uses: actions/attest-build-provenance@v3
         with:
           subject-path: "*"
