@@ -61,6 +61,8 @@ const BLOCKING_THREADS_MAX: usize = 16;
 const LAST_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for the last lines of its audit log.
 const AUDIT_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a member that has stopped waits for its helper threads. One of them may be stuck in a backup's storage that hangs.
+const HELPER_THREADS_TIMEOUT: Duration = Duration::from_millis(300);
 /// A stop that takes longer ends without its last checkpoint. The log has all changes.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1_400);
 
@@ -139,7 +141,7 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 
-    runtime.block_on(async {
+    let outcome = runtime.block_on(async {
         let signals = StopSignals::listen().context("cannot listen for signals")?;
         Server::start(config, prepared, data, held.clone(), threads, greeting)?.run(signals).await;
         if let Some(change) = held.change() {
@@ -149,7 +151,10 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
             );
         }
         Ok(())
-    })
+    });
+
+    runtime.shutdown_timeout(HELPER_THREADS_TIMEOUT);
+    outcome
 }
 
 impl Prepared {
