@@ -110,6 +110,7 @@ func TestDeployRefusesMistakes(t *testing.T) {
 
 	s.await("quorate ctl member remove m3", "removed")
 	s.await("ssh 10.0.0.3 systemctl show ActiveState quorate | grep -c ^active", "0")
+	s.prints("cat 10.0.0.3.log", "must be removed, but disable its service first")
 	s.refuses("quorate deploy prod", "the cluster has no such member")
 
 	site{s}.loseDisks("1 2 3")
@@ -181,6 +182,25 @@ func TestDeployNoticesAClusterThatIsNotAsItLeftIt(t *testing.T) {
 	s.await("quorate ctl health", "cluster is healthy")
 	s.refuses("quorate deploy prod", "had authentication enabled")
 	s.prints("rm prod/cluster-id && quorate deploy prod", "Warning: authentication is off")
+	s.survivesReboot("m1")
+}
+
+// The operator's own files can make the unit depend on the backup's storage. The member would then stop, and not start again.
+func TestDeployStopsNoMemberWhoseUnitNeedsAMissingBackup(t *testing.T) {
+	t.Parallel()
+	s := withMachines(t)
+	s.succeeds("quorate init prod m1=10.0.0.1 --backup-to=/mnt/backup && quorate deploy prod --bootstrap && . prod/env")
+	s.succeeds("quorate ctl backup stop && rm -r /mnt/backup && cd $MACHINES/10.0.0.1/etc/systemd/system && units=$PWD && cd -")
+
+	for _, file := range []string{"quorate.service.d/override.conf", "quorate.service"} {
+		for _, directive := range []string{"RequiresMountsFor=/mnt", "ReadWritePaths=/mnt/backup"} {
+			s.succeeds("echo " + directive + " /data > $units/" + file)
+			s.refuses("quorate deploy prod --restart --interrupt-quorum", "storage is down, because its unit has "+directive+".")
+		}
+		s.succeeds("rm $units/" + file)
+	}
+
+	s.prints("quorate deploy prod --restart --interrupt-quorum", "m1 cannot write the backup", "m1 is restarted")
 	s.survivesReboot("m1")
 }
 

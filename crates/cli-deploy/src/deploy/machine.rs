@@ -5,6 +5,7 @@ use super::connection::{Connection, Reply};
 use super::unit;
 use crate::directory::checksum;
 use anyhow::{Context, ensure};
+use std::path::Path;
 use std::time::Duration;
 
 /// A file travels in pieces, so that the machine notices a stalled connection however large the file is.
@@ -37,8 +38,10 @@ pub(super) struct Facts {
     pub(super) running_version: Option<String>,
     pub(super) program_path: Option<String>,
     pub(super) installation: Installation,
-    /// The values of `ReadWritePaths` in the operator's drop-ins.
-    pub(super) writable: Vec<String>,
+    /// The paths of `ReadWritePaths=` in the operator's own files of our unit.
+    pub(super) writable_paths: Vec<String>,
+    /// The paths of `RequiresMountsFor=` in those files.
+    pub(super) required_mounts: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +89,10 @@ impl Facts {
     fn parse(text: &str) -> Self {
         let fact = |name: &str| fact(text, name);
         let version = |name: &str| Some(fact(name)?.strip_prefix("quorate ")?.split(' ').next()?.to_owned());
+        let paths = |name: &str| {
+            let words = fact_values(text, name).flat_map(str::split_whitespace);
+            words.map(|word| word.trim_matches(['-', '"']).to_owned()).collect()
+        };
 
         let package = fact("dpkg").and_then(|package| package.split_once(' '));
         let installation = match (package, version("program")) {
@@ -109,7 +116,8 @@ impl Facts {
             has_log_directory: fact("log-directory").is_some(),
             running_version: version("running"),
             installation,
-            writable: fact_values(text, "writable").map(str::to_owned).collect(),
+            writable_paths: paths("ReadWritePaths"),
+            required_mounts: paths("RequiresMountsFor"),
             has_old_unit: fact("old-unit").is_some(),
             runs_both_units: fact("both-units").is_some(),
             program_path: fact("program-path").map(str::to_owned),
@@ -125,6 +133,15 @@ impl Facts {
 
     pub(super) fn has_failed(&self) -> bool {
         self.service == "failed"
+    }
+
+    /// Returns a directive of the operator's by which the unit starts only if this path can be reached.
+    pub(super) fn dependency_on(&self, path: &str) -> Option<String> {
+        let directives = [("ReadWritePaths", &self.writable_paths), ("RequiresMountsFor", &self.required_mounts)];
+        directives.into_iter().find_map(|(key, paths)| {
+            let parent = paths.iter().find(|parent| parent.starts_with('/') && Path::new(path).starts_with(parent))?;
+            Some(format!("{key}={parent}"))
+        })
     }
 }
 

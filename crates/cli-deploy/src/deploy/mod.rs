@@ -214,18 +214,13 @@ fn check_members(review: &Review<'_>, makes_backup_directory: bool, findings: &m
         }
 
         let Some(path) = backup_directory(&target.wanted).filter(|_| target.is_chosen) else { continue };
-        let mut named =
-            remote.facts.writable.iter().flat_map(|value| value.split(' ')).map(|word| word.trim_matches(['-', '"']));
-        if let Some(named) = named.find(|named| named.starts_with('/') && Path::new(path).starts_with(named)) {
-            let texts = if remote.machine.is_directory(named)? || makes_backup_directory {
-                &mut findings.warnings
-            } else {
-                &mut findings.objections
-            };
+        if let Some(directive) = remote.facts.dependency_on(path) {
+            // While the storage is down, a restart would stop a serving member for good.
+            let is_up = makes_backup_directory || remote.machine.is_directory(path)?;
+            let texts = if is_up { &mut findings.warnings } else { &mut findings.objections };
             texts.push(format!(
-                "{name} cannot start while the backup's storage is down, because a file in {} has ReadWritePaths={named}. \
-                 Remove that line",
-                unit::DROP_INS
+                "{name} cannot start while the backup's storage is down, because its unit has {directive}. Remove that path \
+                 from the file that `systemctl cat quorate` shows"
             ));
         }
 

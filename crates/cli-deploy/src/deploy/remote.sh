@@ -67,7 +67,8 @@ inspect() {
     # shellcheck disable=SC2016
     echo "dpkg $(dpkg-query --show --showformat='${db:Status-Status} ${Version}' quorate 2> /dev/null)"
   fi
-  grep -s --no-filename --exclude=deploy.conf ^ReadWritePaths= "$drop_ins"/*.conf | sed 's/^ReadWritePaths=/writable /'
+  grep -s --no-filename --exclude=deploy.conf -e ^ReadWritePaths= -e ^RequiresMountsFor= "${drop_ins%.d}" "$drop_ins"/*.conf |
+    sed 's/=/ /'
 }
 
 # A member is known by the lock of its data directory, because its program may have any name. etcd has no such file.

@@ -265,7 +265,7 @@ impl Target {
         let adoption = self.adoption.as_ref().map(unit::adoption_drop_in).unwrap_or_default();
 
         let may_lack_backup =
-            of_paths.is_empty() && remote.facts.writable.is_empty() && backup_directory(&self.wanted).is_some();
+            of_paths.is_empty() && remote.facts.writable_paths.is_empty() && backup_directory(&self.wanted).is_some();
         remote.has_new_unit = remote.facts.has_old_unit || adoption != of_adoption || may_lack_backup;
         remote.drop_ins.extend((paths != of_paths).then_some((PATHS_DROP_IN, paths)));
         remote.drop_ins.extend((adoption != of_adoption).then_some((ADOPTION_DROP_IN, adoption)));
