@@ -1,5 +1,5 @@
-// Package next holds Quorate against Kubernetes' model of its storage. It is a module of its own, because the model needs a newer Go than
-// the other suites.
+// Package next holds Quorate against Kubernetes' model of its storage, and runs Kubernetes' watch cache under faults. It is a module of
+// its own, because both need a newer Go than the other suites.
 package next
 
 import (
@@ -44,17 +44,20 @@ func TestCorrectness(t *testing.T) {
 	}
 }
 
-func storageOfPods(t *testing.T, client *kubernetes.Client) storage.Interface {
+func codecOfPods(t *testing.T) runtime.Codec {
 	scheme := runtime.NewScheme()
 	metav1.AddToGroupVersion(scheme, metav1.SchemeGroupVersion)
 	Must(t, example.AddToScheme(scheme))
 	Must(t, examplev1.AddToScheme(scheme))
-	codec, versioner := apitesting.TestCodec(serializer.NewCodecFactory(scheme), examplev1.SchemeGroupVersion), storage.APIObjectVersioner{}
+	return apitesting.TestCodec(serializer.NewCodecFactory(scheme), examplev1.SchemeGroupVersion)
+}
 
+func storageOfPods(t *testing.T, client *kubernetes.Client) storage.Interface {
+	codec, versioner := codecOfPods(t), storage.APIObjectVersioner{}
 	compactor := etcd3.NewCompactor(client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
 	pods, err := etcd3.New(client, compactor, codec, func() runtime.Object { return &example.Pod{} },
-		func() runtime.Object { return &example.PodList{} }, nil, "", "/pods/", example.Resource("pods"),
+		func() runtime.Object { return &example.PodList{} }, podOfKey, "", "/pods/", example.Resource("pods"),
 		identity.NewEncryptCheckTransformer(), etcd3.NewDefaultLeaseManagerConfig(), etcd3.NewDefaultDecoder(codec, versioner), versioner)
 	Must(t, err)
 	t.Cleanup(pods.Close)
@@ -64,6 +67,10 @@ func storageOfPods(t *testing.T, client *kubernetes.Client) storage.Interface {
 func keyOfPod(object runtime.Object) (string, error) {
 	pod := object.(*example.Pod)
 	return path.Join("/pods", pod.Namespace, pod.Name), nil
+}
+
+func podOfKey(key string) (name, namespace string, err error) {
+	return path.Base(key), path.Base(path.Dir(key)), nil
 }
 
 // compaction returns a function that compacts as the API server does, and waits until the storage knows.
