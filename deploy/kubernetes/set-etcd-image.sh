@@ -1,0 +1,89 @@
+#!/bin/sh
+# Changes the image of kubeadm's etcd on this node, and waits until the new member has started. Run it as root.
+#
+#   set-etcd-image.sh [--kill] IMAGE
+#
+# --kill stops the old member with SIGKILL, for the members that cost etcd its quorum. docs/kubernetes.md has the procedures.
+#
+# The kubelet takes a changed manifest for a new pod. Before it starts that pod, it waits for up to a minute for the API server, which
+# has just lost its store. So this script writes the UID of the running pod into the manifest, and the kubelet replaces only the
+# container.
+set -eu
+
+manifest=/etc/kubernetes/manifests/etcd.yaml
+# The kubelet reads every file beside the manifest, so the new one is written elsewhere.
+draft=/etc/kubernetes/etcd.yaml.new
+start_limit_s=120
+
+fail() {
+  echo "$(uname -n): $*" >&2
+  exit 1
+}
+
+# Prints the value of the manifest's first line that begins with a pattern.
+setting() { sed -n "s|^$1\([^ ]*\).*|\1|p" "$manifest" | head -n 1; }
+
+# Prints the ID of the process that listens at the member's peer port, if there is one.
+member_pid() { ss -Hltnp "sport = :$peer_port" | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1; }
+
+# Prints the UID of the static pod whose container etcd runs a process.
+pod_uid() { sed -n 's|.*/\([0-9a-f]\{32\}\)/containers/etcd/.*|\1|p' "/proc/$1/mountinfo" | head -n 1; }
+
+write_manifest() {
+  cp -p "$manifest" "$draft"
+  awk -v uid="$uid" -v image="$image" '
+    /^  uid: / { next }
+    /^[ -]*image: / { sub(/image: .*/, "image: " image) }
+    { print }
+    /^metadata:/ { print "  uid: \"" uid "\" # Delete this line when you edit this file, or the kubelet does not apply your change." }
+  ' "$manifest" > "$draft"
+  mv "$draft" "$manifest"
+}
+
+await_new_member() {
+  deadline=$(($(date +%s) + start_limit_s))
+  until pid=$(member_pid) && [ -n "$pid" ] && [ "$pid" != "$old_pid" ]; do
+    [ "$(date +%s)" -lt "$deadline" ] ||
+      fail "no member has started within $start_limit_s s. Read /var/log/pods/kube-system_etcd-*/etcd/*.log and the kubelet's log"
+    sleep 1
+  done
+}
+
+kills=
+if [ "${1:-}" = --kill ]; then
+  kills=yes
+  shift
+fi
+image=${1:-}
+case "$#:$image" in
+  1:*[!A-Za-z0-9._/:@-]* | 1:-* | 1:) fail "\"$image\" is not the name of an image" ;;
+  1:*) ;;
+  *) fail "usage: set-etcd-image.sh [--kill] IMAGE" ;;
+esac
+
+[ -w "$manifest" ] || fail "cannot write $manifest. Run this as root on a control plane node"
+[ "$(grep -c '^[ -]*image: ' "$manifest")" = 1 ] || fail "$manifest must name exactly one image"
+grep -qx 'metadata:' "$manifest" || fail "$manifest is not laid out as kubeadm writes it"
+peer_port=$(setting ' *- --listen-peer-urls=[^ ]*:')
+[ -n "$peer_port" ] || fail "$manifest has no --listen-peer-urls"
+
+# A repeated command must not kill the new member.
+old_image=$(setting '[ -]*image: ')
+old_pid=$(member_pid)
+if [ "$old_image" = "$image" ]; then
+  [ -n "$old_pid" ] || fail "the manifest names $image already, but no member listens at port $peer_port"
+  echo "$(uname -n): the manifest names $image already"
+  exit 0
+fi
+
+# A member that exits at its start has no process, but an earlier run has then recorded the UID.
+if [ -n "$old_pid" ]; then uid=$(pod_uid "$old_pid"); else uid=$(setting '  uid: ' | tr -d '"'); fi
+[ -n "$uid" ] || fail "the static pod etcd does not listen at port $peer_port. Nothing was changed"
+
+write_manifest
+if [ -n "$kills" ] && [ -n "$old_pid" ]; then
+  # The kubelet may have stopped the member already.
+  kill -KILL "$old_pid" 2> /dev/null || true
+fi
+await_new_member
+echo "$(uname -n): $image has started in place of $old_image"
