@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -258,6 +259,30 @@ func TestApplyingUsersReadsTheirPasswordsBack(t *testing.T) {
 		if text, _ := control(t, s, step.line...); !strings.Contains(text, step.said) {
 			t.Fatalf("%q: %s", step.line, text)
 		}
+	}
+}
+
+// The startup probes of the chart's pods all do this at the first start.
+func TestSeveralCommandsApplyTheUsersAtOnce(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	s, folder := Single(t, Programs(t).Server, "--bcrypt-cost=8"), t.TempDir()
+	user := `{"password-file": "` + folder + `/password"}`
+	Must(t, os.WriteFile(folder+"/password", []byte("secret"), 0o600))
+	Must(t, os.WriteFile(folder+"/users", []byte(`{"root": `+user+`, "web": `+user+`}`), 0o600))
+
+	var commands sync.WaitGroup
+	for range 5 {
+		commands.Go(func() {
+			if text, code := control(t, s, "auth", "apply", folder+"/users", "--unless-enabled"); code != 0 {
+				t.Errorf("%d %s", code, text)
+			}
+		})
+	}
+	commands.Wait()
+
+	if text, code := control(t, s, "user", "get", "web", "--user=root:secret"); code != 0 || !strings.Contains(text, "Roles: web") {
+		t.Errorf("%d %s", code, text)
 	}
 }
 

@@ -2,6 +2,7 @@
 //! command is idempotent, and changes only what differs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_go_compat::{io_text, user_file, word};
 use quorate_proto::authpb::{Permission, permission::Type};
@@ -18,6 +19,9 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
 
 const ROOT: &str = "root";
+/// How often `--unless-enabled` begins again after another command has changed the same users.
+const COLLISIONS_MAX: u32 = 20;
+const COLLISION_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A user, and the role that has the same name.
 #[derive(Debug, PartialEq)]
@@ -31,12 +35,33 @@ struct Account {
 pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
     let [path] = invocation.exact_arguments("auth apply needs the file with the users")?;
     let settings = invocation.settings()?;
-    if invocation.values.is_set("unless-enabled") && is_enabled(&settings).await? {
-        return write_out(b"Authentication is on already\n");
-    }
+    let applied = match invocation.values.is_set("unless-enabled") {
+        true => apply_unless_enabled(&settings, &path).await?,
+        false => Some(apply_file(&settings, &path).await?),
+    };
 
-    let names = apply_file(&settings, &path).await?;
-    write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
+    match applied {
+        Some(names) => write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes()),
+        None => write_out(b"Authentication is on already\n"),
+    }
+}
+
+/// Returns the names of the file's users, or `None` if authentication is enabled already.
+///
+/// All members of a new cluster may run this at once. A command that collides with another one waits for a random time, so that one of
+/// them finishes.
+async fn apply_unless_enabled(settings: &Arc<Settings>, path: &str) -> Result<Option<Vec<String>>, Failure> {
+    let mut collisions = 0;
+    while !is_enabled(settings).await? {
+        match apply_file(settings, path).await {
+            Err(failure) if collisions < COLLISIONS_MAX && server_error::is_auth_collision(&failure.message) => {
+                collisions += 1;
+                tokio::time::sleep(COLLISION_PAUSE_MAX.mul_f64(rand::random())).await;
+            }
+            outcome => return outcome.map(Some),
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the names of the file's users.

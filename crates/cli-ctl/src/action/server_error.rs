@@ -79,6 +79,12 @@ pub(super) fn implies_auth_is_enabled(error: &CallError) -> bool {
     texts.iter().any(|text| error.message.starts_with(text))
 }
 
+/// Returns whether another client that creates the same users, and then enables authentication, can cause an error.
+pub(super) fn is_auth_collision(message: &str) -> bool {
+    let texts = ["name already exists", "user name not found", "user name is empty", "root user does not"];
+    texts.iter().any(|text| message.contains(text))
+}
+
 /// Returns whether a login failed because authentication is disabled.
 pub(super) fn is_auth_disabled(error: &CallError) -> bool {
     error.message == AUTH_IS_OFF
