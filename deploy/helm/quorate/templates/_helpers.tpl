@@ -98,7 +98,7 @@ metadata:
     helm.sh/hook: {{ .hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 6
+  backoffLimit: {{ eq .hook "test" | ternary 0 6 }}
   template:
     metadata:
       labels: {{- include "quorate.labels" .root | nindent 8 }}

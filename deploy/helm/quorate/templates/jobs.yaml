@@ -13,3 +13,6 @@
 ---
 {{- include "quorate.job" (dict "root" . "name" "users" "hook" "post-install,post-upgrade" "args" (list "auth" "apply" "/etc/quorate/users/users.json")) }}
 {{- end }}
+{{- /* `helm test` fails unless every voter serves. */}}
+---
+{{- include "quorate.job" (dict "root" . "name" "test" "hook" "test" "args" (list "endpoint" "health")) }}

@@ -195,10 +195,11 @@ spec:
           startupProbe:
             {{- if .Values.auth.enabled }}
             # A pod must not enter the Service before authentication is enabled, also if the cluster has bootstrapped again.
+            # The probe waits for DNS and the quorum, because each failure is logged as a warning.
             exec:
-              command: [quorate, ctl, auth, apply, --unless-enabled, /etc/quorate/users/users.json]
+              command: [quorate, ctl, auth, apply, --unless-enabled, /etc/quorate/users/users.json, --dial-timeout=1m, --command-timeout=1m]
             periodSeconds: 5
-            timeoutSeconds: 60
+            timeoutSeconds: 120
             failureThreshold: 1000000
             {{- else }}
             httpGet: {path: /livez, port: metrics}
