@@ -16,6 +16,9 @@ removeMembers: []
 stopped: false
 # Allows an upgrade to restart a pod even if the cluster then loses its quorum. Do not keep this in your values.
 restartWithoutSpare: false
+# How long a restarted voter must be ready before the next one restarts. Its address is new, so this must cover the time for which
+# your cluster's DNS caches answers. Otherwise writes can pause during an upgrade.
+minReadySeconds: 30
 # Confirms an upgrade that the chart has refused because its values may be outdated. The error shows the code to set here,
 # which is valid only for that change in that one upgrade.
 confirmRevision: ""

@@ -102,6 +102,11 @@ func (i *installation) until(what string, condition func() error) {
 // helm installs or upgrades the release.
 func (i *installation) helm(flags ...string) (string, error) {
 	i.t.Helper()
+	// These pods keep their addresses, so a rollout need not wait for DNS caches.
+	if i.chart == chart {
+		flags = append([]string{"--set=minReadySeconds=5"}, flags...)
+	}
+
 	// The API server validates the objects, too, and needs far less CPU time for it.
 	return i.runHelm(append([]string{"upgrade", "--install", release, i.chart, "--disable-openapi-validation", "--history-max=2"}, flags...)...)
 }

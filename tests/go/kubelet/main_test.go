@@ -77,7 +77,9 @@ func runInNamespaces() (err error) {
 
 	interrupted, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	line := append([]string{"--net", "--pid", "--mount-proc", "--fork", "--kill-child", self}, os.Args[1:]...)
+
+	// The first process of a PID namespace must reap the orphans, or a node cannot exit. A shell does that.
+	line := append([]string{"--net", "--pid", "--mount-proc", "--fork", "--kill-child", "bash", "-c", `"$0" "$@"; exit`, self}, os.Args[1:]...)
 	child := exec.CommandContext(interrupted, "unshare", line...)
 	child.Env = append(os.Environ(), stateVariable+"="+state)
 	child.Stdout, child.Stderr = os.Stdout, os.Stderr

@@ -32,7 +32,7 @@ spec:
   serviceName: {{ include "quorate.name" . }}-peers
   # The first members must start together. Updates still go pod by pod, and wait until each is ready.
   podManagementPolicy: Parallel
-  minReadySeconds: 5
+  minReadySeconds: {{ .Values.minReadySeconds | default 30 }}
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template:
