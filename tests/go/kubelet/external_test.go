@@ -10,8 +10,9 @@ const newControlPlane = "Set up a new control plane"
 // initExternal starts a control plane as the manual sets up a new one. The workstation runs the three members, at the addresses of
 // deploy/kubernetes/kubeadm.yaml.
 func (c *cluster) initExternal() {
-	c.run(`quorate init prod m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --config-dir=. --data-dir=data
-		sed -i /^auto-compaction-/d prod/*/quorate.yaml`)
+	// The members connect from the workstation's first address, so their certificates must name it.
+	c.run(`quorate init prod m1=10.0.0.1,%s m2=10.0.0.2,%[1]s m3=10.0.0.3,%[1]s --config-dir=. --data-dir=data
+		sed -i /^auto-compaction-/d prod/*/quorate.yaml`, workstationAddress)
 	c.run("%s", kubernetesPage.inline(c.t, "cert user prod"))
 	c.run("mkdir -p nodes/node1/root/etc/quorate/pki; cp prod/kubernetes/* nodes/node1/root/etc/quorate/pki")
 	for number := 1; number <= 3; number++ {
