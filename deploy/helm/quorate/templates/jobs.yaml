@@ -13,6 +13,11 @@
 ---
 {{- include "quorate.job" (dict "root" . "name" "users" "hook" "post-install,post-upgrade" "args" (list "auth" "apply" "/etc/quorate/users/users.json")) }}
 {{- end }}
-{{- /* `helm test` fails unless every voter serves. */}}
+{{- /*
+`helm test` fails unless every voter serves. Helm knows the kinds only from a cluster, so `helm template` leaves out this Job, which
+`kubectl apply` would run at once.
+*/}}
+{{- if .Capabilities.APIVersions.Has "batch/v1/Job" }}
 ---
 {{- include "quorate.job" (dict "root" . "name" "test" "hook" "test" "args" (list "endpoint" "health")) }}
+{{- end }}
