@@ -203,8 +203,10 @@ func (r *release) restoreFromTheBackup() {
 func (r *release) confirmed(script string) string {
 	r.t.Helper()
 	r.write("confirmed.sh", "set -e\n"+r.prelude+script)
+
+	// The question ends in no line break, so the screen is read up to each closing bracket.
 	return r.run(`mkfifo keys; touch screen; exec 3<> keys
-		tail -f screen --pid=$$ | { grep -qm1 'y/N' && echo yes >&3; } &> /dev/null &
+		tail -c +1 -f screen --pid=$$ 2> /dev/null | while read -rd ']' text; do [[ $text != *y/N ]] || echo yes >&3; done &> /dev/null &
 		script --quiet --return --flush --command 'bash confirmed.sh' screen <&3; rm keys screen`)
 }
 

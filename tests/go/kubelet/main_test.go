@@ -27,7 +27,7 @@ var (
 	nodePrograms = []string{"kubeadm", "kubelet", "kubectl", "kube-proxy", "containerd", "containerd-shim-runc-v2", "ctr", "runc"}
 	// otherPrograms go into images, or run on the workstation.
 	otherPrograms = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", "busybox", "coredns", "helm", "weed", "ip",
-		"ss", "nft", "nsenter", "unshare", "curl"}
+		"script", "ss", "nft", "nsenter", "unshare", "curl"}
 )
 
 func TestMain(m *testing.M) {
