@@ -147,7 +147,8 @@ func (r *release) limitMemory() {
 	r.run("change --set resources.limits.memory=%s", memoryLimit)
 	r.awaitMembers(3)
 
-	size := r.run(`flags="--insecure-skip-tls-verify --user=root:%s --endpoints=https://$(kubectl get service quorate -o jsonpath={.spec.clusterIP}):2379"
+	size := r.run(`address=$(kubectl get service quorate -o jsonpath={.spec.clusterIP})
+		flags="--insecure-skip-tls-verify --user=root:%s --endpoints=https://$address:2379"
 		quorate bench put $flags --fill --key-space=3000 --value-size=100000 --total=1 --clients=2 --timeout=1m >&2
 		quorate ctl $flags --command-timeout=5m get --prefix bench/ | wc -c`, password)
 	if bytes, _ := strconv.Atoi(size); bytes < 3000*100000 {

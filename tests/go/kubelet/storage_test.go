@@ -19,7 +19,8 @@ const storageAddress = "127.0.0.1:8333"
 func (c *cluster) startObjectStore() {
 	c.write("s3/accounts.json", `{"identities": [{"name": "chart", "actions": ["Admin", "Read", "Write", "List"],
 		"credentials": [{"accessKey": "chart", "secretKey": "secret-of-the-chart"}]}]}`)
-	c.serve("weed", "weed server -dir=s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=20 -s3 -s3.config=s3/accounts.json")
+	c.serve("weed", "weed server -dir=s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=20"+
+		" -s3 -s3.config=s3/accounts.json")
 	c.await("", "curl -sS http://"+storageAddress+" && curl -fsS -X POST http://127.0.0.1:8888/buckets/backups/")
 
 	c.run(`kubectl create secret generic s3 --from-literal=AWS_{ACCESS_KEY_ID=chart,SECRET_ACCESS_KEY=secret-of-the-chart} \

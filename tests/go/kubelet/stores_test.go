@@ -54,7 +54,8 @@ func (c *cluster) newAPIStore(serverCount int) *apiStore {
 	config.RootCAs.AppendCertsFromPEM(field("..certificate-authority-data"))
 
 	c.run("kubectl create namespace writer")
-	return &apiStore{client: &http.Client{Transport: &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}}, serverCount: serverCount}
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}}
+	return &apiStore{client: client, serverCount: serverCount}
 }
 
 func (s *apiStore) url() string {
