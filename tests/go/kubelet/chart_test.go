@@ -147,7 +147,8 @@ func (r *release) limitMemory() {
 	r.run("change --set resources.limits.memory=%s", memoryLimit)
 	r.awaitMembers(3)
 
-	size := r.run(`flags="--insecure-skip-tls-verify --user=root:%s --endpoints=https://$(kubectl get service quorate -o jsonpath={.spec.clusterIP}):2379"
+	size := r.run(`address=$(kubectl get service quorate -o jsonpath={.spec.clusterIP})
+		flags="--insecure-skip-tls-verify --user=root:%s --endpoints=https://$address:2379"
 		quorate bench put $flags --fill --key-space=3000 --value-size=100000 --total=1 --clients=2 --timeout=1m >&2
 		quorate ctl $flags --command-timeout=5m get --prefix bench/ | wc -c`, password)
 	if bytes, _ := strconv.Atoi(size); bytes < 3000*100000 {
@@ -203,8 +204,10 @@ func (r *release) restoreFromTheBackup() {
 func (r *release) confirmed(script string) string {
 	r.t.Helper()
 	r.write("confirmed.sh", "set -e\n"+r.prelude+script)
+
+	// The question ends in no line break, so the screen is read up to each closing bracket.
 	return r.run(`mkfifo keys; touch screen; exec 3<> keys
-		tail -f screen --pid=$$ | { grep -qm1 'y/N' && echo yes >&3; } &> /dev/null &
+		tail -c +1 -f screen --pid=$$ 2> /dev/null | while read -rd ']' text; do [[ $text != *y/N ]] || echo yes >&3; done &> /dev/null &
 		script --quiet --return --flush --command 'bash confirmed.sh' screen <&3; rm keys screen`)
 }
 
