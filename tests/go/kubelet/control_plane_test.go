@@ -261,6 +261,7 @@ func (p *controlPlane) returnToEtcd() {
 	p.run("%s", kubernetesPage.inline(p.t, "start etcd;"))
 
 	p.awaitHealthy()
+	p.follow(kubernetesPage, migrateControlPlane, "component=etcd")
 	p.recordEtcd("etcd:\n  local:\n    dataDir: /var/lib/etcd")
 	p.expectImage(p.kubeadm["etcd"])
 }
