@@ -7,7 +7,8 @@
 #
 # The kubelet takes a changed manifest for a new pod. Before it starts that pod, it waits for up to a minute for the API server, which
 # has just lost its store. So this script writes the UID of the running pod into the manifest, and the kubelet replaces only the
-# container.
+# container. The UID is a hash of the first manifest, so the script removes it when that manifest's image returns. Otherwise
+# `kubeadm upgrade` would wait for a new UID that never comes.
 set -eu
 
 manifest=/etc/kubernetes/manifests/etcd.yaml
@@ -31,11 +32,14 @@ pod_uid() { sed -n 's|.*/\([0-9a-f]\{32\}\)/containers/etcd/.*|\1|p' "/proc/$1/m
 
 write_manifest() {
   cp -p "$manifest" "$draft"
-  awk -v uid="$uid" -v image="$image" '
-    /^  uid: / { next }
+  awk -v uid="$uid" -v image="$image" -v first_image="$first_image" '
+    /^  uid: / || /^  # Delete the next line / { next }
     /^[ -]*image: / { sub(/image: .*/, "image: " image) }
     { print }
-    /^metadata:/ { print "  uid: \"" uid "\" # Delete this line when you edit this file, or the kubelet does not apply your change." }
+    /^metadata:/ && image != first_image {
+      print "  # Delete the next line when you edit this file. Otherwise your edit takes effect only when the member happens to restart."
+      print "  uid: \"" uid "\" # for " first_image
+    }
   ' "$manifest" > "$draft"
   mv "$draft" "$manifest"
 }
@@ -64,6 +68,8 @@ esac
 [ -w "$manifest" ] || fail "cannot write $manifest. Run this as root on a control plane node"
 [ "$(grep -c '^[ -]*image: ' "$manifest")" = 1 ] || fail "$manifest must name exactly one image"
 grep -qx 'metadata:' "$manifest" || fail "$manifest is not laid out as kubeadm writes it"
+copies=$(grep -lsx '  name: etcd' "${manifest%/*}"/* | grep -vx "$manifest" || true)
+[ -z "$copies" ] || fail "move $copies out of that directory, because the kubelet would start it instead. Nothing was changed"
 peer_port=$(setting ' *- --listen-peer-urls=[^ ]*:')
 [ -n "$peer_port" ] || fail "$manifest has no --listen-peer-urls"
 
@@ -79,6 +85,8 @@ fi
 # A member that exits at its start has no process, but an earlier run has then recorded the UID.
 if [ -n "$old_pid" ]; then uid=$(pod_uid "$old_pid"); else uid=$(setting '  uid: ' | tr -d '"'); fi
 [ -n "$uid" ] || fail "the static pod etcd does not listen at port $peer_port. Nothing was changed"
+first_image=$(setting '  uid: [^ ]* # for ')
+first_image=${first_image:-$old_image}
 
 write_manifest
 if [ -n "$kills" ] && [ -n "$old_pid" ]; then

@@ -97,9 +97,29 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 				p.t.Errorf("%q is not refused with %q: %v", arguments, reason, err)
 			}
 		}
+
+		p.run(`ssh node1 "echo '  name: etcd' > /etc/kubernetes/manifests/etcd.yaml.bak"`)
+		if _, err := p.try("set_image node1 --kill $image"); err == nil || !strings.Contains(err.Error(), "etcd.yaml.bak out of") {
+			p.t.Errorf("a second manifest is not refused: %v", err)
+		}
+		p.run("ssh node1 rm /etc/kubernetes/manifests/etcd.yaml.bak")
+
 		if p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml") != before {
 			p.t.Error("a refused command has changed the manifest")
 		}
+	})
+
+	// With any difference in the manifest, kubeadm upgrade would wait in vain for a new pod.
+	p.step("BackToTheFirstImage", func() {
+		before := p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml")
+		other := p.extend(p.kubeadm["etcd"], etcdRepository+":other", "touch other")
+		p.loadEverywhere(other)
+		p.run("set_image node1 --kill %s; set_image node1 --kill $etcd_image", other.name)
+
+		if after := p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml"); after != before {
+			p.t.Errorf("the manifest has changed to:\n%s", after)
+		}
+		p.awaitHealthy()
 	})
 	p.step("Migrate", func() { p.migrate(p.quorate) })
 	p.step("Repeat", func() {
@@ -109,6 +129,7 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 			p.t.Errorf("the process %s has replaced %s", after, before)
 		}
 	})
+	p.step("Return", func() { p.measure(p.returnToEtcd) })
 }
 
 func (p *controlPlane) measure(procedure func()) time.Duration {
@@ -256,8 +277,13 @@ func (p *controlPlane) upgradeKubernetes() {
 
 func (p *controlPlane) returnToEtcd() {
 	p.define(kubernetesPage, returnControlPlane, "stop()")
+	p.prelude += fmt.Sprintf("members=$(cut -d ' ' -f -%d <<< $members)\n", p.nodeCount)
 	p.follow(kubernetesPage, returnControlPlane, "snapshot save")
-	p.follow(kubernetesPage, returnControlPlane, "snapshot restore")
+
+	// The manual says that these steps can be repeated.
+	for _, step := range []string{"snapshot restore", "snapshot restore", "stop etcd", "stop etcd"} {
+		p.follow(kubernetesPage, returnControlPlane, step)
+	}
 	p.run("%s", kubernetesPage.inline(p.t, "start etcd;"))
 
 	p.awaitHealthy()

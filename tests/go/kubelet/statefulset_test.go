@@ -31,12 +31,12 @@ func TestAStatefulSet(t *testing.T) {
 	s := statefulSet{c, &writer{store: c.newServiceStore("http", "etcd", nil, "")}}
 	s.writer.start(t)
 
-	// The old image is looked up once, as in the operator's shell.
-	s.prelude += s.run("%s\ndeclare -p image etcd_image", kubernetesPage.block(t, migrateStatefulSet, "etcd_image=")) + "\n"
+	s.define(kubernetesPage, migrateStatefulSet, "etcd_image=")
 	if named := s.run("echo $image $etcd_image"); named != quorate.name+" "+vendor.name {
 		t.Fatalf("the manual names %s, but the images are %s and %s", named, quorate.name, vendor.name)
 	}
 
+	s.step("Policy", s.changePolicy)
 	s.step("Probes", func() { s.measure(s.replaceScripts) })
 	s.step("Cancel", func() {
 		s.check()
@@ -47,6 +47,7 @@ func TestAStatefulSet(t *testing.T) {
 		})
 	})
 	s.step("Migrate", func() {
+		s.check()
 		s.measure(func() {
 			s.changeFirst()
 			s.follow(kubernetesPage, migrateStatefulSet, "pod/etcd-1")
@@ -81,6 +82,19 @@ func (s statefulSet) measure(procedure func()) {
 	s.writer.measure(s.t, procedure)
 }
 
+// changePolicy begins with Kubernetes' default, with which this StatefulSet could not have started.
+func (s statefulSet) changePolicy() {
+	const pods = "kubectl get pods -l app=etcd -o jsonpath={.items[*].metadata.uid}"
+	before := s.run(pods)
+	change := kubernetesPage.block(s.t, migrateStatefulSet, "cascade=orphan")
+	s.run("%s", strings.NewReplacer("OrderedReady", "Parallel", "Parallel", "OrderedReady").Replace(change))
+	s.expect("OrderedReady", "kubectl get statefulset etcd -o jsonpath={.spec.podManagementPolicy}")
+
+	s.run("%s\nkubectl rollout status statefulset/etcd", change)
+	s.expect("Parallel", "kubectl get statefulset etcd -o jsonpath={.spec.podManagementPolicy}")
+	s.expect(before, pods)
+}
+
 // replaceScripts expects the manual to reveal the scripts of the old image before any pod has changed.
 func (s statefulSet) replaceScripts() {
 	list := kubernetesPage.block(s.t, migrateStatefulSet, "exec.command")
@@ -100,7 +114,7 @@ func (s statefulSet) check() {
 }
 
 func (s statefulSet) changeFirst() {
-	s.follow(kubernetesPage, migrateStatefulSet, "OnDelete")
+	s.follow(kubernetesPage, migrateStatefulSet, "pod/etcd-2 etcd=$image")
 	s.await("member waits", kubernetesPage.inline(s.t, "logs etcd-2"))
 }
 
