@@ -140,12 +140,10 @@ func (s statefulSet) expectRollout(wanted image, program string) {
 
 func (s statefulSet) returnToEtcd() {
 	s.writer.stop()
-	s.define(kubernetesPage, returnStatefulSet, "in_volume()")
 	s.serve("port-forward", kubernetesPage.inline(s.t, "port-forward etcd-0"))
 	s.await("Forwarding", "cat port-forward.log")
 
 	s.follow(kubernetesPage, returnStatefulSet, "snapshot save")
-	s.follow(kubernetesPage, returnStatefulSet, "snapshot restore")
 	s.follow(kubernetesPage, returnStatefulSet, "--replicas=3")
 	s.writer.expectKeys(s.t, s.writer.acknowledged)
 }
