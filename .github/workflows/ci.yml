@@ -21,7 +21,7 @@ jobs:
     env:
       RELEASE_CHECK: ${{ inputs.release-check && '1' || '0' }}
       QUORATE_PACKAGES: ${{ inputs.release-check && '/tmp/packages' || '' }}
-      # Other jobs share the runner's processors and disks, so a bound on time would fail at random.
+      # Other jobs share the runner's processors and disks, so a bound on time would fail at random. It cannot run the kubelet suite.
       SHARED_MACHINE: "1"
     # The tests make network namespaces, mount file systems and boot systemd. They compare with Debian's etcd 3.4.
     container:

@@ -24,7 +24,7 @@ jobs:
         if: github.ref_type == 'tag'
         run: grep --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: mamba-org/setup-micromamba@v2
-      - run: packaging/install-tools
+      - run: git config --global --add safe.directory "$PWD" && packaging/install-tools
       - run: packaging/release
       - uses: actions/upload-artifact@v4
         with:

@@ -36,7 +36,7 @@ write_manifest() {
     /^  uid: / || /^  # Delete the next line / { next }
     /^[ -]*image: / { sub(/image: .*/, "image: " image) }
     { print }
-    /^metadata:/ && image != first_image {
+    /^metadata:/ && uid != "" && image != first_image {
       print "  # Delete the next line when you edit this file. Otherwise your edit takes effect only when the member happens to restart."
       print "  uid: \"" uid "\" # for " first_image
     }
@@ -78,13 +78,17 @@ old_image=$(setting '[ -]*image: ')
 old_pid=$(member_pid)
 if [ "$old_image" = "$image" ]; then
   [ -n "$old_pid" ] || fail "the manifest names $image already, but no member listens at port $peer_port"
-  echo "$(uname -n): the manifest names $image already"
+  echo "$(uname -n): the manifest names $image already. Check that the running member is that image's"
   exit 0
 fi
 
-# A member that exits at its start has no process, but an earlier run has then recorded the UID.
-if [ -n "$old_pid" ]; then uid=$(pod_uid "$old_pid"); else uid=$(setting '  uid: ' | tr -d '"'); fi
-[ -n "$uid" ] || fail "the static pod etcd does not listen at port $peer_port. Nothing was changed"
+# A member that exits at its start has no process. Unless an earlier run has recorded the UID, the kubelet then replaces the pod.
+if [ -n "$old_pid" ]; then
+  uid=$(pod_uid "$old_pid")
+  [ -n "$uid" ] || fail "the process at port $peer_port is not the static pod etcd. Nothing was changed"
+else
+  uid=$(setting '  uid: ' | tr -d '"')
+fi
 first_image=$(setting '  uid: [^ ]* # for ')
 first_image=${first_image:-$old_image}
 

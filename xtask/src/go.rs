@@ -73,9 +73,16 @@ pub(crate) fn all() -> Vec<&'static str> {
     SUITES.into_iter().chain([KUBELET]).collect()
 }
 
-/// Returns the suites that this run tests. CI leaves out the two that take longest to compile or to run.
+/// Returns the suites that this run tests. CI leaves out the two that take longest to compile or to run. A shared machine, such as a
+/// hosted runner, has neither the processors nor the cgroup v1 that the kubelets need.
 pub(crate) fn tested() -> Vec<&'static str> {
-    all().into_iter().filter(|name| run::is_release_check() || ![KUBERNETES, KUBELET].contains(name)).collect()
+    let is_shared = std::env::var_os("SHARED_MACHINE").is_some_and(|value| value == "1");
+    let is_tested = |name: &&str| match *name {
+        KUBELET => run::is_release_check() && !is_shared,
+        KUBERNETES => run::is_release_check(),
+        _ => true,
+    };
+    all().into_iter().filter(is_tested).collect()
 }
 
 /// Returns [`suite`] without the tests that this run leaves to the release check.

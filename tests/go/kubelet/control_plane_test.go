@@ -129,6 +129,13 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 			p.t.Errorf("the process %s has replaced %s", after, before)
 		}
 	})
+	p.step("UndoAWrongImage", func() {
+		// The script may or may not see etcd at its port before that exits on Quorate's data.
+		p.serve("wrong-image", "set_image node1 --kill $etcd_image")
+		p.await("invalid database", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
+		p.await("has started", "set_image node1 $image")
+		p.awaitHealthy()
+	})
 	p.step("Return", func() { p.measure(p.returnToEtcd) })
 }
 

@@ -144,6 +144,7 @@ func (s statefulSet) returnToEtcd() {
 	s.await("Forwarding", "cat port-forward.log")
 
 	s.follow(kubernetesPage, returnStatefulSet, "snapshot save")
+	s.run(`kubectl patch statefulset etcd -p '{"spec": {"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}}'`)
 	s.follow(kubernetesPage, returnStatefulSet, "--replicas=3")
 	s.writer.expectKeys(s.t, s.writer.acknowledged)
 }
