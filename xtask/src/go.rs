@@ -209,18 +209,29 @@ const PEERS: [Peers; 4] = [
     },
 ];
 
-/// Puts real etcd and its tools into [`test_bin`].
-pub(crate) fn provide_peers() -> Result<()> {
-    for Peers { name, module, pins, programs } in PEERS {
-        let module = run::root().join(module);
-        let built = cache::for_files(name, pins.iter().map(|pin| module.join(pin)), |entry| {
-            programs.iter().try_for_each(|(program, package)| {
+impl Peers {
+    /// Returns the directory of the cache that has the programs.
+    fn cached(&self) -> Result<PathBuf> {
+        let module = run::root().join(self.module);
+        cache::for_files(self.name, self.pins.iter().map(|pin| module.join(pin)), |entry| {
+            self.programs.iter().try_for_each(|(program, package)| {
                 let mut build = Command::new("go");
                 run::required(build.args(["build", "-o"]).arg(entry.join(program)).arg(package).current_dir(&module))
             })
-        })?;
+        })
+    }
+}
 
-        for (program, _) in programs {
+/// Builds real etcd and its tools into the cache. This may run beside the tests, since it changes nothing that they use.
+pub(crate) fn cache_peers() -> Result<()> {
+    PEERS.iter().try_for_each(|peers| peers.cached().map(drop))
+}
+
+/// Puts real etcd and its tools into [`test_bin`].
+pub(crate) fn provide_peers() -> Result<()> {
+    for peers in &PEERS {
+        let built = peers.cached()?;
+        for (program, _) in peers.programs {
             copy(&built.join(program), &test_bin().join(program))?;
         }
     }

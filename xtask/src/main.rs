@@ -52,7 +52,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test-clients   the published clients and the recipes, against the programs in target/test-bin
   missing        Debian's packages that the tests need and this machine lacks
   test-programs  builds the binary and the test programs into target/test-bin and runs nothing
-  test-peers     builds only real etcd and its tools there
+  test-peers     builds real etcd and its tools into the cache, ahead of the tests that need them
 
 With RELEASE_CHECK=1, test --rest also runs the slow tests, all seeds and the upgrades from every release, on the files of a release.";
 
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         ["test-programs"] => steps::test_programs(),
-        ["test-peers"] => steps::test_peers(),
+        ["test-peers"] => return exit_code(go::cache_peers()),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

@@ -211,12 +211,6 @@ pub(crate) fn test_programs() -> Result<Total> {
     Ok(Total::of_check(true))
 }
 
-/// `cargo xtask test-peers`
-pub(crate) fn test_peers() -> Result<Total> {
-    go::provide_peers()?;
-    Ok(Total::of_check(true))
-}
-
 /// Runs what the command line prints against what etcdctl printed.
 fn golden(server: &str) -> Command {
     let mut command = cargo();
