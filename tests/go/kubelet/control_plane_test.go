@@ -35,7 +35,7 @@ func startControlPlane(t *testing.T, nodeCount int) *controlPlane {
 	}
 
 	c.define(kubernetesPage, migrateControlPlane, "set_image()")
-	if named := c.run("echo $image $etcd_image"); named != quorate.name+" "+c.kubeadm["etcd"].name {
+	if named := c.run("echo $image $old_image"); named != quorate.name+" "+c.kubeadm["etcd"].name {
 		t.Fatalf("the manual names %s, but the images are %s and %s", named, quorate.name, c.kubeadm["etcd"].name)
 	}
 
@@ -114,7 +114,7 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 		before := p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml")
 		other := p.extend(p.kubeadm["etcd"], etcdRepository+":other", "touch other")
 		p.loadEverywhere(other)
-		p.run("set_image node1 --kill %s; set_image node1 --kill $etcd_image", other.name)
+		p.run("set_image node1 --kill %s; set_image node1 --kill $old_image", other.name)
 
 		if after := p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml"); after != before {
 			p.t.Errorf("the manifest has changed to:\n%s", after)
@@ -131,7 +131,7 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 	})
 	p.step("UndoAWrongImage", func() {
 		// The script may or may not see etcd at its port before that exits on Quorate's data.
-		p.serve("wrong-image", "set_image node1 --kill $etcd_image")
+		p.serve("wrong-image", "set_image node1 --kill $old_image")
 		p.await("invalid database", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
 		p.await("has started", "set_image node1 $image")
 		p.awaitHealthy()

@@ -31,8 +31,8 @@ func TestAStatefulSet(t *testing.T) {
 	s := statefulSet{c, &writer{store: c.newServiceStore("http", "etcd", nil, "")}}
 	s.writer.start(t)
 
-	s.define(kubernetesPage, migrateStatefulSet, "etcd_image=")
-	if named := s.run("echo $image $etcd_image"); named != quorate.name+" "+vendor.name {
+	s.define(kubernetesPage, migrateStatefulSet, "old_image=")
+	if named := s.run("echo $image $old_image"); named != quorate.name+" "+vendor.name {
 		t.Fatalf("the manual names %s, but the images are %s and %s", named, quorate.name, vendor.name)
 	}
 
@@ -42,7 +42,7 @@ func TestAStatefulSet(t *testing.T) {
 		s.check()
 		s.measure(func() {
 			s.changeFirst()
-			s.follow(kubernetesPage, returnStatefulSet, "pod/etcd-2 etcd=$etcd_image")
+			s.follow(kubernetesPage, returnStatefulSet, "pod/etcd-2 etcd=$old_image")
 			s.expectRollout(vendor, "etcd")
 		})
 	})
