@@ -103,11 +103,12 @@ impl ResponseStream {
             if let Some(due) = self.due_progress.pop().map(Outgoing::Progress).or_else(|| self.deferred.take()) {
                 return Some(Ok(due));
             }
-            match self.outbox.next().await? {
+            let outgoing = self.outbox.next().await?;
+            match outgoing {
                 Ok(Outgoing::Progress(progress)) => self.due_progress = self.pending.lock().record(progress),
-                Ok(response @ (Outgoing::Response(id, _) | Outgoing::Relayed(id, _))) => {
+                Ok(Outgoing::Response(id, _) | Outgoing::Relayed(id, _)) => {
                     self.due_progress = self.pending.lock().before_response(id);
-                    self.deferred = Some(response);
+                    self.deferred = outgoing.ok();
                 }
                 other => return Some(other),
             }
