@@ -17,7 +17,7 @@ const INTERNAL: &str = "internal.proto";
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
     let [sources, out] = arguments.as_slice() else { return Err("usage: proto SOURCES OUT".into()) };
-    let descriptors = protox::compile(FILES, [sources])?;
+    let mut descriptors = protox::compile(FILES, [sources])?;
 
     let mut table = HEADER.to_owned();
     for file in descriptors.file.iter().filter(|file| file.name() != INTERNAL) {
@@ -53,6 +53,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     std::fs::write(out.join("shapes.rs"), shapes)?;
+
+    // prost would spell etcd's `peerURLs` as two words. The tables above keep etcd's name, and the wire has only numbers.
+    let messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
+    for field in messages.flat_map(|message| &mut message.field) {
+        field.name = Some(field.name().replace("URLs", "Urls"));
+    }
 
     let mut prost = prost_build::Config::new();
     prost.out_dir(out).bytes(["."]);

@@ -150,10 +150,10 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
             keys.push(KeyUse::new("revoke", it.key, it.range_end));
         }),
 
-        Method::MemberAdd => with!(|it: pb::MemberAddRequest| name("peer_urls", without_userinfo(&it.peer_ur_ls))),
+        Method::MemberAdd => with!(|it: pb::MemberAddRequest| name("peer_urls", without_userinfo(&it.peer_urls))),
         Method::MemberRemove => with!(|it: pb::MemberRemoveRequest| name("target", format!("{:x}", it.id))),
         Method::MemberUpdate => with!(|it: pb::MemberUpdateRequest| {
-            subjects.extend([("target", format!("{:x}", it.id)), ("peer_urls", without_userinfo(&it.peer_ur_ls))]);
+            subjects.extend([("target", format!("{:x}", it.id)), ("peer_urls", without_userinfo(&it.peer_urls))]);
         }),
         Method::MemberPromote => with!(|it: pb::MemberPromoteRequest| name("target", format!("{:x}", it.id))),
         Method::MoveLeader => with!(|it: pb::MoveLeaderRequest| name("target", format!("{:x}", it.target_id))),

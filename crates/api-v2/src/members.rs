@@ -40,7 +40,7 @@ struct MemberJson {
 
 impl From<Member> for MemberJson {
     fn from(member: Member) -> Self {
-        let Member { id, name, peer_ur_ls: peer_urls, client_ur_ls: client_urls, .. } = member;
+        let Member { id, name, peer_urls, client_urls, .. } = member;
         Self { id: format!("{id:x}"), name, peer_urls, client_urls }
     }
 }
@@ -56,7 +56,7 @@ pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody
         return response;
     }
     let members = call.reader().cluster().members();
-    let mut urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+    let mut urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
     urls.sort();
     content(TEXT, urls.join(", "))
 }

@@ -95,7 +95,7 @@ fn new_change(action: Action, member: Member) -> MemberChange {
 }
 
 pub(super) async fn member_add(call: &Authorized, request: MemberAddRequest) -> Result<Bytes, Status> {
-    let peer_urls = checked_urls(&request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
+    let peer_urls = checked_urls(&request.peer_urls).ok_or(MEMBER_BAD_URLS)?;
     let role = match (request.replaces, request.auto_promote, request.is_learner) {
         (0, false, false) => InitialRole::Voter,
         (0, false, true) => InitialRole::Learner,
@@ -128,7 +128,7 @@ pub async fn add(
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let member = Member {
         id: added_member_id(&peer_urls, since_epoch.as_secs()),
-        peer_ur_ls: peer_urls,
+        peer_urls,
         is_learner: role != InitialRole::Voter,
         ..Member::default()
     };
@@ -187,18 +187,18 @@ pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberCha
 pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {
     let is_known = call.reader().cluster().members().iter().any(|member| member.id == request.id);
     // etcd accepts any URL, and then exits when it cannot connect to it.
-    let peer_ur_ls = match checked_urls(&request.peer_ur_ls) {
+    let peer_urls = match checked_urls(&request.peer_urls) {
         Some(urls) => urls,
         None if is_known => return Err(MEMBER_BAD_URLS),
         None => Vec::new(),
     };
-    let members = update(call, request.id, peer_ur_ls).await?;
+    let members = update(call, request.id, peer_urls).await?;
     Ok(framed(&MemberUpdateResponse { header: header(call), members }))
 }
 
 /// Replaces a member's peer URLs, and returns all members. The caller must have validated the URLs.
 pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, MemberChangeError> {
-    propose_change(call, new_change(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
+    propose_change(call, new_change(Action::Update, Member { id, peer_urls, ..Member::default() })).await
 }
 
 pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {

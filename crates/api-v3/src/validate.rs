@@ -204,7 +204,7 @@ impl RequestMessage for pb::LeaseLeasesRequest {
 
 impl RequestMessage for pb::MemberAddRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
-        checked_urls(&self.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
+        checked_urls(&self.peer_urls).ok_or(MEMBER_BAD_URLS)?;
         incoming.by_method(Freshness::Applied)
     }
 }

@@ -64,7 +64,7 @@ async fn collect(backup: &BackupService, preflight: &BackupPreflight) -> Result<
 
         // A member that was added and has never run has nothing to prove.
         let mut members = handle.reader().cluster().members();
-        members.retain(|member| is_connected(member) || !member.client_ur_ls.is_empty());
+        members.retain(|member| is_connected(member) || !member.client_urls.is_empty());
         if Instant::now() >= deadline
             || members.iter().all(|member| report_of(member).is_some() || !is_connected(member))
         {

@@ -111,7 +111,7 @@ pub fn restore(values: &Values) -> Result<(), Failure> {
                 ("cluster-id", format!("{:x}", cluster.cluster_id).into()),
                 ("local-member-id", "0".into()),
                 ("added-peer-id", format!("{:x}", member.id).into()),
-                ("added-peer-peer-urls", member.peer_ur_ls.clone().into()),
+                ("added-peer-peer-urls", member.peer_urls.clone().into()),
                 ("added-peer-is-learner", false.into()),
             ],
         );

@@ -126,7 +126,7 @@ impl NewCluster {
             .map(|(name, urls)| Member {
                 id: member_id(&urls, token),
                 name: name.to_owned(),
-                peer_ur_ls: urls,
+                peer_urls: urls,
                 ..Member::default()
             })
             .collect();

@@ -138,7 +138,7 @@ impl Survivor {
 
     /// Returns the old member's name and peer URLs, which are empty if they are unknown.
     pub fn member(&self) -> (String, Vec<String>) {
-        self.own().map(|member| (member.name.clone(), member.peer_ur_ls.clone())).unwrap_or_default()
+        self.own().map(|member| (member.name.clone(), member.peer_urls.clone())).unwrap_or_default()
     }
 
     /// The member to which the directory belonged, if that is known.
@@ -213,7 +213,7 @@ impl Survivor {
             index: stats.applied_index,
             revision,
             uncommitted: self.log.entries.iter().filter(|entry| entry.index > self.log.commit).count() as u64,
-            members_lost: others.map(|member| (member.id, member.name.clone(), member.peer_ur_ls.join(","))).collect(),
+            members_lost: others.map(|member| (member.id, member.name.clone(), member.peer_urls.join(","))).collect(),
             keys: stats.keys,
             leases: stats.leases,
             log_end: self.log.end.clone(),

@@ -155,7 +155,7 @@ impl Cluster {
                 self.removed.insert(member.id);
             }
             (Action::Update, Some(known)) if !is_url_taken => {
-                known.peer_ur_ls.clone_from(&member.peer_ur_ls);
+                known.peer_urls.clone_from(&member.peer_urls);
                 match release {
                     Some(Release::V3_4) => known.is_learner = false,
                     Some(Release::V3_7) => {}
@@ -176,7 +176,7 @@ impl Cluster {
             let stored = file.members.iter().find(|member| member.id == id);
             let listed = self.listed.get(&id).or(stored).cloned().unwrap_or_default();
             let name = stored.map_or(listed.name, |stored| stored.name.clone());
-            Member { id, is_learner, name, client_ur_ls: Vec::new(), ..listed }
+            Member { id, is_learner, name, client_urls: Vec::new(), ..listed }
         };
         self.is_learner.iter().map(member).collect()
     }
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     fn member(id: u64, host: u64, is_learner: bool) -> Member {
-        Member { id, peer_ur_ls: vec![format!("http://{host}:2380")], is_learner, ..Member::default() }
+        Member { id, peer_urls: vec![format!("http://{host}:2380")], is_learner, ..Member::default() }
     }
 
     /// Returns the table of a data file at entry 10 with the voters 1 and 2, whose log goes on with these changes.

@@ -143,10 +143,10 @@ pub fn parse_member_key(key: &[u8]) -> Option<u64> {
 pub fn member_json(member: &Member) -> Vec<u8> {
     let json = MemberJson {
         id: member.id,
-        peer_urls: Some(member.peer_ur_ls.clone()),
+        peer_urls: Some(member.peer_urls.clone()),
         is_learner: member.is_learner,
         name: member.name.clone(),
-        client_urls: member.client_ur_ls.clone(),
+        client_urls: member.client_urls.clone(),
     };
     serde_json::to_vec(&json).expect("texts have a form in JSON")
 }
@@ -154,14 +154,7 @@ pub fn member_json(member: &Member) -> Vec<u8> {
 /// Reads the value of a member.
 pub fn parse_member(json: &[u8]) -> Option<Member> {
     let MemberJson { id, peer_urls, is_learner, name, client_urls } = serde_json::from_slice(json).ok()?;
-    Some(Member {
-        id,
-        name,
-        peer_ur_ls: peer_urls.unwrap_or_default(),
-        client_ur_ls: client_urls,
-        is_learner,
-        is_replica: false,
-    })
+    Some(Member { id, name, peer_urls: peer_urls.unwrap_or_default(), client_urls, is_learner, is_replica: false })
 }
 
 #[derive(Deserialize)]
@@ -201,8 +194,8 @@ mod tests {
         let member = Member {
             id: 0x8e9e_05c5_2164_694d,
             name: "default".to_owned(),
-            peer_ur_ls: vec!["http://localhost:2380".to_owned()],
-            client_ur_ls: vec!["http://localhost:2379".to_owned()],
+            peer_urls: vec!["http://localhost:2380".to_owned()],
+            client_urls: vec!["http://localhost:2379".to_owned()],
             ..Member::default()
         };
         let json = member_json(&member);

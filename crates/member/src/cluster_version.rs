@@ -122,7 +122,7 @@ async fn member_versions(handle: &MemberHandle, transport: &Transport) -> Option
 }
 
 async fn fetch_version(member: &Member, transport: &Transport) -> Option<MinorVersion> {
-    for url in &member.peer_ur_ls {
+    for url in &member.peer_urls {
         let Ok(address) = parse_url(url) else { continue };
         let response = fetch(&address, "/version", &transport.config().dialer, VERSION_TIMEOUT).await;
         if let Some(version) = response.ok().and_then(parse_version) {

@@ -41,7 +41,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         }
 
         let is_excused = |member: &Member| {
-            let has_run = !member.client_ur_ls.is_empty() || peers.seen_members().contains(&member.id);
+            let has_run = !member.client_urls.is_empty() || peers.seen_members().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
         let next_level = || {
@@ -83,7 +83,7 @@ pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLev
     while handle.reader().cluster().feature_level() < level {
         let below = members_below(handle, peers, level);
         let is_blocked =
-            below.iter().any(|member| peers.release(member.id).is_some() || !member.client_ur_ls.is_empty());
+            below.iter().any(|member| peers.release(member.id).is_some() || !member.client_urls.is_empty());
         if is_blocked || Instant::now() >= deadline {
             let blockers = below.iter().map(|member| describe(member, peers));
             return Err(CallError::LevelTooLow { needed: level, blockers: blockers.collect() });

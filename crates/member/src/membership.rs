@@ -79,7 +79,7 @@ pub(crate) fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after
     let (cluster_id, own_id) = (format!("{cluster_id:x}"), format!("{own_id:x}"));
     let find = |table: &[Member], id: u64| table.iter().find(|member| member.id == id).cloned();
     for member in after {
-        let (id, urls) = (format!("{:x}", member.id), member.peer_ur_ls.join(","));
+        let (id, urls) = (format!("{:x}", member.id), member.peer_urls.join(","));
         match find(before, member.id) {
             None => tracing::info!(
                 "cluster-id" = cluster_id,
@@ -95,7 +95,7 @@ pub(crate) fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after
                 "promoted-member-id" = id,
                 "promote member"
             ),
-            Some(known) if known.peer_ur_ls != member.peer_ur_ls => tracing::info!(
+            Some(known) if known.peer_urls != member.peer_urls => tracing::info!(
                 "cluster-id" = cluster_id,
                 "local-member-id" = own_id,
                 "updated-remote-peer-id" = id,
@@ -111,7 +111,7 @@ pub(crate) fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after
             "cluster-id" = cluster_id,
             "local-member-id" = own_id,
             "removed-remote-peer-id" = format!("{:x}", member.id),
-            "removed-remote-peer-urls" = member.peer_ur_ls.join(","),
+            "removed-remote-peer-urls" = member.peer_urls.join(","),
             "removed-remote-peer-is-learner" = member.is_learner,
             "removed member"
         );

@@ -390,7 +390,7 @@ impl Recovery {
             sleep(POLL_INTERVAL).await;
             let member_list =
                 self.client.call(&serving.member, None).await.map(|reply| reply.members).unwrap_or_default();
-            let serves = |member: &Member| !is_plain_learner(member) && !member.client_ur_ls.is_empty();
+            let serves = |member: &Member| !is_plain_learner(member) && !member.client_urls.is_empty();
             waiting.retain(|member| !member_list.iter().any(|listed| listed.name == member.name() && serves(listed)));
         }
 

@@ -84,7 +84,7 @@ impl RecoveryClient {
         };
         let sample_indexes = self.sample_indexes.borrow().clone();
         let request = RecoveryRequest { step, sample_indexes, ..self.request.clone() }.encode_to_vec();
-        let reply: RecoveryReply = post(&member.peer_ur_ls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
+        let reply: RecoveryReply = post(&member.peer_urls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
         if reply.refusal.is_empty() { Ok(reply) } else { Err(PeerError::Refused(reply.refusal)) }
     }
 
@@ -117,7 +117,7 @@ impl RecoveryClient {
 }
 
 fn member(name: &str, urls: &[String]) -> Member {
-    Member { name: name.to_owned(), peer_ur_ls: urls.to_vec(), ..Member::default() }
+    Member { name: name.to_owned(), peer_urls: urls.to_vec(), ..Member::default() }
 }
 
 /// Returns the members that a configuration names. This machine's member comes first, so that it does the work where any could.
@@ -139,7 +139,7 @@ fn add(reports: &mut Vec<MemberReport>, mut new: MemberReport) {
         new.member.name = own.name;
     }
     if new.member.name.is_empty() {
-        new.member.name = new.member.peer_ur_ls.join("|");
+        new.member.name = new.member.peer_urls.join("|");
     }
     reports.push(new);
 }
@@ -154,7 +154,7 @@ mod tests {
         let members = |more: &str| {
             let cluster = "--initial-cluster=a=http://a:1,b=http://b:1 --quorate-initial-replicas=r=http://r:1";
             let members = configured_members(&config(&format!("{cluster} {more}")));
-            Vec::from_iter(members.iter().map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))))
+            Vec::from_iter(members.iter().map(|member| format!("{}={}", member.name, member.peer_urls.join(","))))
         };
         assert_eq!(members("--name=b"), ["b=http://b:1", "a=http://a:1", "r=http://r:1"]);
         assert_eq!(

@@ -171,7 +171,7 @@ impl RecoveryHandler {
 
     fn describe(&self, handle: Option<&MemberHandle>, members: Vec<Member>) -> RecoveryReply {
         let config = &self.config;
-        let (id, peer_ur_ls) = (
+        let (id, peer_urls) = (
             handle.map_or(0, |handle| handle.identity().member_id),
             config.cluster.initial_advertise_peer_urls.clone(),
         );
@@ -179,7 +179,7 @@ impl RecoveryHandler {
         let status = handle.map(MemberHandle::status).unwrap_or_default();
         let is_replica = config.cluster.is_replica || status.is_replica;
         RecoveryReply {
-            member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, is_replica, ..Member::default() }),
+            member: Some(Member { id, name: config.cluster.name.clone(), peer_urls, is_replica, ..Member::default() }),
             members,
             data_summary: handle.map(data_summary),
             has_leader: status.leader != 0,
@@ -296,7 +296,7 @@ fn backup_report(series: Option<BackupSeries>, flag_url: &str) -> RecoveryReply 
 async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), StepError> {
     let handle = handle.filter(|handle| handle.reader().cluster().timeline().is_recovery);
     let handle = handle.ok_or(StepError::CannotInvite)?;
-    invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop)).map_err(StepError::InvalidPeerUrl)?;
+    invited.peer_urls.iter().try_for_each(|url| parse_url(url).map(drop)).map_err(StepError::InvalidPeerUrl)?;
 
     let change = MemberChange {
         member: Some(source::placeholder(&invited)),

@@ -259,8 +259,8 @@ fn known_series(config: &Config, plan: &RecoveryPlan, notes: &mut Vec<String>) -
 /// The cluster with this member as its only voter, and a placeholder for each other member. All have new ids, since the old ids
 /// may have voted. A `cluster_id` of 0 is not known.
 fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
-    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
-    let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+    let (member_id, peer_urls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
+    let member = Member { id: member_id, name: config.cluster.name.clone(), peer_urls, ..Member::default() };
     let mut members: Vec<Member> = plan.invited.iter().map(placeholder).chain([member]).collect();
     members.sort_by_key(|member| member.id);
     let cluster_id = match cluster_id {

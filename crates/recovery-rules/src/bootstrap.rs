@@ -120,7 +120,7 @@ impl BootstrapPoll {
     }
 
     pub fn urls(&self, index: usize) -> Vec<String> {
-        self.peers[index].member.peer_ur_ls.clone()
+        self.peers[index].member.peer_urls.clone()
     }
 
     pub fn set_objection(&mut self, objection: Option<String>) {
@@ -168,7 +168,7 @@ impl BootstrapPoll {
     /// Records that a member with data has tried to connect. Its cluster id is ignored, because a restore or a new token
     /// changes it.
     pub fn receive_connection(&mut self, urls: Vec<String>) {
-        self.add_peers([Member { peer_ur_ls: urls, ..Member::default() }]);
+        self.add_peers([Member { peer_urls: urls, ..Member::default() }]);
     }
 
     /// Records a peer's reply. `is_mutual` says whether the request carried this member's own report of having no data.
@@ -219,7 +219,7 @@ impl BootstrapPoll {
         for member in members {
             let is_known =
                 share_url(&self.own, &member) || self.peers.iter().any(|other| share_url(&other.member, &member));
-            if !is_known && !member.peer_ur_ls.is_empty() && self.peers.len() < PEERS_MAX {
+            if !is_known && !member.peer_urls.is_empty() && self.peers.len() < PEERS_MAX {
                 self.peers.push(Peer::new(Member { id: 0, ..member }));
             }
         }
@@ -289,7 +289,7 @@ impl BootstrapPoll {
             let is_shown =
                 !matches!(status, PeerStatus::Empty | PeerStatus::Unelected { .. }) || self.running().next().is_some();
             let name = if member.name.is_empty() { String::new() } else { format!("{}=", member.name) };
-            is_shown.then(|| format!("{name}{}: {state}", member.peer_ur_ls.join(",")))
+            is_shown.then(|| format!("{name}{}: {state}", member.peer_urls.join(",")))
         });
 
         let goal = match &self.objection {

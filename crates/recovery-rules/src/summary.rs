@@ -36,7 +36,7 @@ pub fn data(label: &str, data_summary: &DataSummary) -> Vec<String> {
 /// Describes each member's data.
 pub fn members(reports: &[MemberReport]) -> Vec<String> {
     let lines = |member: &MemberReport| match (&member.answer, member.data_summary()) {
-        (Err(reason), _) => vec![format!("{}: {}: {reason}", member.name(), member.member.peer_ur_ls.join(","))],
+        (Err(reason), _) => vec![format!("{}: {}: {reason}", member.name(), member.member.peer_urls.join(","))],
         (Ok(_), None) => vec![format!("{}: no data", member.name())],
         (Ok(_), Some(data_summary)) => data(member.name(), data_summary),
     };

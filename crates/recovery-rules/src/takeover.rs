@@ -160,7 +160,7 @@ impl Takeover {
     }
 
     pub fn urls(&self, index: usize) -> Vec<String> {
-        self.peers[index].member.peer_ur_ls.clone()
+        self.peers[index].member.peer_urls.clone()
     }
 
     /// Records the result of a poll.
@@ -291,7 +291,7 @@ impl Takeover {
     /// Decides about joining members that already run.
     fn follow(&self) -> Step {
         let id = self.own.log.member_id;
-        let has_published = |member: &Member| member.id == id && !member.client_ur_ls.is_empty();
+        let has_published = |member: &Member| member.id == id && !member.client_urls.is_empty();
         if self.running().any(|(report, state)| state.heard.contains(&id) || report.members.iter().any(has_published)) {
             return Step::Refuse(Objection::HasRun);
         }

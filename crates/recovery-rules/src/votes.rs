@@ -54,8 +54,8 @@ pub fn invited<'a>(members: impl IntoIterator<Item = &'a MemberReport>, voters: 
 
 /// Returns the learner that reserves a membership for an invited member. It has no name until that member has run.
 pub fn placeholder(invited: &Member, id: u64) -> Member {
-    let peer_ur_ls = invited.peer_ur_ls.clone();
-    Member { id, peer_ur_ls, is_learner: true, is_replica: invited.is_replica, ..Member::default() }
+    let peer_urls = invited.peer_urls.clone();
+    Member { id, peer_urls, is_learner: true, is_replica: invited.is_replica, ..Member::default() }
 }
 
 /// Returns whether a replica is among these voters.
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_late_replica_does_not_take_the_place_of_a_voter_that_is_restarting() {
-        let at = |name: &str| Member { name: name.to_owned(), peer_ur_ls: vec![name.to_owned()], ..Member::default() };
+        let at = |name: &str| Member { name: name.to_owned(), peer_urls: vec![name.to_owned()], ..Member::default() };
         let reports = |own: Member, members: Vec<Member>| {
             let reply = RecoveryReply {
                 member: Some(own.clone()),

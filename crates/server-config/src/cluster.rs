@@ -54,7 +54,7 @@ impl ClusterSettings {
         let member = |(name, urls): (&String, &Vec<String>)| Member {
             id: member_id(urls, &self.initial_cluster_token),
             name: name.clone(),
-            peer_ur_ls: urls.clone(),
+            peer_urls: urls.clone(),
             ..Member::default()
         };
         let members: Vec<Member> = self.initial_cluster.iter().map(member).collect();

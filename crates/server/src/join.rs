@@ -108,8 +108,8 @@ pub(crate) async fn check_new(
     let own_urls = config.initial_cluster.get(&config.name).into_iter().flatten().collect::<BTreeSet<_>>();
     // An initial member of this member's own cluster also has no client URLs yet, but was not added.
     let is_added_for_us = |member: &&Member| {
-        member.client_ur_ls.is_empty()
-            && own_urls == member.peer_ur_ls.iter().collect()
+        member.client_urls.is_empty()
+            && own_urls == member.peer_urls.iter().collect()
             && !(is_own && member.id == own_id)
     };
     if let Some(added) = cluster.members.iter().find(is_added_for_us) {
@@ -150,7 +150,7 @@ pub(crate) async fn check_new(
 async fn ensure_no_takeover(config: &ClusterSettings, urls: &[String], dialer: &TlsDialer) -> anyhow::Result<()> {
     let poll =
         |url| post::<TakeoverReport>(std::slice::from_ref(url), TAKEOVER_PATH, Vec::new(), dialer, CHECK_TIMEOUT);
-    let is_own = |member: &Member| member.peer_ur_ls.iter().any(|url| config.initial_advertise_peer_urls.contains(url));
+    let is_own = |member: &Member| member.peer_urls.iter().any(|url| config.initial_advertise_peer_urls.contains(url));
     for (url, report) in urls.iter().zip(join_all(urls.iter().map(poll)).await) {
         let Ok(report) = report else { continue };
         ensure!(
@@ -167,7 +167,7 @@ async fn ensure_no_takeover(config: &ClusterSettings, urls: &[String], dialer: &
 /// its vote could elect a leader without that entry, or a second leader in a term in which it voted. A member has taken part when it
 /// published its client URLs, or when it has connected to another member.
 fn ensure_never_started(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
-    let has_served = cluster.members.iter().any(|member| member.id == own_id && !member.client_ur_ls.is_empty());
+    let has_served = cluster.members.iter().any(|member| member.id == own_id && !member.client_urls.is_empty());
     ensure!(
         !has_served && !cluster.contacted.contains(&own_id),
         "member {own_id:x} has already been bootstrapped: the cluster runs and knows it, but its data directory is empty. \
@@ -206,7 +206,7 @@ fn differing_settings(config: &ClusterSettings, cluster: &Cluster, own_cluster_i
 
 /// Returns the peer URLs of the cluster's members.
 fn known_urls(cluster: &Cluster) -> BTreeSet<&str> {
-    cluster.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect()
+    cluster.members.iter().flat_map(|member| &member.peer_urls).map(String::as_str).collect()
 }
 
 /// Returns the peer URLs in `--initial-cluster`.
@@ -280,8 +280,8 @@ fn parse_member(value: &serde_json::Value) -> Option<Member> {
     Some(Member {
         id: value.get("id")?.as_u64()?,
         name: value.get("name").and_then(|name| name.as_str()).unwrap_or_default().to_owned(),
-        peer_ur_ls: texts("peerURLs")?,
-        client_ur_ls: texts("clientURLs")?,
+        peer_urls: texts("peerURLs")?,
+        client_urls: texts("clientURLs")?,
         is_learner: is_set("isLearner"),
         is_replica: is_set("isReplica"),
     })
@@ -293,7 +293,7 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
     let describe = || {
         let known = cluster.members.iter().map(|member| {
             let name = if member.name.is_empty() { "(not started)" } else { &member.name };
-            format!("{name}={}", member.peer_ur_ls.join("|"))
+            format!("{name}={}", member.peer_urls.join("|"))
         });
         let configured = listed.iter().map(|(name, urls)| format!("{name}={}", urls.join("|")));
         format!(
@@ -314,7 +314,7 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
     for member in members {
         let mut found = None;
         for (name, urls) in listed {
-            if same_urls(&member.peer_ur_ls, urls).await {
+            if same_urls(&member.peer_urls, urls).await {
                 found = Some(name);
                 break;
             }
@@ -325,7 +325,7 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
             None => bail!(
                 "error validating peerURLs: PeerURLs: no match found for existing member ({:x}, [{}]): {}",
                 member.id,
-                member.peer_ur_ls.join(" "),
+                member.peer_urls.join(" "),
                 describe()
             ),
         }

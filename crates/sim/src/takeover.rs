@@ -124,12 +124,8 @@ struct World {
 pub fn run(seed: u64, plant: Option<Plant>) -> Report {
     let mut random = Random::new(seed);
     let (voters, learners) = (*random.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 5]), random.below(3));
-    let member = |id: u64| Member {
-        id,
-        peer_ur_ls: vec![format!("http://m{id}")],
-        is_learner: id > voters,
-        ..Member::default()
-    };
+    let member =
+        |id: u64| Member { id, peer_urls: vec![format!("http://m{id}")], is_learner: id > voters, ..Member::default() };
 
     let first = Entry { term: 1, members: Some((1..=voters + learners).map(member).collect()) };
     let disk = Disk { term: 1, log: vec![first], commit: 1, applied: 1, ..Disk::default() };

@@ -116,7 +116,7 @@ fn sample() -> (MemoryDisk, Store) {
     for (operation, index) in commands().into_iter().zip(1..) {
         store.apply_commands(index, 1, batch(operation), &|_| true).unwrap();
     }
-    let member = Member { id: 3, name: "three".into(), peer_ur_ls: vec!["http://h:1".into()], ..Member::default() };
+    let member = Member { id: 3, name: "three".into(), peer_urls: vec!["http://h:1".into()], ..Member::default() };
     let change = Operation::MemberChange(MemberChange { member: Some(member), ..MemberChange::default() });
     let change = Command { id: 1, operation: Some(change), ..Command::default() }.encode_to_vec().into();
     let conf_state = ConfState { voters: vec![3], ..ConfState::default() };

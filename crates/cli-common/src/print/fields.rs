@@ -174,8 +174,8 @@ impl Lines {
         for member in &reply.members {
             self.id("ID", member.id);
             self.line("Name", quote(member.name.as_bytes()));
-            member.peer_ur_ls.iter().for_each(|url| self.line("PeerURL", quote(url.as_bytes())));
-            member.client_ur_ls.iter().for_each(|url| self.line("ClientURL", quote(url.as_bytes())));
+            member.peer_urls.iter().for_each(|url| self.line("PeerURL", quote(url.as_bytes())));
+            member.client_urls.iter().for_each(|url| self.line("ClientURL", quote(url.as_bytes())));
             self.line("IsLearner", member.is_learner);
             self.empty();
         }

@@ -158,12 +158,12 @@ impl Output {
         self.line(&format!("Member {:16x} {role} to cluster {cluster:16x}", added.id));
         let urls_of = |member: &pb::Member| -> Vec<String> {
             let name = if member.id == added.id { name } else { &member.name };
-            member.peer_ur_ls.iter().map(|url| format!("{name}={url}")).collect()
+            member.peer_urls.iter().map(|url| format!("{name}={url}")).collect()
         };
         let cluster: Vec<String> = reply.members.iter().flat_map(urls_of).collect();
         self.line(&format!("\nETCD_NAME=\"{name}\""));
         self.line(&format!("ETCD_INITIAL_CLUSTER=\"{}\"", cluster.join(",")));
-        self.line(&format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"", added.peer_ur_ls.join(",")));
+        self.line(&format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"", added.peer_urls.join(",")));
         self.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
 

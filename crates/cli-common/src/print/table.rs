@@ -15,8 +15,8 @@ const MEMBER: &[Column<pb::Member>] = &[
     ("ID", |member| format!("{:x}", member.id)),
     ("STATUS", |member| if member.name.is_empty() { "unstarted" } else { "started" }.to_owned()),
     ("NAME", |member| member.name.clone()),
-    ("PEER ADDRS", |member| member.peer_ur_ls.join(",")),
-    ("CLIENT ADDRS", |member| member.client_ur_ls.join(",")),
+    ("PEER ADDRS", |member| member.peer_urls.join(",")),
+    ("CLIENT ADDRS", |member| member.client_urls.join(",")),
     ("IS LEARNER", |member| member.is_learner.to_string()),
 ];
 

@@ -142,14 +142,14 @@ fn members() -> pb::MemberListResponse {
     let started = pb::Member {
         id: 14578408409545168728,
         name: "m0".to_owned(),
-        peer_ur_ls: vec!["http://localhost:20001".to_owned()],
-        client_ur_ls: vec!["http://localhost:20000".to_owned()],
+        peer_urls: vec!["http://localhost:20001".to_owned()],
+        client_urls: vec!["http://localhost:20000".to_owned()],
         is_learner: false,
         is_replica: false,
     };
     let waiting = pb::Member {
         id: 11280754996670559507,
-        peer_ur_ls: vec!["http://localhost:20021".to_owned()],
+        peer_urls: vec!["http://localhost:20021".to_owned()],
         is_learner: true,
         ..Default::default()
     };

@@ -71,7 +71,7 @@ async fn endpoints(invocation: &Invocation, settings: &Arc<Settings>) -> Result<
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::failed(message)
     })?;
-    Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    Ok(members.members.into_iter().flat_map(|member| member.client_urls).collect())
 }
 
 /// Reads the global flags. With `--cluster`, an invalid flag gives the exit code of a server error.
@@ -138,7 +138,7 @@ pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Fai
             () = interrupt.wait() => return Ok(()),
         };
         let listed = listed.unwrap_or_default();
-        let advertised: Vec<String> = listed.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
+        let advertised: Vec<String> = listed.iter().flat_map(|member| member.client_urls.clone()).collect();
         if !advertised.is_empty() && advertised != endpoints {
             endpoints = advertised;
             continue;
@@ -184,8 +184,8 @@ async fn members(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<p
 
 /// Reports a voter that has never started as unhealthy. It has no endpoint yet, but counts toward the quorum.
 fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
-    (member.client_ur_ls.is_empty() && !member.is_learner).then(|| EndpointHealth {
-        endpoint: member.peer_ur_ls.join(","),
+    (member.client_urls.is_empty() && !member.is_learner).then(|| EndpointHealth {
+        endpoint: member.peer_urls.join(","),
         took: Duration::ZERO,
         error: Some("this voter has never started, or still runs etcd".to_owned()),
     })

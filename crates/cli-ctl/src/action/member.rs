@@ -25,7 +25,7 @@ pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
     let is_learner = invocation.values.is_set("learner") || auto_promote;
     let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_urls)?;
-    let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, auto_promote, replaces: 0 };
+    let request = pb::MemberAddRequest { peer_urls, is_learner, auto_promote, replaces: 0 };
     let reply = client.call_with_timeout(request).await?;
     printer.print(Printable::MemberAdd { name: &name, reply: &reply })
 }
@@ -74,12 +74,12 @@ pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
 /// `member update`
 pub(crate) async fn update(mut invocation: Invocation) -> Result<(), Failure> {
     let member = member_argument(&invocation)?;
-    let peer_ur_ls = peer_urls(&invocation)?;
+    let peer_urls = peer_urls(&invocation)?;
     let (mut client, printer) = invocation.client().await?;
-    check_urls(&peer_ur_ls)?;
+    check_urls(&peer_urls)?;
     let member = member.id(&mut client).await?;
     let pb::MemberUpdateResponse { header, members } =
-        client.call_with_timeout(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
+        client.call_with_timeout(pb::MemberUpdateRequest { id: member, peer_urls }).await?;
     printer.print(Printable::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 

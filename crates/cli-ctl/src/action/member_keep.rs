@@ -77,7 +77,7 @@ fn is_pod_of(set: &str, name: &str) -> bool {
 /// Returns whether this member, and not another one, answers at its client URLs.
 async fn is_reachable(settings: &Arc<Settings>, member: &pb::Member) -> bool {
     let list = async {
-        let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_ur_ls.clone()).await.ok()?;
+        let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_urls.clone()).await.ok()?;
         client.call_with_timeout(pb::MemberListRequest { linearizable: false }).await.ok()?.header
     };
     timeout(PROBE_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)

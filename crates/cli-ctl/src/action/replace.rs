@@ -61,7 +61,7 @@ pub(crate) async fn replace(mut invocation: Invocation) -> Result<(), Failure> {
 }
 
 fn has_any_peer_url(member: &pb::Member, peer_urls: &[String]) -> bool {
-    member.peer_ur_ls.iter().any(|url| peer_urls.iter().any(|own| own.trim() == url))
+    member.peer_urls.iter().any(|url| peer_urls.iter().any(|own| own.trim() == url))
 }
 
 struct Replacement {
@@ -116,7 +116,7 @@ impl Replacement {
             ))),
             // A learner has no vote to hand on, and an address belongs to one member.
             (Some(old), None) if old.is_learner || has_any_peer_url(old, &self.peer_urls) => {
-                self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
+                self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_urls));
                 self.remove().await?;
                 // The removed member may be the current endpoint and still answer briefly, but the next change must go
                 // to another.
@@ -170,7 +170,7 @@ impl Replacement {
             let message = "another cluster answers where a member should".to_owned();
             return Err(CallError { code: Code::Unavailable, message });
         }
-        self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
+        self.client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_urls));
         Ok(list)
     }
 
@@ -200,8 +200,8 @@ impl Replacement {
 
     /// Adds the new member. It replaces a voter unless `replaces` is 0.
     async fn add(&mut self, replaces: u64) -> Result<u64, Failure> {
-        let peer_ur_ls = self.peer_urls.clone();
-        let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
+        let peer_urls = self.peer_urls.clone();
+        let request = pb::MemberAddRequest { peer_urls, is_learner: true, auto_promote: true, replaces };
         let reply = change_membership(&mut self.client, request).await?;
         self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
         Ok(reply.member.unwrap_or_default().id)

@@ -56,7 +56,7 @@ pub(super) async fn survey(settings: &Arc<Settings>, urls: &[String], routes: &B
 
         let silent = newest_list(&answers).iter().filter(|member| answer_of(member, &answers).is_none());
         unasked =
-            silent.flat_map(|member| &member.client_ur_ls).filter(|url| !answers.contains_key(*url)).cloned().collect();
+            silent.flat_map(|member| &member.client_urls).filter(|url| !answers.contains_key(*url)).cloned().collect();
     }
 
     let healthy = answers.values().flatten().filter(|answer| answer.health == Health::Healthy);
@@ -97,7 +97,7 @@ fn describe(member: &pb::Member, answers: &Answers) -> Member {
         _ => Role::Follower,
     };
 
-    let silence = || match member.client_ur_ls.first().map(|url| (url, answers.get(url))) {
+    let silence = || match member.client_urls.first().map(|url| (url, answers.get(url))) {
         None => "it has never started, or still runs etcd".to_owned(),
         Some((_, Some(Err(reason)))) => reason.clone(),
         Some((url, _)) => format!("another member answers at {url}"),
@@ -105,7 +105,7 @@ fn describe(member: &pb::Member, answers: &Answers) -> Member {
     Member {
         id: member.id,
         name: if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() },
-        peer_urls: member.peer_ur_ls.clone(),
+        peer_urls: member.peer_urls.clone(),
         role,
         health: answer.map_or_else(|| Health::Failed(silence()), |answer| answer.health.clone()),
         used_and_quota_bytes: answer.map(|answer| (answer.status.db_size_in_use, answer.status.db_size_quota)),

@@ -43,7 +43,7 @@ pub(super) fn revoke(id: u64, lease: i64) -> Command {
 }
 
 pub(super) fn member(id: u64, is_learner: bool) -> Member {
-    Member { id, peer_ur_ls: vec![format!("http://m{id}:2380")], is_learner, ..Member::default() }
+    Member { id, peer_urls: vec![format!("http://m{id}:2380")], is_learner, ..Member::default() }
 }
 
 /// Returns a membership change with this command id.

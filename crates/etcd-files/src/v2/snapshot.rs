@@ -158,7 +158,7 @@ impl Snapshot {
         let member = |id: u64, node: &Node| {
             let attributes = node.child("raftAttributes").and_then(|node| serde_json::from_str(&node.value).ok());
             let RaftAttributes { peer_urls, is_learner } = attributes.unwrap_or_default();
-            Member { id, peer_ur_ls: peer_urls, is_learner, ..Member::default() }
+            Member { id, peer_urls, is_learner, ..Member::default() }
         };
 
         self.members = by_id("members").map(|(id, node)| (id, member(id, node))).collect();

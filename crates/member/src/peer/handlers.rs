@@ -91,12 +91,12 @@ fn permitted(
     trust: &Trust,
     members: &[Member],
 ) -> Result<Member, (StatusCode, String)> {
-    let Member { id, name, peer_ur_ls, .. } = sender.ok_or_else(malformed)?;
-    if name.is_empty() || peer_ur_ls.is_empty() || peer_ur_ls.iter().any(|url| parse_url(url).is_err()) {
+    let Member { id, name, peer_urls, .. } = sender.ok_or_else(malformed)?;
+    if name.is_empty() || peer_urls.is_empty() || peer_urls.iter().any(|url| parse_url(url).is_err()) {
         return Err(malformed());
     }
 
-    let sender = Member { id, name, peer_ur_ls, ..Member::default() };
+    let sender = Member { id, name, peer_urls, ..Member::default() };
     let claim = Claim::Join { sender: &sender, proof };
     trust.permit(caller, claim, members).map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
     Ok(sender)

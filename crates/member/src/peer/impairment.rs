@@ -74,7 +74,7 @@ async fn fetch_version(transport: &Transport, member: &Member) -> Option<Fetched
     // Without a connection, the server at that address may belong to another cluster or timeline.
     transport.active_since(member.id)?;
 
-    for address in member.peer_ur_ls.iter().filter_map(|url| parse_url(url).ok()) {
+    for address in member.peer_urls.iter().filter_map(|url| parse_url(url).ok()) {
         let response = fetch(&address, "/version", &transport.config().dialer, ANSWER_TIMEOUT).await;
         if let Some(response) = response.ok().filter(|response| response.status.is_success()) {
             return Some(response);

@@ -36,8 +36,7 @@ pub(super) fn members_json(reader: &StoreReader) -> String {
         .iter()
         .map(|member| {
             let list = |urls: &[String]| serde_json::Value::from(urls.to_vec()).to_string();
-            let mut fields =
-                vec![format!("\"id\":{}", member.id), format!("\"peerURLs\":{}", list(&member.peer_ur_ls))];
+            let mut fields = vec![format!("\"id\":{}", member.id), format!("\"peerURLs\":{}", list(&member.peer_urls))];
             if member.is_learner {
                 fields.push("\"isLearner\":true".to_owned());
             }
@@ -47,8 +46,8 @@ pub(super) fn members_json(reader: &StoreReader) -> String {
             if !member.name.is_empty() {
                 fields.push(format!("\"name\":{}", serde_json::Value::from(member.name.as_str())));
             }
-            if !member.client_ur_ls.is_empty() {
-                fields.push(format!("\"clientURLs\":{}", list(&member.client_ur_ls)));
+            if !member.client_urls.is_empty() {
+                fields.push(format!("\"clientURLs\":{}", list(&member.client_urls)));
             }
             format!("{{{}}}", fields.join(","))
         })

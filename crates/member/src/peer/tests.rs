@@ -54,7 +54,7 @@ impl Peer {
 static PROCESSES: AtomicU64 = AtomicU64::new(1);
 
 fn member(id: u64, url: &str) -> Member {
-    Member { id, name: format!("m{id}"), peer_ur_ls: vec![url.to_owned()], ..Member::default() }
+    Member { id, name: format!("m{id}"), peer_urls: vec![url.to_owned()], ..Member::default() }
 }
 
 /// A member that listens, knowing nobody.

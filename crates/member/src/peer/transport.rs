@@ -164,12 +164,12 @@ impl Transport {
     pub fn refresh(&self, members: &[Member], is_removed: impl Fn(u64) -> bool) {
         let config = &self.inner.config;
         if let Some(own) = members.iter().find(|member| member.id == config.member_id) {
-            self.inner.own_urls.set(&own.peer_ur_ls);
+            self.inner.own_urls.set(&own.peer_urls);
         }
         let wanted: BTreeMap<u64, Vec<Address>> = members
             .iter()
             .filter(|member| member.id != config.member_id)
-            .map(|member| (member.id, member.peer_ur_ls.iter().filter_map(|url| parse_url(url).ok()).collect()))
+            .map(|member| (member.id, member.peer_urls.iter().filter_map(|url| parse_url(url).ok()).collect()))
             .collect();
 
         let mut peers = self.inner.peers.lock();

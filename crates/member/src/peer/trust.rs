@@ -130,7 +130,7 @@ impl Trust {
     /// Decides a request, and returns the reason for a refusal. `members` is the member table, as far as this member knows it.
     pub fn permit(&self, caller: &Caller, claim: Claim<'_>, members: &[Member]) -> Result<(), &'static str> {
         let require = |is_met: bool, refusal| if is_met { Ok(()) } else { Err(refusal) };
-        let listed = || members.iter().flat_map(|member| &member.peer_ur_ls).chain(&self.given_urls);
+        let listed = || members.iter().flat_map(|member| &member.peer_urls).chain(&self.given_urls);
 
         match (caller, claim) {
             (Caller::Member, _) | (_, Claim::Public) => Ok(()),
@@ -161,7 +161,7 @@ impl Trust {
             (Caller::SharedCa(credential), Claim::Join { sender, proof }) => {
                 let is_own_listed_url = |url: &String| listed().any(|known| known == url) && serves(credential, url);
                 let has_token = self.token.is_secret() && self.token.is_proven(sender, proof);
-                require(has_token || sender.peer_ur_ls.iter().all(is_own_listed_url), MAY_NOT_JOIN)
+                require(has_token || sender.peer_urls.iter().all(is_own_listed_url), MAY_NOT_JOIN)
             }
             // An empty member has no member table to check against, and in case of doubt it must wait rather than bootstrap. It
             // then asks at these URLs, where TLS proves the host.
@@ -191,7 +191,7 @@ impl Trust {
     /// Returns the peer URLs for which this member vouches. Returns `None` without TLS, because peers would ignore the list,
     /// and if the list is too long.
     pub(super) fn vouched_urls(&self, members: &[Member]) -> Option<String> {
-        let urls = members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str);
+        let urls = members.iter().flat_map(|member| &member.peer_urls).map(String::as_str);
         let urls = urls.filter(|url| url.bytes().all(|byte| byte.is_ascii_graphic())).collect::<Vec<_>>().join(",");
         (self.peer_tls.is_some() && urls.len() <= VOUCHED_BYTES_MAX).then_some(urls)
     }

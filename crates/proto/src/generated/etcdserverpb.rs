@@ -600,9 +600,9 @@ pub struct Member {
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
-    pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "4")]
-    pub client_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
     /// Not etcd's: a learner that serves every call, and is never promoted.
@@ -612,7 +612,7 @@ pub struct Member {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAddRequest {
     #[prost(string, repeated, tag = "1")]
-    pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "2")]
     pub is_learner: bool,
     /// Not etcd's: the member is added as a learner, and the leader promotes it as soon as it has caught up. etcd ignores
@@ -650,7 +650,7 @@ pub struct MemberUpdateRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(string, repeated, tag = "2")]
-    pub peer_ur_ls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberUpdateResponse {

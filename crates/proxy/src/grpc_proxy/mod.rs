@@ -269,7 +269,7 @@ async fn sync_endpoints(proxy: Arc<Proxy>, interval: Duration) {
             Ok(MemberListResponse { members, .. }) => {
                 let addresses = |is_wanted: fn(&Member) -> bool| -> Vec<Address> {
                     let wanted = members.iter().filter(|member| !member.name.is_empty() && is_wanted(member));
-                    let urls = wanted.flat_map(|member| &member.client_ur_ls);
+                    let urls = wanted.flat_map(|member| &member.client_urls);
                     urls.filter_map(|url| parse_endpoint(url, proxy.settings.is_encrypted).ok()).collect()
                 };
                 fallback = addresses(|member| !member.is_learner || member.is_replica);

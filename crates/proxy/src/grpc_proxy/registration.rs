@@ -52,8 +52,8 @@ pub(super) async fn members(proxy: &Proxy, metadata: &HeaderMap) -> MemberListRe
         }
     }
     if response.members.is_empty() {
-        let client_ur_ls = vec![advertised.clone()];
-        response.members.push(Member { name: hostname(), client_ur_ls, ..Member::default() });
+        let client_urls = vec![advertised.clone()];
+        response.members.push(Member { name: hostname(), client_urls, ..Member::default() });
     }
     response
 }
@@ -156,7 +156,7 @@ fn read_entry(value: &[u8]) -> Option<Member> {
     let metadata =
         entry.get("Metadata").and_then(Value::as_str).and_then(|text| serde_json::from_str::<Value>(text).ok());
     let name = metadata.as_ref().and_then(|metadata| metadata.get("name")?.as_str()).unwrap_or_default().to_owned();
-    Some(Member { name, client_ur_ls: vec![address], ..Member::default() })
+    Some(Member { name, client_urls: vec![address], ..Member::default() })
 }
 
 #[cfg(test)]
@@ -170,7 +170,7 @@ mod tests {
         let of_etcd = br#"{"Op":0,"Addr":"127.0.0.1:23790","Metadata":"{\"name\":\"host\"}"}"#;
         for value in [text.as_bytes(), &of_etcd[..]] {
             let member = read_entry(value).expect("an entry");
-            assert_eq!((member.name.as_str(), member.client_ur_ls[0].as_str()), ("host", "127.0.0.1:23790"));
+            assert_eq!((member.name.as_str(), member.client_urls[0].as_str()), ("host", "127.0.0.1:23790"));
         }
         assert_eq!(read_entry(b"x"), None);
         assert!(read_entry(br#"{"Op":0,"Addr":"a:1","Metadata":null}"#).is_some());

@@ -6,7 +6,7 @@ const CLUSTER: u64 = 7;
 const BOOTSTRAPS: BootstrapDecision = BootstrapDecision::Begin(FirstStart::InitialMember(InitialData::Empty));
 
 fn member(id: u64) -> Member {
-    Member { id, name: format!("m{id}"), peer_ur_ls: vec![format!("http://m{id}:2380")], ..Member::default() }
+    Member { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")], ..Member::default() }
 }
 
 /// The poll of one of three initial members, after its listening period.
@@ -109,7 +109,7 @@ fn empty_members_do_not_outvote_one_that_has_data() {
 #[test]
 fn a_member_that_connected_to_one_of_them_stops_all() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
-    one.receive_connection(member(4).peer_ur_ls);
+    one.receive_connection(member(4).peer_urls);
     exchange(&mut two, &mut one);
     exchange(&mut one, &mut three);
     exchange(&mut two, &mut three);

@@ -110,6 +110,6 @@ fn describe(finding: Finding) -> Option<String> {
 }
 
 fn label(peer: &Peer) -> String {
-    let urls = peer.member.peer_ur_ls.join(",");
+    let urls = peer.member.peer_urls.join(",");
     if peer.member.name.is_empty() { urls } else { format!("{}={urls}", peer.member.name) }
 }

@@ -9,7 +9,7 @@ const SOUND: i64 = i64::MAX;
 
 fn table(voters: u64) -> Vec<Member> {
     let member =
-        |id| Member { id, name: format!("m{id}"), peer_ur_ls: vec![format!("http://m{id}")], ..Member::default() };
+        |id| Member { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}")], ..Member::default() };
     (1..=voters).map(member).collect()
 }
 
@@ -155,7 +155,7 @@ fn a_latecomer_follows_only_if_nothing_can_be_lost() {
         late.step()
     };
     let mut published = table(3);
-    published[2].client_ur_ls.push("http://m3:2379".to_owned());
+    published[2].client_urls.push("http://m3:2379".to_owned());
 
     assert_eq!(step(running(table(3), 10, &[2])), Step::Follow(table(3)));
     assert_eq!(step(running(table(3), 0, &[])), Step::Wait);

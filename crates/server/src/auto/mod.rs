@@ -64,7 +64,7 @@ pub(crate) async fn bootstrap_or_join(
     let own = Member {
         id: rand::random(),
         name: config.cluster.name.clone(),
-        peer_ur_ls: config.cluster.initial_advertise_peer_urls.clone(),
+        peer_urls: config.cluster.initial_advertise_peer_urls.clone(),
         ..Member::default()
     };
     let token = ports.trust.token.clone();
@@ -87,7 +87,7 @@ pub(crate) async fn bootstrap_or_join(
     let mut poll = BootstrapPoll::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id);
     let replica = |(name, urls): (&String, &Vec<String>)| Member {
         name: name.clone(),
-        peer_ur_ls: urls.clone(),
+        peer_urls: urls.clone(),
         ..Member::default()
     };
     poll.add_peers(config.cluster.initial_replicas.iter().map(replica));

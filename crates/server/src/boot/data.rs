@@ -303,7 +303,7 @@ impl Data {
                 "cluster-id" = format!("{:x}", storage.identity.cluster_id),
                 "local-member-id" = format!("{:x}", storage.identity.member_id),
                 "added-peer-id" = format!("{:x}", member.id),
-                "added-peer-peer-urls" = member.peer_ur_ls.join(","),
+                "added-peer-peer-urls" = member.peer_urls.join(","),
                 "added member"
             );
         }

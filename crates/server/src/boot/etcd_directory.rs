@@ -73,8 +73,8 @@ fn log_differences(config: &Config, adoption: &Adoption) {
 fn import_alone(config: &Config, mut adoption: Adoption) -> anyhow::Result<()> {
     let id = adoption.member().log.member_id;
     let known = adoption.member().members.iter().find(|member| member.id == id);
-    let peer_ur_ls = known.map_or(&config.cluster.initial_advertise_peer_urls, |known| &known.peer_ur_ls).clone();
-    let own = Member { id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+    let peer_urls = known.map_or(&config.cluster.initial_advertise_peer_urls, |known| &known.peer_urls).clone();
+    let own = Member { id, name: config.cluster.name.clone(), peer_urls, ..Member::default() };
 
     takeover::import(&mut adoption, vec![own])?;
     adoption.commit()

@@ -51,20 +51,20 @@ impl Served {
 /// Whether the cluster has this member's name and addresses. Clients wait until then: a member list without addresses would
 /// leave them without endpoints, and their requests would fail because there is no leader yet.
 pub(super) fn is_published(reader: &StoreReader, member_id: u64) -> bool {
-    reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_ur_ls.is_empty())
+    reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
 
 /// The other members that this one is not connected to, as `NAME=URL`s.
 fn missing(reader: &StoreReader, peers: &Transport, own_id: u64) -> String {
     let members = reader.cluster().members();
     let others = members.iter().filter(|member| member.id != own_id && peers.active_since(member.id).is_none());
-    others.map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))).collect::<Vec<_>>().join(",")
+    others.map(|member| format!("{}={}", member.name, member.peer_urls.join(","))).collect::<Vec<_>>().join(",")
 }
 
 /// Whether the member list has the name and addresses of `publish`.
 fn is_known(reader: &StoreReader, publish: &MemberPublish) -> bool {
     reader.cluster().members().iter().any(|member| {
-        member.id == publish.member_id && member.name == publish.name && member.client_ur_ls == publish.client_urls
+        member.id == publish.member_id && member.name == publish.name && member.client_urls == publish.client_urls
     })
 }
 

@@ -96,7 +96,7 @@ impl MembersModel {
     /// Applies a change, or returns the error that the store must give.
     pub fn apply(&mut self, change: &MemberChange) -> Result<(), Error> {
         let wanted = change.member.clone().unwrap_or_default();
-        let (id, urls) = (wanted.id, wanted.peer_ur_ls);
+        let (id, urls) = (wanted.id, wanted.peer_urls);
         if self.removed.contains(&id) || (change.action() != Action::Add && !self.has(id)) {
             return Err(Error::MemberNotFound);
         }
@@ -163,7 +163,7 @@ mod tests {
     use quorate_proto::etcdserverpb::Member;
 
     fn change(action: Action, id: u64, is_learner: bool) -> MemberChange {
-        let member = Member { id, is_learner, peer_ur_ls: vec![url_of(id)], ..Member::default() };
+        let member = Member { id, is_learner, peer_urls: vec![url_of(id)], ..Member::default() };
         MemberChange { member: Some(member), action: action as i32, learners_max: 1, ..MemberChange::default() }
     }
 

@@ -56,7 +56,7 @@ impl World {
             let name = &self.machines[index].member.name;
             let lists_it = |disk: &Disk| disk.state.members.iter().any(|member| member.name == *name);
             if self.reaches(index, other) && self.machines[other].active().is_some_and(lists_it) {
-                let urls = self.machines[other].member.peer_ur_ls.clone();
+                let urls = self.machines[other].member.peer_urls.clone();
                 self.poll(index).receive_connection(urls);
             }
         }
@@ -65,7 +65,7 @@ impl World {
     fn exchange(&mut self, index: usize, other: usize) {
         let (urls, emptiness) = (self.poll(index).urls(other), self.poll(index).outgoing_empty_report());
         let found =
-            (0..self.machines.len()).find(|&at| self.machines[at].member.peer_ur_ls == urls && self.reaches(index, at));
+            (0..self.machines.len()).find(|&at| self.machines[at].member.peer_urls == urls && self.reaches(index, at));
 
         let (sender, is_mutual) = (self.machines[index].member.clone(), emptiness.is_some());
         let reply = found.map(|asked| match &self.machines[asked].disk {

@@ -110,7 +110,7 @@ pub(super) fn configured(number: u64) -> Member {
     let name = format!("m{number}");
     Member {
         id: number,
-        peer_ur_ls: vec![format!("http://{name}:2380")],
+        peer_urls: vec![format!("http://{name}:2380")],
         name,
         is_replica: number > 3,
         ..Member::default()

@@ -28,7 +28,7 @@ impl World {
         let table = process.reader.cluster().members();
         process.peer_addresses.retain(|id, _| !process.reader.cluster().is_removed(*id));
         for other in table {
-            process.peer_addresses.entry(other.id).or_default().set(other.peer_ur_ls);
+            process.peer_addresses.entry(other.id).or_default().set(other.peer_urls);
         }
     }
 
@@ -40,7 +40,7 @@ impl World {
         let id = member as u64 + 1;
         let process = self.machines[member].process.as_ref().expect("it ticks");
         let own = process.reader.cluster().members().into_iter().find(|known| known.id == id);
-        let mut urls = own.map(|own| own.peer_ur_ls).unwrap_or_default();
+        let mut urls = own.map(|own| own.peer_urls).unwrap_or_default();
         // The member knows its new address from its own flags, before the log tells it.
         urls.push(self.machines[member].address.clone());
         for other in 0..self.machines.len() {

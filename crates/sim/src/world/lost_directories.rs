@@ -39,8 +39,8 @@ impl World {
         match self.joiners.iter_mut().find(|joiner| joiner.id == id) {
             Some(joiner) => joiner.id = successor.id,
             None => {
-                let peer_ur_ls = vec![self.machines[member].address.clone()];
-                self.joiners.push(Member { name: format!("m{id}"), peer_ur_ls, ..successor });
+                let peer_urls = vec![self.machines[member].address.clone()];
+                self.joiners.push(Member { name: format!("m{id}"), peer_urls, ..successor });
             }
         }
         self.schedule_after(0, Event::RequestJoin { member: successor.id as usize - 1 });

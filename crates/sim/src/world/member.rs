@@ -126,7 +126,7 @@ fn bootstrap(members: usize, table: Option<&Vec<Member>>) -> Bootstrap {
         return Bootstrap { members: table.clone(), conf_state: ConfState::default() };
     }
     let ids = 1..=members as u64;
-    let member = |id| Member { id, name: format!("m{id}"), peer_ur_ls: vec![url_of(id)], ..Member::default() };
+    let member = |id| Member { id, name: format!("m{id}"), peer_urls: vec![url_of(id)], ..Member::default() };
     Bootstrap {
         members: ids.clone().map(member).collect(),
         conf_state: ConfState { voters: ids.collect(), ..ConfState::default() },

@@ -46,8 +46,8 @@ impl World {
         }
         if self.moves && self.operator_random.permille(MOVE_PERMILLE) {
             // An address that nobody ever had.
-            let peer_ur_ls = vec![url_of(1_000 + self.calls.len() as u64)];
-            self.request_member_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
+            let peer_urls = vec![url_of(1_000 + self.calls.len() as u64)];
+            self.request_member_change(change_of(Action::Update, Member { id, peer_urls, ..Member::default() }));
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
             self.schedule_after(after_us, Event::OperatorTurn);
             return;
@@ -58,8 +58,8 @@ impl World {
             7..9 => self.request_member_change(change_of(Action::Remove, Member { id, ..Member::default() })),
             9 => {
                 let at = if self.operator_random.coin() { id } else { self.operator_random.range(1..machines + 1) };
-                let peer_ur_ls = vec![url_of(at)];
-                self.request_member_change(change_of(Action::Update, Member { id, peer_ur_ls, ..Member::default() }));
+                let peer_urls = vec![url_of(at)];
+                self.request_member_change(change_of(Action::Update, Member { id, peer_urls, ..Member::default() }));
             }
             _ => {
                 self.request_member_change(change_of(Action::Remove, Member { id, ..Member::default() }));
@@ -122,7 +122,7 @@ impl World {
             let after_us = self.operator_random.duration_us(self.scenario.down_us);
             self.schedule_after(after_us, Event::Restart { member });
         }
-        Some(Member { id, peer_ur_ls: vec![url_of(id)], ..Member::default() })
+        Some(Member { id, peer_urls: vec![url_of(id)], ..Member::default() })
     }
 
     fn request_member_change(&mut self, change: MemberChange) {

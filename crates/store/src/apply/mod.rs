@@ -506,7 +506,7 @@ impl<'a> Applier<'a> {
                 succession.lost_voters.retain(|name| *name != request.name);
             }
             member.name.clone_from(&request.name);
-            member.client_ur_ls.clone_from(&request.client_urls);
+            member.client_urls.clone_from(&request.client_urls);
             self.outcome.members_changed = true;
             self.state.v2.note_member(request.member_id);
         }

@@ -167,7 +167,7 @@ impl Membership {
                 }
                 Action::Update => {
                     if let Some(known) = self.members.get_mut(&member.id) {
-                        known.peer_ur_ls.clone_from(&member.peer_ur_ls);
+                        known.peer_urls.clone_from(&member.peer_urls);
                     }
                 }
                 Action::Remove | Action::Promote => {}
@@ -194,7 +194,7 @@ pub fn is_plain_learner(member: &Member) -> bool {
 
 /// Whether two members have a peer URL in common.
 pub fn share_url(one: &Member, other: &Member) -> bool {
-    one.peer_ur_ls.iter().any(|url| other.peer_ur_ls.contains(url))
+    one.peer_urls.iter().any(|url| other.peer_urls.contains(url))
 }
 
 /// The change in an encoded command, and the command's id; `None` when it holds no change.

@@ -52,7 +52,7 @@ fn names_and_values_come_in_all_their_forms() {
     check(r#"{"sort_order":"NONSENSE","limit":"0","key":""}"#, RANGE, RangeRequest::default());
     check("{}", RANGE, RangeRequest::default());
     let text = MemberAddRequest {
-        peer_ur_ls: vec!["\u{e4}\"\\/\u{1f600}\n".into(), String::new()],
+        peer_urls: vec!["\u{e4}\"\\/\u{1f600}\n".into(), String::new()],
         is_learner: true,
         auto_promote: false,
         replaces: 0,

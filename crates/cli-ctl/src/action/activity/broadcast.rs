@@ -70,7 +70,7 @@ impl Broadcaster {
         let ResponseHeader { cluster_id, member_id, .. } = first.header();
 
         // A member that has never started has no URLs, and no clients.
-        let others = members.iter().filter(|member| member.id != member_id && !member.client_ur_ls.is_empty());
+        let others = members.iter().filter(|member| member.id != member_id && !member.client_urls.is_empty());
         let calls = others.map(|member| {
             let call = call_member(&self.primary, member, self.others.remove(&member.id), request.clone());
             async move { (member, tokio::time::timeout(MEMBER_TIMEOUT, call).await) }
@@ -90,7 +90,7 @@ impl Broadcaster {
                 Ok(Err(failure)) => failure.message,
                 Err(_) => "no answer".to_owned(),
             };
-            let (name, urls) = (escape(member.name.as_bytes()), escape(member.client_ur_ls.join(",").as_bytes()));
+            let (name, urls) = (escape(member.name.as_bytes()), escape(member.client_urls.join(",").as_bytes()));
             responses.missing.push(format!("the clients of member {name} ({urls}) are left out: {reason}"));
         }
         Ok(responses)
@@ -105,10 +105,10 @@ async fn call_member<Request: Call>(
 ) -> Result<(Client, Request::Reply), Failure> {
     let mut client = match cached {
         Some(client) => client,
-        None if primary.would_expose_login(&member.client_ur_ls) => {
+        None if primary.would_expose_login(&member.client_urls) => {
             return Err(Failure::failed("its URL has no TLS, and your credentials are not sent in clear text"));
         }
-        None => Client::of_endpoints(&Arc::new(primary.settings().quiet()), member.client_ur_ls.clone()).await?,
+        None => Client::of_endpoints(&Arc::new(primary.settings().quiet()), member.client_urls.clone()).await?,
     };
     let reply = client.call_with_timeout(request).await.map_err(explain_unknown_method)?;
     Ok((client, reply))

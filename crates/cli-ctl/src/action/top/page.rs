@@ -191,7 +191,7 @@ pub(super) fn text(sample: &Sample, before: Option<&Sample>, width: Option<usize
             of_rates(&|rates| span_text(rates.sync_p99_s)),
             of_metrics("etcd_debugging_mvcc_watcher_total"),
             of_metrics("etcd_debugging_mvcc_keys_total"),
-            member.client_ur_ls.join(","),
+            member.client_urls.join(","),
         ]);
     }
     let widths: Vec<usize> =
@@ -233,7 +233,7 @@ pub(super) fn json(sample: &Sample, before: Option<&Sample>) -> String {
             let mut shown = json!({
                 "id": format!("{:x}", member.id),
                 "name": member.name,
-                "client_urls": member.client_ur_ls,
+                "client_urls": member.client_urls,
                 "role": if row.sample.status.is_ok() { row.role.as_str() } else { "unknown" },
             });
             match &row.sample.status {
@@ -283,12 +283,7 @@ mod tests {
     use tokio::time::Instant;
 
     fn member(id: u64, name: &str) -> pb::Member {
-        pb::Member {
-            id,
-            name: name.to_owned(),
-            client_ur_ls: vec![format!("http://{name}:2379")],
-            ..Default::default()
-        }
+        pb::Member { id, name: name.to_owned(), client_urls: vec![format!("http://{name}:2379")], ..Default::default() }
     }
 
     fn sample(at: Instant, revision: i64, requests: u32) -> Sample {

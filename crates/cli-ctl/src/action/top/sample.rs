@@ -49,7 +49,7 @@ impl Sample {
         let list = client.call(pb::MemberListRequest { linearizable: false }, deadline).await;
         let list = list.map_err(|error| Failure::new(SERVER, error.to_string()))?;
         // If this endpoint fails, the other members are tried.
-        client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_ur_ls));
+        client.add_fallback_endpoints(list.members.iter().flat_map(|member| &member.client_urls));
         let timeout = timeout.max(Duration::from_secs(1));
         // Both calls wait for a leader. They get a short deadline, because the page is needed most when there is none.
         let short_deadline = Instant::now() + timeout;
@@ -94,10 +94,10 @@ impl Sample {
 
 impl MemberSample {
     async fn take(settings: &Arc<Settings>, member: pb::Member, timeout: Duration) -> Self {
-        if member.client_ur_ls.is_empty() {
+        if member.client_urls.is_empty() {
             return Self { member, status: Err("not started".to_owned()), metrics: None };
         }
-        let result = tokio::time::timeout(timeout, query_member(settings, member.client_ur_ls.clone())).await;
+        let result = tokio::time::timeout(timeout, query_member(settings, member.client_urls.clone())).await;
         match result {
             Ok(Ok((status, metrics))) => Self { member, status: Ok(status), metrics },
             Ok(Err(reason)) => Self { member, status: Err(reason), metrics: None },

@@ -50,7 +50,7 @@ fn caller(trust: &Trust, leaf: &Leaf) -> Caller {
 }
 
 fn member(url: &str) -> Member {
-    Member { id: 1, name: "m1".to_owned(), peer_ur_ls: vec![url.to_owned()], ..Member::default() }
+    Member { id: 1, name: "m1".to_owned(), peer_urls: vec![url.to_owned()], ..Member::default() }
 }
 
 /// Names what a caller with this token may do.

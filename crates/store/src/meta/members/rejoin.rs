@@ -126,7 +126,7 @@ mod tests {
     use quorate_proto::quoratepb::{Checkpoint, ConfState};
 
     fn member(id: u64, name: &str, url: &str) -> Member {
-        Member { id, name: name.to_owned(), peer_ur_ls: vec![url.to_owned()], ..Member::default() }
+        Member { id, name: name.to_owned(), peer_urls: vec![url.to_owned()], ..Member::default() }
     }
 
     fn three() -> Membership {

@@ -3,7 +3,7 @@
 use super::*;
 
 fn member(id: u64, is_learner: bool) -> Member {
-    Member { id, peer_ur_ls: vec![format!("http://m{id}:2380")], is_learner, ..Member::default() }
+    Member { id, peer_urls: vec![format!("http://m{id}:2380")], is_learner, ..Member::default() }
 }
 
 fn change(action: Action, member: Member) -> MemberChange {
@@ -24,7 +24,7 @@ fn table() -> Membership {
 
 #[test]
 fn each_rule_refuses_with_its_own_word() {
-    let url_of_1 = |id, is_learner| Member { peer_ur_ls: member(1, false).peer_ur_ls, ..member(id, is_learner) };
+    let url_of_1 = |id, is_learner| Member { peer_urls: member(1, false).peer_urls, ..member(id, is_learner) };
     for (wanted, expected) in [
         (change(Action::Add, member(4, false)), Ok(())),
         (change(Action::Add, member(2, false)), Err(Error::MemberExists)),
@@ -63,11 +63,11 @@ fn the_table_follows_the_configuration() {
     );
     table.apply(Some(&change(Action::Promote, member(3, false))), &conf(&[1, 2, 3, 4], &[]));
     assert!(!table.get(3).expect("a member").is_learner);
-    let moved = Member { peer_ur_ls: vec!["http://elsewhere:1".to_owned()], ..Member::default() };
+    let moved = Member { peer_urls: vec!["http://elsewhere:1".to_owned()], ..Member::default() };
     table.get_mut(3).expect("a member").name = "three".to_owned();
     table.apply(Some(&change(Action::Update, Member { id: 3, ..moved.clone() })), &conf(&[1, 2, 3, 4], &[]));
     let three = table.get(3).expect("a member");
-    assert_eq!((three.name.as_str(), &three.peer_ur_ls), ("three", &moved.peer_ur_ls));
+    assert_eq!((three.name.as_str(), &three.peer_urls), ("three", &moved.peer_urls));
     table.apply(Some(&change(Action::Remove, member(2, false))), &conf(&[1, 3, 4], &[]));
     assert!(table.get(2).is_none() && table.is_removed(2) && table.is_removed(9));
     assert_eq!(table.removed(), [2, 9]);

@@ -79,8 +79,8 @@ impl Surveyed {
 
 /// Asks all voters, at their client URLs or at the user's endpoints.
 pub(super) async fn survey(settings: &Arc<Settings>, list: pb::MemberListResponse) -> Vec<Surveyed> {
-    let is_shared = |url: &String| list.members.iter().filter(|member| member.client_ur_ls.contains(url)).count() > 1;
-    let advertised = list.members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_ur_ls);
+    let is_shared = |url: &String| list.members.iter().filter(|member| member.client_urls.contains(url)).count() > 1;
+    let advertised = list.members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);
     let mut urls: Vec<&String> = advertised.clone().chain(&settings.endpoints).collect();
     // A shared URL or an endpoint may be a load balancer, so a member's own URL comes first.
     urls.sort_by_key(|&url| (is_shared(url), !advertised.clone().any(|own| own == url), url));
@@ -91,7 +91,7 @@ pub(super) async fn survey(settings: &Arc<Settings>, list: pb::MemberListRespons
     let answer_of = async |member: &pb::Member| {
         let is_own = |header: pb::ResponseHeader| (header.cluster_id, header.member_id) == (cluster_id, member.id);
         let own = reached.iter().flat_map(|(_, result)| result).find(|(_, status)| status.header.is_some_and(is_own));
-        match (own, reached.iter().find(|(url, _)| member.client_ur_ls.contains(url))) {
+        match (own, reached.iter().find(|(url, _)| member.client_urls.contains(url))) {
             _ if member.is_learner => Err(Absence::Learner),
             (Some((client, status)), _) => Ok(ask(client.clone(), status.clone()).await),
             (None, Some((url, Err(absence)))) if !is_shared(url) => Err(absence.clone()),
