@@ -23,7 +23,7 @@ use crate::kv::range::KeyRange;
 use crate::meta::command::Footprint;
 use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::integrity::Verdict;
+use crate::meta::integrity::{DigestTag, Verdict};
 use crate::meta::lease::Renewal;
 use crate::mvcc::state::{Alarm, Core, Source, State};
 use crate::storage::revlog::{AUTHOR_BYTES_MAX, RevLog};
@@ -140,7 +140,7 @@ impl<'a> Applier<'a> {
             Some(Operation::Compact(request)) => self.compact(request.revision),
             Some(Operation::LeaseGrant(request)) => {
                 let renewals = self.state.leases.grant(request.id, request.ttl)?;
-                self.note_lease(0x11, request.id);
+                self.state.digest_tagged(DigestTag::LeaseGrant, &[&request.id.to_be_bytes()]);
                 self.core.counters.leases_granted.fetch_add(1, Relaxed);
                 self.outcome.leases.push(LeaseChange::Granted { id: request.id, ttl_s: request.ttl, renewals });
                 Ok(ReplyBody::Lease { id: request.id, ttl_s: request.ttl })
@@ -148,7 +148,7 @@ impl<'a> Applier<'a> {
             Some(Operation::LeaseRevoke(request)) => self.end_lease(request.id, Author::default()),
             Some(Operation::LeaseRenew(request)) => {
                 let Renewal { ttl_s, renewals } = self.state.leases.renew(request.id)?;
-                self.note_lease(0x12, request.id);
+                self.state.digest_tagged(DigestTag::LeaseRenewal, &[&request.id.to_be_bytes()]);
                 self.outcome.leases.push(LeaseChange::Renewed { id: request.id, renewals });
                 Ok(ReplyBody::Lease { id: request.id, ttl_s })
             }
@@ -240,14 +240,6 @@ impl<'a> Applier<'a> {
         result
     }
 
-    /// Adds a lease event to the digest, the running hash by which members compare their states. `kind` distinguishes a
-    /// grant, a renewal and the end of a lease.
-    fn note_lease(&mut self, kind: u8, id: i64) {
-        let mut bytes = [kind; 9];
-        bytes[1..].copy_from_slice(&id.to_be_bytes());
-        self.state.digest(&bytes);
-    }
-
     fn put(&mut self, request: &PutRequest, answer: bool) -> Result<ReplyBody, Failure> {
         txn::check_lease(self.state, request)?;
         txn::check_previous(self.state, request)?;
@@ -290,7 +282,7 @@ impl<'a> Applier<'a> {
     /// key and why. That message is the command's author, extended by the lease's id and by the fields set in `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
-        self.note_lease(0x13, id);
+        self.state.digest_tagged(DigestTag::LeaseEnd, &[&id.to_be_bytes()]);
 
         // Concatenating two encoded protobuf messages merges them: the result decodes as one `Author` with the fields
         // of both.
@@ -394,9 +386,9 @@ impl<'a> Applier<'a> {
 
     fn change_auth(&mut self, operation: &Operation) -> Result<ReplyBody, Failure> {
         if self.core.change_auth(&mut self.state.auth, operation).map_err(Error::Auth)? == Changed::Yes {
-            let mut bytes = vec![0x21];
-            operation.encode(&mut bytes);
-            self.state.digest(&bytes);
+            let mut encoded = Vec::new();
+            operation.encode(&mut encoded);
+            self.state.digest_tagged(DigestTag::AuthChange, &[&encoded]);
         }
         Ok(ReplyBody::Done)
     }
@@ -406,7 +398,7 @@ impl<'a> Applier<'a> {
         let first_new = self.state.limits.0.len() - change.set.len();
         self.state.count_limited(first_new);
 
-        self.state.digest(&[&[0x51][..], &change.encode_to_vec()].concat());
+        self.state.digest_tagged(DigestTag::LimitChange, &[&change.encode_to_vec()]);
         self.core.publish_limits(self.state);
         let set = self.state.limits.statuses().split_off(first_new);
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
@@ -451,7 +443,7 @@ impl<'a> Applier<'a> {
     fn shift_v2(&mut self, shift: &V2Shift) -> ReplyBody {
         self.state.v2.shift(shift.by_ns);
         self.note_v2_time(shift.time_ns);
-        self.state.digest(&[&[0x33][..], &shift.by_ns.to_be_bytes()].concat());
+        self.state.digest_tagged(DigestTag::V2Shift, &[&shift.by_ns.to_be_bytes()]);
         ReplyBody::Done
     }
 
@@ -459,10 +451,7 @@ impl<'a> Applier<'a> {
         self.note_v2_time(change.time_ns);
         let answer = self.state.v2.change(change, &self.core.v2_hub, &self.core.v2_stats);
         if answer.outcome.is_ok() {
-            let mut bytes = vec![0x31];
-            bytes.extend_from_slice(&answer.index.to_be_bytes());
-            change.encode(&mut bytes).expect("a vector grows");
-            self.state.digest(&bytes);
+            self.state.digest_tagged(DigestTag::V2Change, &[&answer.index.to_be_bytes(), &change.encode_to_vec()]);
         }
         ReplyBody::V2(Box::new(answer))
     }
@@ -476,10 +465,7 @@ impl<'a> Applier<'a> {
             self.note_v2_time(request.time_ns);
             let events = self.state.v2.expire(request.time_ns, &self.core.v2_hub, &self.core.v2_stats);
             for event in events {
-                let mut bytes = vec![0x32];
-                bytes.extend_from_slice(&event.index().to_be_bytes());
-                bytes.extend_from_slice(&event.node.path);
-                self.state.digest(&bytes);
+                self.state.digest_tagged(DigestTag::V2Expiry, &[&event.index().to_be_bytes(), &event.node.path]);
             }
         }
         ReplyBody::Done
@@ -495,7 +481,7 @@ impl<'a> Applier<'a> {
         }
 
         state.downgrade_target.replace_range(.., target);
-        state.digest(&[&[0x41], target.as_bytes()].concat());
+        state.digest_tagged(DigestTag::Downgrade, &[target.as_bytes()]);
         Ok(ReplyBody::Done)
     }
 

@@ -8,6 +8,23 @@ use crate::meta::members::Membership;
 use quorate_proto::quoratepb::{DigestReport, DigestRound};
 use std::collections::BTreeMap;
 
+/// The byte with which a change begins in the digest. Changes of keys and members, and compactions, have none.
+///
+/// These numbers are a permanent format: members of different releases compare their digests, and backups contain them.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+pub(crate) enum DigestTag {
+    LeaseGrant = 0x11,
+    LeaseRenewal = 0x12,
+    LeaseEnd = 0x13,
+    AuthChange = 0x21,
+    V2Change = 0x31,
+    V2Expiry = 0x32,
+    V2Shift = 0x33,
+    Downgrade = 0x41,
+    LimitChange = 0x51,
+}
+
 /// The newest round of digest reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Round {

@@ -9,7 +9,7 @@ use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::meta::backup::{BackupTracker, Boundary};
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::integrity::Round;
+use crate::meta::integrity::{DigestTag, Round};
 use crate::meta::lease::Leases;
 use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
@@ -424,6 +424,13 @@ impl State {
     pub(crate) fn digest(&mut self, bytes: &[u8]) {
         let sum = u64::from(crc32c::crc32c(bytes)) | ((bytes.len() as u64) << 32);
         self.digest = mixed(self.digest, sum);
+    }
+
+    /// Mixes a change into the digest: its tag, followed by its parts.
+    pub(crate) fn digest_tagged(&mut self, tag: DigestTag, parts: &[&[u8]]) {
+        let mut bytes = vec![tag as u8];
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        self.digest(&bytes);
     }
 }
 
