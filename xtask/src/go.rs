@@ -18,7 +18,7 @@ const SUITES: [&str; 21] = [
     "faults",
     "cluster",
     "dashboard",
-    "floods",
+    "overload",
     "stories",
     "migration",
     "backup",
@@ -32,10 +32,10 @@ const SUITES: [&str; 21] = [
     "services",
     "scripts",
     KUBERNETES,
-    "moments",
-    "operator",
+    "point_in_time",
+    "client_controls",
     "random",
-    "packages",
+    "go_client",
 ];
 
 /// The slow tests that only the release check runs. Each of their guarantees keeps a case in CI, which docs/testing.md names.
@@ -137,7 +137,7 @@ pub(crate) fn suite(name: &str) -> Command {
 /// Returns `go SUBCOMMAND` for the module with Kubernetes' model of its storage.
 pub(crate) fn kubernetes_model(subcommand: &str) -> Command {
     let mut command = Command::new("go");
-    command.args([subcommand, QUICK_COMPILATION]).current_dir(directory(KUBERNETES).join("next"));
+    command.args([subcommand, QUICK_COMPILATION]).current_dir(directory(KUBERNETES).join("consistency"));
     command.env("GOTOOLCHAIN", NEXT_GO).env("QUORATE_BIN", test_bin().join("etcd"));
     command.env("PEER_BIN", test_bin().join("etcd-peer"));
     command

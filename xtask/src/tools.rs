@@ -85,7 +85,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
         ],
     ),
     ("rolling upgrade", &[HISTORY]),
-    ("moments", &[command!("weed", "")]),
+    ("point_in_time", &[command!("weed", "")]),
     ("node", &[OLD_SERVER, command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
     ("python", &[OLD_SERVER, VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),

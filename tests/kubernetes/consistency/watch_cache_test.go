@@ -1,4 +1,4 @@
-package next
+package consistency
 
 import (
 	"context"

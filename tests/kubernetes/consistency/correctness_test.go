@@ -1,6 +1,6 @@
-// Package next holds Quorate against Kubernetes' model of its storage, and runs Kubernetes' watch cache under faults. It is a module of
+// Package consistency holds Quorate against Kubernetes' model of its storage, and runs Kubernetes' watch cache under faults. It is a module of
 // its own, because both need a newer Go than the other suites.
-package next
+package consistency
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package operator
+package clientcontrols
 
 import (
 	"encoding/json"

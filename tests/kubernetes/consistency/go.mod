@@ -1,4 +1,4 @@
-module quorate/kubernetes/next
+module quorate/kubernetes/consistency
 
 go 1.27.0
 

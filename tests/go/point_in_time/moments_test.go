@@ -1,4 +1,4 @@
-package moments
+package pointintime
 
 import (
 	"context"

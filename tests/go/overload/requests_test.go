@@ -1,5 +1,5 @@
-// Package floods sends a member more than it can serve. Its queues must keep their bounds, and other clients must be served.
-package floods
+// Package overload sends a member more than it can serve. Its queues must keep their bounds, and other clients must be served.
+package overload
 
 import (
 	"context"

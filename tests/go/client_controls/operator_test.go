@@ -1,5 +1,5 @@
-// Package operator finds clients, limits them, and reads who wrote what, as the person on call does.
-package operator
+// Package clientcontrols finds clients, limits them, and reads who wrote what, as the person on call does.
+package clientcontrols
 
 import (
 	"context"

@@ -1,6 +1,6 @@
-// Package packages drives the packages that come with etcd's Go client, beside the client itself, against real etcd and
+// Package goclient drives the packages that come with etcd's Go client, beside the client itself, against real etcd and
 // ours: what a program sees through them must be the same.
-package packages
+package goclient
 
 import (
 	"context"

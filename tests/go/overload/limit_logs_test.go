@@ -1,4 +1,4 @@
-package floods
+package overload
 
 // A member that reaches a limit says so in its log, and names the remedy.
 

@@ -1,6 +1,6 @@
-// Package moments backs clusters up continuously to a real S3 server that fails in the ways of networks, and restores moments of their
+// Package pointintime backs clusters up continuously to a real S3 server that fails in the ways of networks, and restores moments of their
 // past. The server is SeaweedFS (`weed`), which has to be on the PATH.
-package moments
+package pointintime
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package floods
+package overload
 
 import (
 	"bufio"
