@@ -4,12 +4,12 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod checks;
-mod coordination;
 mod ctl;
 mod elections;
 mod examples;
+mod health_checks;
 mod locks;
-mod observation;
-mod secured;
-mod state;
+mod observers_and_registration;
+mod security;
+mod semaphores_barriers_queues;
+mod transactions_mirrors_membership;
