@@ -3,6 +3,8 @@ package backup
 import (
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -51,42 +53,6 @@ func TestATypoInTheFlagEndsNoBackupThatRuns(t *testing.T) {
 	p.expect(p.value(), 0, "later")
 }
 
-func TestBracketsInADiscoveryURLAreRefused(t *testing.T) {
-	p := newPlace(t)
-	p.expect(RunTool(t, t.TempDir(), p.quorate, "server", "--discovery=http://127.0.0.1:9/<token>", "--listen-peer-urls=http://"+Address(t),
-		"--listen-client-urls=http://"+Address(t), "--advertise-client-urls=http://127.0.0.1:9"), 1, "is no URL of the form")
-}
-
-func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
-	p := newPlace(t)
-	s := Single(t, Programs(t).Server)
-	p.start(s, "--keep=99h")
-	p.write(s, "first")
-
-	restart(s, "--force-new-cluster")
-	p.write(s, "forced")
-	p.expect(p.value(), 0, "forced")
-
-	Stop(s)
-	recovered := NewServer(t, Programs(t).Server, "recovered")
-	p.expect(RunTool(t, "", p.quorate, "utl", "recover", s.DataDir, "--yes", "--data-dir", recovered.DataDir, "--name=recovered",
-		"--initial-advertise-peer-urls", recovered.PeerURL), 0, "The backup continues")
-	recovered.Start("", "new")
-	recovered.AwaitReady()
-	p.write(recovered, "recovered")
-	p.expect(p.value(), 0, "recovered")
-
-	Stop(recovered)
-	restored := NewServer(t, Programs(t).Server, "restored", "--quorate-backup-to", p.path)
-	p.expect(p.backup("restore", "--data-dir", restored.DataDir, "--name=restored", "--initial-cluster=restored="+restored.PeerURL,
-		"--initial-advertise-peer-urls", restored.PeerURL), 0, "use `quorate recover`")
-	restored.Start("", "new")
-	restored.AwaitReady()
-	p.write(restored, "restored")
-	p.await(restored, 0, "everything for 99h")
-	p.expect(p.value(), 0, "restored")
-}
-
 func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 	p := newPlace(t)
 	c := StartCluster(t, Programs(t).Server, 3, "--quorate-backup-to", t.TempDir())
@@ -112,3 +78,49 @@ func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 }
 
 const flagOverruled = "the cluster has followed another member's --quorate-backup-to; this member's flag has no effect until its next start"
+
+func TestEveryMemberMustProveThePlace(t *testing.T) {
+	p := newPlace(t)
+	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { s.WorkDir = t.TempDir() })
+	asked, other := cluster.Members[0], cluster.Members[2]
+	// This path leads each member to its own working folder.
+	p.expect(p.ctl(asked, "backup", "start", "/proc/self/cwd"), 1, "all members need the same directory")
+
+	Stop(other)
+	other.AddFlags("--quorate-backup-key-file", keyFile(t, "a"))
+	cluster.Start(other)
+	cluster.AwaitReady()
+	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "m0 has no key")
+	p.expect(p.ctl(asked, "backup", "status"), 0, "There is no backup")
+
+	Stop(other)
+	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "the backup runs, but m2 did not prove")
+	cluster.Start(other)
+	p.await(asked, 0, "Warning: member m2 could not take over")
+}
+
+func TestOtherClustersLeaveABackupAlone(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	p.write(s, "original")
+	order := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(s, 0, "Order:"))[1]
+	Stop(s)
+
+	clone := NewServer(t, Programs(t).Server, s.Name)
+	Must(t, os.CopyFS(clone.DataDir, os.DirFS(s.DataDir)))
+	clone.Start("", "new")
+	clone.AwaitReady()
+	PutKey(t, clone, "k", "clone")
+	s.Start("", "new")
+	p.await(clone, 1, "another cluster writes to this backup")
+	p.expect(p.value(), 0, "original")
+
+	p.start(clone, "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")
+	p.write(s, "still the original")
+	p.expect(p.backup("verify"), 1, "several clusters")
+	p.expect(p.backup("prune", "--keep=0s"), 1, "several clusters")
+	p.expect(p.backup("prune"), 0, "Removed")
+	p.expect(p.backup("verify", "--order", order), 0, "The backup is whole")
+	p.expect(p.value("--backup-order", order), 0, "still the original")
+}

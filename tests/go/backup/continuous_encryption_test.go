@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -123,4 +124,32 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	})
 	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "get", "secret-name"), 1, "user name is empty")
 	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "backup", "status"), 0, "There is no backup")
+}
+
+func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
+	p := newPlace(t)
+	old, newer := keyFile(t, "a"), keyFile(t, "b")
+	s := Single(t, Programs(t).Server)
+	p.start(s, "--keep-daily=87600h")
+
+	restart(s, "--quorate-backup-key-file", old)
+	p.await(s, 1, "but the backup is not encrypted")
+	p.start(s, "--keep=240h")
+	before := p.write(s, "before")
+	oldID := regexp.MustCompile(`key [0-9a-f]{16}`).FindString(p.await(s, 0, "everything for 240h, each hour for 720h, each day for 87600h"))
+
+	restart(s, "--quorate-backup-key-file", newer)
+	PutKey(t, s, "k", "between")
+	p.await(s, 1, "but the backup is encrypted with "+oldID)
+	p.start(s)
+	p.write(s, "after")
+	p.await(s, 0, "Kept moments also need: "+oldID)
+	p.expect(p.value("--key-file", newer), 0, "after")
+	p.expect(p.value("--key-file", old, "--at", before), 0, "before")
+	p.expect(p.value("--key-file", newer, "--at", before), 1, "it needs "+oldID)
+
+	restart(s, "--quorate-backup-key-file=")
+	p.expect(p.ctl(s, "backup", "start"), 1, "--unencrypted")
+	p.start(s, "--unencrypted")
+	p.expect(p.value(), 0, "after")
 }

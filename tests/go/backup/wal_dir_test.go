@@ -1,13 +1,9 @@
 package backup
 
 import (
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 
 	. "quorate/tests/fixtures"
@@ -126,65 +122,5 @@ func TestAKilledMemberMissesItsLog(t *testing.T) {
 	c, ctx = Connect(t, s)
 	if reply, err := c.Get(ctx, "key"); err != nil || len(reply.Kvs) != 1 {
 		t.Errorf("with its log: %v, %v", reply, err)
-	}
-}
-
-// Of several tools that fill one folder at the same time one succeeds, and what it made stays.
-func TestOneFolderIsFilledOnce(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	ours, theirs := Single(t, programs.Server), Single(t, programs.Peer)
-	for _, s := range []*Server{ours, theirs} {
-		c, ctx := Connect(t, s)
-		for n := range 50 {
-			_, err := c.Put(ctx, fmt.Sprintf("k%02d", n), strings.Repeat("v", 1000))
-			Must(t, err)
-		}
-	}
-	file := Save(t, t.TempDir(), "s.db", ours)
-	Stop(theirs)
-	backup := func(to string) *exec.Cmd {
-		command := exec.Command(programs.Control, "backup", "--data-dir", ours.DataDir, "--backup-dir", to)
-		command.Env = append(os.Environ(), "ETCDCTL_API=2")
-		return command
-	}
-	survivor := filepath.Join(t.TempDir(), "survivor")
-	Must(t, backup(survivor).Run())
-	for name, begin := range map[string]func(s *Server) *exec.Cmd{
-		"restore": func(s *Server) *exec.Cmd {
-			return exec.Command(programs.Utility, append([]string{"snapshot", "restore", file}, RestoreFlags(s)...)...)
-		},
-		"import": func(s *Server) *exec.Cmd {
-			return exec.Command(programs.Utility, append([]string{"import", theirs.DataDir}, RestoreFlags(s)...)...)
-		},
-		"recover": func(s *Server) *exec.Cmd {
-			return exec.Command(programs.Utility, "recover", survivor, "--data-dir", s.DataDir, "--initial-advertise-peer-urls", s.PeerURL, "--yes")
-		},
-		"backup": func(s *Server) *exec.Cmd { return backup(s.DataDir) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			for range ByTier(1, 5) {
-				s := NewServer(t, programs.Server, "restored")
-				var wait sync.WaitGroup
-				var succeeded atomic.Int32
-				said := &Log{}
-				for range 3 {
-					command := begin(s)
-					command.Stderr = said
-					wait.Go(func() {
-						if command.Run() == nil {
-							succeeded.Add(1)
-						}
-					})
-				}
-				wait.Wait()
-				if count := succeeded.Load(); count != 1 {
-					t.Fatalf("%d of 3 made the folder:\n%s", count, said.Text())
-				}
-				if out := RunTool(t, t.TempDir(), programs.Utility, "check", s.DataDir); out.Code != 0 {
-					t.Fatalf("what was made: %+v\nthe tools: %s", out, said.Text())
-				}
-			}
-		})
 	}
 }

@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	. "quorate/tests/fixtures"
+	. "quorate/tests/harness"
+)
+
+func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
+	p := newPlace(t)
+	flagged := t.TempDir()
+	s := Single(t, Programs(t).Server, "--quorate-backup-to", flagged)
+	p.start(s)
+	p.write(s, "early")
+	PutKey(t, s, "k", "before the signal")
+	Stop(s)
+	p.expect(p.value(), 0, "before the signal")
+
+	stopped := time.Now().Add(time.Second).Truncate(time.Second)
+	Eventually(t, ReadyLimit, "the next second", func() error {
+		if time.Now().Before(stopped) {
+			return Wanted("%s", stopped)
+		}
+		return nil
+	})
+	s.Start("", "new")
+	p.await(s, 0, "Backup to "+p.path)
+	p.write(s, "early")
+	p.expect(p.value("--at", stopped.Format(time.RFC3339)), 0, "before the signal")
+	PutKey(t, s, "k", "before the stop")
+	p.expect(p.ctl(s, "backup", "stop"), 0, "stopped")
+	p.expect(p.value(), 0, "before the stop")
+	p.expect(p.value("--at", time.Now().Add(time.Hour).Format(time.RFC3339)), 1, "the backup leads only to")
+}
+
+func TestABackupOfAnEarlierReleaseGoesOn(t *testing.T) {
+	t.Parallel()
+	OnEachEarlier(t, backupGoesOn)
+}
+
+func backupGoesOn(t *testing.T, earlier string) {
+	p := newPlace(t)
+	key := keyFile(t, "a")
+	s := Single(t, earlier, "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
+	PutKey(t, s, "k", "older")
+	p.await(s, 0, "Everything is uploaded.")
+	old := p.write(s, "old")
+
+	s.Install(Programs(t).Server)
+	restart(s, "--quorate-backup-key-file", keyFile(t, "b"))
+	p.await(s, 1, "but the backup is encrypted with ")
+	restart(s, "--quorate-backup-key-file", key)
+	p.write(s, "new")
+
+	if list := p.backup("list"); strings.Count(list.Stdout, "any moment from") != 1 {
+		t.Errorf("%+v", list)
+	}
+	p.expect(p.value("--key-file", key, "--at", old), 0, "old")
+	p.expect(p.value("--key-file", key), 0, "new")
+}
