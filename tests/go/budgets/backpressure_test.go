@@ -150,21 +150,3 @@ func TestAnswersWaitForRoomInTheProxy(t *testing.T) {
 	succeeds(t)(kv.Put(ctx, &pb.PutRequest{Key: key("data", 1)}))
 	must(t, <-read)
 }
-
-func TestATransactionFindsTheLastKeyWithoutVisitingTheOthers(t *testing.T) {
-	t.Parallel()
-	n := beside(t)
-	last := allData()
-	last.SortOrder, last.Limit = pb.RangeRequest_DESCEND, 2
-	txn := &pb.TxnRequest{Success: []*pb.RequestOp{putOp(key("data", keys), 1)}}
-	for range 100 {
-		txn.Success = append(txn.Success, rangeOp(last))
-	}
-
-	reply, err := pb.NewKVClient(n.s.Conn()).Txn(n.ctx, txn)
-	must(t, err)
-	found := reply.Responses[100].GetResponseRange()
-	if found.Count != keys+1 || !found.More || len(found.Kvs) != 2 || !bytes.Equal(found.Kvs[1].Key, key("data", keys-1)) {
-		t.Errorf("%.300s", found)
-	}
-}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	. "quorate/tests/harness"
 )
@@ -190,5 +192,40 @@ func (l *load) users(count int) {
 		name := fmt.Sprint("user-", number)
 		_, err := auth.UserAdd(l.t.Context(), &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}})
 		return err
+	})
+}
+
+// TestAClientWithManyWatchersHangsUpAtTheProxy guards against a clean-up whose cost is the square of the number of watchers.
+func TestAClientWithManyWatchersHangsUpAtTheProxy(t *testing.T) {
+	t.Parallel()
+	const streams, each = 50, 1_000
+	s := member(t)
+	n := besideAt(t, t.Context(), s, s.StartProxy())
+	conn := n.connect()
+	creates := slices.Repeat([]message{encode(t, watchOf(&pb.WatchCreateRequest{Key: []byte("config")}))}, each)
+	n.within("50,000 watchers of one key", func() {
+		var open []grpc.ClientStream
+		for range streams {
+			open = append(open, begin(t, n.ctx, conn, watchPath, creates...))
+		}
+		for _, stream := range open {
+			for range each {
+				reply := &pb.WatchResponse{}
+				if err := stream.RecvMsg(reply); err != nil || reply.Canceled {
+					t.Fatalf("a watcher is refused: %v %s", err, reply.CancelReason)
+				}
+			}
+		}
+	})
+
+	n.within("their client hangs up", func() {
+		conn.Close()
+		Eventually(t, 2*ReadyLimit, "the end of the proxy's watch at the member", func() error {
+			must(t, n.waits.Judge(n.waits.Take()))
+			if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\netcd_debugging_mvcc_watcher_total 0\n") {
+				return Wanted("no watchers")
+			}
+			return nil
+		})
 	})
 }

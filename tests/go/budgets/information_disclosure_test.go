@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -465,4 +466,41 @@ func TestDeniedRequestsDiscloseNothingAtTheQuota(t *testing.T) {
 		return nil
 	})
 	same(t, full, roomy, denied, func(string, string) {})
+}
+
+// TestTheDashboardsHistoryNeedsAUser checks the one page of the dashboard that carries figures of the member.
+func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
+	t.Parallel()
+	s := member(t, "--bcrypt-cost=4")
+	check := func(who, token string, wanted int) {
+		t.Helper()
+		reply := page(t, t.Context(), "GET", s.ClientURL+"/dashboard/history", token, "")
+		reply.Body.Close()
+		if reply.StatusCode != wanted {
+			t.Errorf("%s: status %d instead of %d", who, reply.StatusCode, wanted)
+		}
+	}
+	check("without authentication", "", http.StatusOK)
+	withUsers(t, s)
+	check("no user", "", http.StatusUnauthorized)
+	check("a bad token", badToken, http.StatusUnauthorized)
+	check("alice", logIn(t, s, "alice"), http.StatusOK)
+	check("root", logIn(t, s, "root"), http.StatusOK)
+}
+
+// page makes an HTTP request. The body is JSON if it starts with a brace, and a form otherwise.
+func page(t *testing.T, ctx context.Context, method, url, authorization, body string) *http.Response {
+	t.Helper()
+	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
+	must(t, err)
+	request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	if strings.HasPrefix(body, "{") {
+		request.Header.Set("Content-Type", "application/json")
+	}
+	if authorization != "" {
+		request.Header.Set("Authorization", authorization)
+	}
+	reply, err := http.DefaultClient.Do(request)
+	must(t, err)
+	return reply
 }

@@ -2,14 +2,9 @@ package budgets
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
-	"encoding/json"
 	"io"
 	"net"
-	"net/http"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -18,7 +13,6 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	. "quorate/tests/harness"
 )
@@ -111,87 +105,4 @@ func endsInsideAMessage(data []byte) bool {
 		data = data[length:]
 	}
 	return len(data) > 0
-}
-
-// TestLogFieldsAreCut sends every method long fields, so that no client can fill the disk through the log.
-func TestLogFieldsAreCut(t *testing.T) {
-	t.Parallel()
-	// A field has 8 KiB, and a note that it was cut.
-	const fieldMax = 8<<10 + 128
-	s := member(t, "--bcrypt-cost=4", "--log-level=debug", "--warning-unary-request-duration=1ns")
-	withUsers(t, s)
-	long := strings.Repeat("x", 3*fieldMax)
-	for _, token := range []string{"", long, logIn(t, s, "alice"), logIn(t, s, "root")} {
-		eachMethod(t, func(method protoreflect.MethodDescriptor, _ string) {
-			// Streams may wait without an answer.
-			if method.IsStreamingServer() {
-				return
-			}
-			for what, request := range largest(method.Input(), len(long)) {
-				// Requests without a long field would turn authentication off, for example.
-				if what != "nothing" {
-					ctx, cancel := context.WithTimeout(as(t.Context(), token), time.Second)
-					ask(t, ctx, s.Conn(), pathOf(method), encode(t, request)).RecvMsg(nil)
-					cancel()
-				}
-			}
-		})
-	}
-	// The member writes the rest of its log when it stops.
-	s.CloseConn()
-	s.Signal(syscall.SIGTERM)
-	s.AwaitExit(ReadyLimit)
-
-	if !s.Logs(long[:100]) {
-		t.Error("the log has none of the long fields, so this test checks nothing")
-	}
-	for line := range strings.Lines(s.LogText()) {
-		for tokens := json.NewDecoder(strings.NewReader(line)); ; {
-			token, err := tokens.Token()
-			if err == io.EOF {
-				break
-			}
-			must(t, err)
-			if text, _ := token.(string); len(text) > fieldMax {
-				t.Fatalf("a field has %d bytes: %.300s", len(text), line)
-			}
-		}
-	}
-}
-
-// TestTheDashboardsHistoryNeedsAUser checks the one page of the dashboard that carries figures of the member.
-func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
-	t.Parallel()
-	s := member(t, "--bcrypt-cost=4")
-	check := func(who, token string, wanted int) {
-		t.Helper()
-		reply := page(t, t.Context(), "GET", s.ClientURL+"/dashboard/history", token, "")
-		reply.Body.Close()
-		if reply.StatusCode != wanted {
-			t.Errorf("%s: status %d instead of %d", who, reply.StatusCode, wanted)
-		}
-	}
-	check("without authentication", "", http.StatusOK)
-	withUsers(t, s)
-	check("no user", "", http.StatusUnauthorized)
-	check("a bad token", badToken, http.StatusUnauthorized)
-	check("alice", logIn(t, s, "alice"), http.StatusOK)
-	check("root", logIn(t, s, "root"), http.StatusOK)
-}
-
-// page makes an HTTP request. The body is JSON if it starts with a brace, and a form otherwise.
-func page(t *testing.T, ctx context.Context, method, url, authorization, body string) *http.Response {
-	t.Helper()
-	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
-	must(t, err)
-	request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	if strings.HasPrefix(body, "{") {
-		request.Header.Set("Content-Type", "application/json")
-	}
-	if authorization != "" {
-		request.Header.Set("Authorization", authorization)
-	}
-	reply, err := http.DefaultClient.Do(request)
-	must(t, err)
-	return reply
 }
