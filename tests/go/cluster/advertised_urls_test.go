@@ -53,3 +53,35 @@ func TestEqualPeerURLsMayBeWrittenDifferently(t *testing.T) {
 		}
 	})
 }
+
+// A member moves while another one is away, and leads. The other one knows only the old address. A connection names the address
+// of its sender, which is tried as well: without it the returning member could not answer its leader, and would serve no
+// client.
+func TestAMemberThatMovedIsFoundAgain(t *testing.T) {
+	t.Parallel()
+	// Who leads goes on leading meanwhile.
+	c := start(t, "--election-timeout=10000")
+	leader, moved, away := c.Leader(), c.Followers()[0], c.Followers()[1]
+	status, err := moved.Status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	away.Kill()
+	moved.PeerURL = "http://" + Address(t)
+	client := Client(t, leader)
+	if _, err := client.MemberUpdate(within(t), status.Header.MemberId, []string{moved.PeerURL}); err != nil {
+		t.Fatal(err)
+	}
+	moved.Kill()
+	moved.Start(initial(c.Members...), "existing")
+	moved.AwaitReady()
+	Eventually(t, ReadyLimit, "the change of leader", func() error {
+		_, err := client.MoveLeader(within(t), status.Header.MemberId)
+		return err
+	})
+	away.Start(initial(c.Members...), "existing")
+	away.AwaitReady()
+	if now, err := away.Status(); err != nil || now.Leader != status.Header.MemberId {
+		t.Errorf("another one leads: %v, %v", now, err)
+	}
+}

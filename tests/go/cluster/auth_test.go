@@ -509,3 +509,21 @@ func TestALogInWithoutALeader(t *testing.T) {
 		t.Error("a wrong password was taken")
 	}
 }
+
+func TestTheFirstLoginNeedsNoQuorum(t *testing.T) {
+	a := newAutomatic(t, 2, "--bcrypt-cost=4")
+	a.found()
+	for _, line := range []string{"user add root:secret", "auth enable"} {
+		if text, code := control(t, a.Members[0], strings.Fields(line)...); code != 0 {
+			t.Fatalf("%s: %s", line, text)
+		}
+	}
+
+	a.wipe(a.Members[1])
+	Eventually(t, ReadyLimit, "a snapshot of the survivor", func() error {
+		if text, code := control(t, a.Members[0], "--user=root:secret", "snapshot", "save", t.TempDir()+"/last.db"); code != 0 {
+			return Wanted("%s", text)
+		}
+		return nil
+	})
+}

@@ -2,10 +2,16 @@ package cluster
 
 import (
 	"fmt"
+	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -68,4 +74,97 @@ func TestANewMemberReceivesTheFilesAsTheyAreStored(t *testing.T) {
 	if snapshots := strings.Count(second.LogText(), "received and saved database snapshot"); snapshots != 1 {
 		t.Errorf("%d snapshots", snapshots)
 	}
+}
+
+// A member that missed more than the others keep in their logs gets a snapshot and is equal again. It takes clients only once
+// it has caught up, as etcd does: a watch from the present revision would otherwise begin in the past.
+func TestCatchUp(t *testing.T) {
+	t.Parallel()
+	c := start(t, "--snapshot-catchup-entries=5")
+	client := Client(t, c.Members...)
+	behind := c.Followers()[0]
+	behind.Kill()
+	behind.CloseConn()
+	// They keep 16 MiB of entries, however many that are.
+	for range 24 {
+		if _, err := client.Put(within(t), "much", strings.Repeat("v", 1<<20)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var writes []acknowledged
+	for n := range 500 {
+		key, value := fmt.Sprintf("load/%d", n), fmt.Sprint(n)
+		reply, err := client.Put(within(t), key, value)
+		if err != nil {
+			t.Fatal(err)
+		}
+		writes = append(writes, acknowledged{key, value, reply.Header.Revision})
+	}
+	lease, err := client.Grant(within(t), 1000)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Put(within(t), "leased", "v", clientv3.WithLease(lease.ID)); err != nil {
+		t.Fatal(err)
+	}
+	newest := writes[len(writes)-1].revision
+	c.Start(behind)
+	Eventually(t, ReadyLimit, "its clients' port", func() error {
+		conn, err := net.Dial("tcp", behind.Endpoint())
+		if err == nil {
+			err = conn.Close()
+		}
+		return err
+	})
+	// A watch from now on does not begin in the past, which may be compacted.
+	watch, err := pb.NewWatchClient(behind.Conn()).Watch(within(t))
+	if err == nil {
+		err = watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if created, err := watch.Recv(); err != nil || created.Header.Revision < newest {
+		t.Errorf("a watch from now on, %d or later: %v, %v", newest, created, err)
+	}
+	behind.AwaitReady()
+	if !behind.Logs("received and saved database snapshot") {
+		t.Errorf("%s caught up without a snapshot", behind.Name)
+	}
+	holdsAll(t, behind, writes)
+	equal(t, c)
+	reply, err := Client(t, behind).TimeToLive(within(t), lease.ID, clientv3.WithAttachedKeys())
+	if err != nil || reply.GrantedTTL != 1000 || len(reply.Keys) != 1 {
+		t.Errorf("the lease on the member that caught up: %+v, %v", reply, err)
+	}
+	// And it keeps what it got.
+	behind.Kill()
+	behind.CloseConn()
+	c.Start(behind)
+	behind.AwaitReady()
+	holdsAll(t, behind, writes)
+	equal(t, c)
+}
+
+func TestASnapshotThatWasSentKeepsNoDeletedFileOpen(t *testing.T) {
+	a := newAutomatic(t, 1)
+	a.found()
+	sender, client := a.Members[0], Client(t, a.Members[0])
+	_, err := client.Put(within(t), "quota/secret", "secret")
+	Must(t, err)
+	a.addReplicas([]string{"receiver"})
+	sender.AwaitLog("sent database snapshot")
+
+	compactAll(t, client)
+	_, err = client.Defragment(within(t), sender.ClientURL)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "closed files", func() error {
+		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", sender.PID()))
+		for _, link := range links {
+			if target, _ := os.Readlink(link); strings.HasSuffix(target, ".seg (deleted)") {
+				return Wanted("%s is open", target)
+			}
+		}
+		return nil
+	})
 }

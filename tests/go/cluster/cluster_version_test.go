@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"io"
 	"strings"
 	"syscall"
 	"testing"
@@ -66,5 +67,46 @@ func TestToTheNextReleaseAndBack(t *testing.T) {
 		c.Members[0].AwaitLog("updated cluster version", "The server is ready to downgrade")
 		restartAs("3.7", c.Members...)
 		report("3.7", "3.7.0", false, c.Members...)
+	})
+}
+
+// A member that was killed learns from its log that a version was named; until then it must not name one.
+func TestAClustersVersionOutlivesAKill(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 1)
+	s := c.Members[0]
+	s.AwaitVersions()
+	version := func() string {
+		reply, err := s.HTTP().Get(s.ClientURL + "/version")
+		if err != nil {
+			return err.Error()
+		}
+		defer reply.Body.Close()
+		page, _ := io.ReadAll(reply.Body)
+		return string(page)
+	}
+	request := &pb.DowngradeRequest{Action: pb.DowngradeRequest_ENABLE, Version: "3.6"}
+	if _, err := pb.NewMaintenanceClient(s.Conn()).Downgrade(within(t), request); err != nil {
+		t.Fatal(err)
+	}
+	const lower = `"etcdcluster":"3.6.0"`
+	Eventually(t, 2*ReadyLimit, "the lower version", func() error {
+		if page := version(); !strings.Contains(page, lower) {
+			return Wanted("%s in %s", lower, page)
+		}
+		return nil
+	})
+	s.Kill()
+	s.CloseConn()
+	c.Start(s)
+	Eventually(t, ReadyLimit, "a version", func() error {
+		page := version()
+		if !strings.Contains(page, `"etcdcluster"`) || strings.Contains(page, "not_decided") {
+			return Wanted("a version in %s", page)
+		}
+		if !strings.Contains(page, lower) {
+			t.Fatalf("another version at first: %s", page)
+		}
+		return nil
 	})
 }

@@ -5,18 +5,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	. "quorate/tests/harness"
 )
-
-// quorate runs the program, and gives what it prints.
-func quorate(t *testing.T, words ...string) (string, error) {
-	command := exec.Command(Programs(t).Control, words...)
-	command.Args[0] = "quorate"
-	said, err := command.CombinedOutput()
-	return string(said), err
-}
 
 // recovers repeats `quorate recover` until it prints a text: members may still be starting.
 func (a *automatic) recovers(wanted string, flags ...string) {
@@ -194,5 +189,120 @@ func TestAFailedJoinLeavesNoDataFolder(t *testing.T) {
 	code := s.AwaitExit(ReadyLimit)
 	if left, _ := os.ReadDir(s.DataDir); code == 0 || len(left) > 0 {
 		t.Errorf("it ends with %d, and leaves %v", code, left)
+	}
+}
+
+// One survivor of three goes on alone, with everything that was acknowledged, and takes new members. It keeps the entries
+// behind its commit index: they may be acknowledged.
+func TestForcedNewCluster(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	writing := startLoad(t, Client(t, c.Members...), 4)
+	writing.goesOn(t, "the start", 200)
+	writing.end()
+	equal(t, c)
+	survivor := c.Members[1]
+	for _, s := range c.Members {
+		s.Kill()
+	}
+	alone := NewServer(t, Programs(t).Server, survivor.Name, "--force-new-cluster")
+	alone.DataDir, alone.PeerURL = survivor.DataDir, survivor.PeerURL
+	alone.Start("", "new")
+	alone.AwaitReady()
+	holdsAll(t, alone, writing.writes)
+	alone.CloseConn()
+	alone.Kill()
+	survivor.CloseConn()
+	survivor.Start("", "existing")
+	survivor.AwaitReady()
+	list, err := Client(t, survivor).MemberList(within(t))
+	if err != nil || len(list.Members) != 1 || list.Members[0].IsLearner {
+		t.Fatalf("members %v, %v", list, err)
+	}
+	again := &Cluster{Members: []*Server{survivor}}
+	holdsAll(t, join(t, again, survivor, "new"), writing.writes)
+}
+
+func TestAnUnreadableBackupIsNotTakenForNone(t *testing.T) {
+	a, place, _ := backedUp(t)
+	own := a.Members[0]
+	a.wipe(own)
+	series, _ := filepath.Glob(filepath.Join(place, "2*"))
+	Must(t, os.Chmod(series[0], 0))
+	t.Cleanup(func() { _ = os.Chmod(series[0], 0o700) })
+	if os.Geteuid() == 0 {
+		own.Wrapper = []string{"setpriv", "--bounding-set=-dac_override,-dac_read_search"}
+	}
+
+	for _, state := range []string{"auto", "new"} {
+		own.Kill()
+		own.Start(a.first, state)
+		waitsFor(t, own, "cannot be listed", series[0])
+		a.recovers("Permission denied", "--yes")
+	}
+
+	Must(t, os.Chmod(series[0], 0o700))
+	a.recovers("The cluster serves again", "--yes")
+	if found := a.count(own, "key/"); found != 1 {
+		t.Errorf("%d keys", found)
+	}
+}
+
+func TestARecoveryFromAMemberGoesOnWithoutABackupThatHangs(t *testing.T) {
+	place := t.TempDir()
+	a := newAutomatic(t, 2, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
+	a.found()
+	survivor := a.Members[0]
+	a.put(survivor, "key/1")
+	awaitBackup(t, survivor)
+	a.Members[1].Kill()
+	a.recovers("Taken: the data of m0", "--dry-run", "--from=m0", "--lost=m1")
+
+	// Opening a pipe without a writer blocks, as every call on a dead mount does.
+	manifests, _ := filepath.Glob(filepath.Join(place, "*", "manifest"))
+	Must(t, os.Remove(manifests[0]))
+	Must(t, syscall.Mkfifo(manifests[0], 0o600))
+
+	said := a.recoverOnce("--yes", "--from=m0", "--lost=m1")
+	if !strings.Contains(said, "Waiting for m0 to read "+place) || !strings.Contains(said, "has not responded") {
+		t.Errorf("the command does not name what it has waited for:\n%s", said)
+	}
+	survivor.CloseConn()
+	if found := a.count(survivor, "key/"); found != 1 {
+		t.Errorf("%d keys", found)
+	}
+}
+
+func TestARecoveryPausesLocksButNoRegistrations(t *testing.T) {
+	a, _, _ := backedUp(t)
+	own := a.Members[0]
+	register := exec.Command(Programs(t).Control, "ctl", "--endpoints", own.ClientURL, "register", "web", "one", "127.0.0.1:80", "--ttl=2")
+	register.Args[0] = "quorate"
+	Must(t, register.Start())
+	t.Cleanup(func() { _ = register.Process.Kill(); _ = register.Wait() })
+	registered := func(after int64) (revision int64) {
+		Eventually(t, ReadyLimit, "the registration", func() error {
+			reply, err := etcdserverpb.NewKVClient(own.Conn()).Range(t.Context(), &etcdserverpb.RangeRequest{Key: []byte("web/one")})
+			if err != nil || len(reply.Kvs) == 0 || reply.Kvs[0].ModRevision <= after {
+				return Wanted("%v, %v", reply, err)
+			}
+			revision = reply.Kvs[0].ModRevision
+			return nil
+		})
+		return revision
+	}
+	first := registered(0)
+	awaitBackup(t, own)
+
+	id := a.timeline()
+	if said := a.recoverOnce("--to=end", "--dry-run"); !strings.Contains(said, "Taken: the data of the backup") || !strings.Contains(said, "--fence="+id) {
+		t.Errorf("the dry run shows no plan, or no ID:\n%s", said)
+	}
+	a.recoverOnce("--yes", "--to=end", "--fence="+id, "--lock-pause=1h")
+	own.CloseConn()
+	registered(first)
+
+	if said, code := control(t, own, "lock", "--wait=1s", "job", "true"); code == 0 {
+		t.Errorf("a lock is granted during the pause: %s", said)
 	}
 }

@@ -3,8 +3,10 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -102,5 +104,138 @@ func TestAWatchThroughTheProxyOutlivesItsToken(t *testing.T) {
 	Must(t, err)
 	if told := <-watch; len(told.Events) != 1 {
 		t.Errorf("the watch gives %v: %v", told, told.Err())
+	}
+}
+
+// figure is a metric's value as its page shows it.
+func figure(t *testing.T, proxy *Server, name string) string {
+	t.Helper()
+	_, text := Page(t, proxy.ClientURL+"/proxy/metrics")
+	for line := range strings.Lines(text) {
+		if value, found := strings.CutPrefix(line, name+" "); found {
+			return strings.TrimSpace(value)
+		}
+	}
+	t.Fatalf("no %s in\n%s", name, text)
+	return ""
+}
+
+// Equal watches of many clients are one watch at the cluster, and each client is told all from its own beginning on.
+func TestGRPCProxySharesWatches(t *testing.T) {
+	t.Parallel()
+	const watchers = 50
+	member := Single(t, Programs(t).Server)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{member})
+	writer := Client(t, proxy)
+	put := func(value string) int64 {
+		t.Helper()
+		reply, err := writer.Put(within(t), "shared", value)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return reply.Header.Revision
+	}
+	first := put("0")
+	var channels []clientv3.WatchChan
+	ctx, cancel := context.WithCancel(t.Context())
+	for number := range watchers {
+		options := []clientv3.OpOption{clientv3.WithCreatedNotify()}
+		if number%2 == 1 {
+			options = append(options, clientv3.WithRev(first))
+		}
+		watch := Client(t, proxy).Watch(ctx, "shared", options...)
+		if created := <-watch; !created.Created {
+			t.Fatalf("the watch began with %v", created)
+		}
+		channels = append(channels, watch)
+	}
+	const name = "etcd_grpc_proxy_watchers_coalescing_total"
+	Eventually(t, ReadyLimit, "one watch", func() error {
+		if shared := figure(t, proxy, name); shared != fmt.Sprint(watchers-1) {
+			return Wanted("%s = %s", name, shared)
+		}
+		return nil
+	})
+	last := first
+	for number := range 20 {
+		last = put(fmt.Sprint(number + 1))
+	}
+	var reading sync.WaitGroup
+	for number, watch := range channels {
+		reading.Go(func() {
+			expected := first + 1 - int64(number%2)
+			for expected <= last {
+				select {
+				case response := <-watch:
+					for _, event := range response.Events {
+						if event.Kv.ModRevision != expected {
+							t.Errorf("watcher %d got revision %d for %d", number, event.Kv.ModRevision, expected)
+							return
+						}
+						expected++
+					}
+				case <-time.After(CallLimit):
+					t.Errorf("watcher %d waits for revision %d of %d", number, expected, last)
+					return
+				}
+			}
+		})
+	}
+	reading.Wait()
+	cancel()
+	Eventually(t, ReadyLimit, "no watch", func() error {
+		_, text := Page(t, member.ClientURL+"/metrics")
+		if !strings.Contains(text, "\netcd_debugging_mvcc_watcher_total 0\n") {
+			return Wanted("no watcher at the member")
+		}
+		return nil
+	})
+}
+
+// One client that does not read keeps nobody else waiting, and misses nothing.
+func TestGRPCProxyWithASlowWatcher(t *testing.T) {
+	t.Parallel()
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{Single(t, Programs(t).Server)})
+	client := Client(t, proxy)
+	open := func() pb.Watch_WatchClient {
+		t.Helper()
+		stream, err := pb.NewWatchClient(proxy.Conn()).Watch(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		create := &pb.WatchCreateRequest{Key: []byte("big")}
+		if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
+			t.Fatal(err)
+		}
+		if created, err := stream.Recv(); err != nil || !created.Created {
+			t.Fatalf("%v, %v", created, err)
+		}
+		return stream
+	}
+	slow, quick := open(), open()
+	const writes = 100
+	value := strings.Repeat("v", 100<<10)
+	var revisions []int64
+	for range writes {
+		reply, err := client.Put(within(t), "big", value)
+		if err != nil {
+			t.Fatal(err)
+		}
+		revisions = append(revisions, reply.Header.Revision)
+		if told, err := quick.Recv(); err != nil || told.Events[0].Kv.ModRevision != reply.Header.Revision {
+			t.Fatalf("the quick one: %v", err)
+		}
+	}
+	for len(revisions) > 0 {
+		told, err := slow.Recv()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, event := range told.Events {
+			if event.Kv.ModRevision != revisions[0] || len(event.Kv.Value) != len(value) {
+				t.Fatalf("the slow one got revision %d for %d", event.Kv.ModRevision, revisions[0])
+			}
+			revisions = revisions[1:]
+		}
 	}
 }

@@ -2,11 +2,13 @@ package cluster
 
 import (
 	"context"
+	"sync"
 	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	. "quorate/tests/harness"
@@ -123,4 +125,119 @@ func TestAMemberThatStopsRemovesOnlyKeysThatWait(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// persist asks until it is done: the client reports what the loss of a leader does to a call, asking again is its
+// user's part.
+func persist(t *testing.T, what string, ask func(context.Context) error) bool {
+	ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
+	defer cancel()
+	err := Within(ReadyLimit, func() error { return ask(ctx) })
+	if err != nil {
+		t.Errorf("no %s: %v", what, err)
+	}
+	return err == nil
+}
+
+// A lock is held by one at a time, through the loss of the leader too.
+func TestMutex(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	client := Client(t, c.Members...)
+	var group sync.WaitGroup
+	var lock sync.Mutex
+	holders, total, most := 0, 0, 0
+	const workers, rounds = 4, 5
+	for range workers {
+		group.Go(func() {
+			session, err := concurrency.NewSession(client, concurrency.WithTTL(30))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer session.Close()
+			mutex := concurrency.NewMutex(session, "mutex")
+			for range rounds {
+				if !persist(t, "lock", mutex.Lock) {
+					return
+				}
+				lock.Lock()
+				holders++
+				total++
+				most = max(most, holders)
+				kill := total == workers*rounds/2
+				lock.Unlock()
+				if kill {
+					leader := c.Leader()
+					leader.Kill()
+					leader.CloseConn()
+					c.Start(leader)
+				}
+				lock.Lock()
+				holders--
+				lock.Unlock()
+				if !persist(t, "unlock", mutex.Unlock) {
+					return
+				}
+			}
+		})
+	}
+	group.Wait()
+	if total != workers*rounds || most != 1 {
+		t.Errorf("%d of %d times locked, up to %d at once", total, workers*rounds, most)
+	}
+}
+
+// When the elected one's lease ends, the next is elected, and observers see both.
+func TestElection(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	client := Client(t, c.Members...)
+	first, err := concurrency.NewSession(client, concurrency.WithTTL(600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	second, err := concurrency.NewSession(client, concurrency.WithTTL(600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer second.Close()
+	one, other := concurrency.NewElection(first, "election"), concurrency.NewElection(second, "election")
+	ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
+	defer cancel()
+	if err := one.Campaign(ctx, "one"); err != nil {
+		t.Fatal(err)
+	}
+	observed := other.Observe(ctx)
+	see := func(value string) {
+		t.Helper()
+		select {
+		case reply := <-observed:
+			if len(reply.Kvs) != 1 || string(reply.Kvs[0].Value) != value {
+				t.Fatalf("wanted %q, observed %v", value, reply.Kvs)
+			}
+		case <-ctx.Done():
+			t.Fatalf("%q was never observed", value)
+		}
+	}
+	see("one")
+	if err := one.Proclaim(ctx, "one again"); err != nil {
+		t.Fatal(err)
+	}
+	see("one again")
+	elected := make(chan error, 1)
+	go func() { elected <- other.Campaign(ctx, "other") }()
+	// The leader's key moves to a lease that runs out by itself.
+	PutExpiring(t, client, 4, "one at last", one.Key())
+	see("one at last")
+	if err := <-elected; err != nil {
+		t.Fatal(err)
+	}
+	see("other")
+	if err := other.Resign(ctx); err != nil {
+		t.Error(err)
+	}
+	if _, err := other.Leader(ctx); err != concurrency.ErrElectionNoLeader {
+		t.Errorf("after the resignation: %v", err)
+	}
 }

@@ -1,32 +1,17 @@
 package cluster
 
 import (
-	"bytes"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
-
-// control runs `quorate ctl` and gives what it printed and its exit code.
-func control(t *testing.T, through *Server, args ...string) (string, int) {
-	t.Helper()
-	quorate := filepath.Join(filepath.Dir(Programs(t).Control), "quorate")
-	process := exec.Command(quorate, append([]string{"ctl", "--endpoints", through.ClientURL}, args...)...)
-	var shown bytes.Buffer
-	process.Stdout, process.Stderr = &shown, &shown
-	if err := process.Run(); err != nil && process.ProcessState == nil {
-		t.Fatal(err)
-	}
-	return shown.String(), process.ProcessState.ExitCode()
-}
 
 // changed repeats a change of members until the members are connected for long enough.
 func changed(t *testing.T, through *Server, args ...string) (text string, code int) {
@@ -145,104 +130,6 @@ func TestReplacingALivingMember(t *testing.T) {
 	replaced(t, c, id, rest, startLoad(t, Client(t, rest...), 4))
 	if code := old.AwaitExit(ReadyLimit); code != 0 || !strings.Contains(old.LogText(), "the member has been permanently removed from the cluster") {
 		t.Errorf("the old member ended with %d", code)
-	}
-}
-
-// A member moves while another one is away, and leads. The other one knows only the old address. A connection names the address
-// of its sender, which is tried as well: without it the returning member could not answer its leader, and would serve no
-// client.
-func TestAMemberThatMovedIsFoundAgain(t *testing.T) {
-	t.Parallel()
-	// Who leads goes on leading meanwhile.
-	c := start(t, "--election-timeout=10000")
-	leader, moved, away := c.Leader(), c.Followers()[0], c.Followers()[1]
-	status, err := moved.Status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	away.Kill()
-	moved.PeerURL = "http://" + Address(t)
-	client := Client(t, leader)
-	if _, err := client.MemberUpdate(within(t), status.Header.MemberId, []string{moved.PeerURL}); err != nil {
-		t.Fatal(err)
-	}
-	moved.Kill()
-	moved.Start(initial(c.Members...), "existing")
-	moved.AwaitReady()
-	Eventually(t, ReadyLimit, "the change of leader", func() error {
-		_, err := client.MoveLeader(within(t), status.Header.MemberId)
-		return err
-	})
-	away.Start(initial(c.Members...), "existing")
-	away.AwaitReady()
-	if now, err := away.Status(); err != nil || now.Leader != status.Header.MemberId {
-		t.Errorf("another one leads: %v, %v", now, err)
-	}
-}
-
-// A member that was removed stays out and says why, whatever it is started with; wrong settings are named.
-func TestARemovedMemberCannotComeBack(t *testing.T) {
-	t.Parallel()
-	const removed = "the member has been permanently removed from the cluster"
-	// No load makes the members elect; whoever comes back has the usual timeout.
-	c := start(t, "--election-timeout=4000")
-	everybody := initial(c.Members...)
-	out := c.Followers()[0]
-	leave(t, c, c.Leader(), out)
-	out.CloseConn()
-	survivors := initial(c.Members...)
-	writing := startLoad(t, Client(t, c.Members...), 2)
-	term, err := c.Members[0].Status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, try := range []struct {
-		what, cluster, state, token, said string
-		wiped                             bool
-		code                              int
-	}{
-		{"with its folder", everybody, "existing", "tests", removed, false, 0},
-		{"with its folder, as at first", everybody, "new", "tests", removed, false, 0},
-		{"wiped, as at first", everybody, "new", "tests", removed, true, 0},
-		{"wiped, to join", everybody, "existing", "tests", "member count is unequal", true, 1},
-		{"wiped, to join without itself", survivors, "existing", "tests", "couldn't find local name", true, 1},
-		{"wiped, with another token", everybody, "new", "other", "cluster ID mismatch", true, 1},
-	} {
-		if try.wiped {
-			if err := os.RemoveAll(out.DataDir); err != nil {
-				t.Fatal(err)
-			}
-		}
-		again := NewServer(t, Programs(t).Server, out.Name, "--initial-cluster-token", try.token)
-		again.DataDir, again.PeerURL = out.DataDir, out.PeerURL
-		again.Start(try.cluster, try.state)
-		if code := again.AwaitExit(ReadyLimit); code != try.code || !strings.Contains(again.LogText(), try.said) {
-			t.Errorf("%s: ended with %d instead of %d, or says nothing of %q:\n%s", try.what, code, try.code, try.said, again.LogText())
-		}
-		again.Kill()
-	}
-	writing.goesOn(t, "all of it", 50)
-	writing.end()
-	if after, err := c.Members[0].Status(); err != nil || after.RaftTerm != term.RaftTerm {
-		t.Errorf("the removed member disturbed the others: %v, %v after %v", err, after, term)
-	}
-	// Of two members one keeps its data: the other's token is told where the URLs are equal.
-	lost := c.Followers()[0]
-	lost.Kill()
-	if err := os.RemoveAll(lost.DataDir); err != nil {
-		t.Fatal(err)
-	}
-	again := NewServer(t, Programs(t).Server, lost.Name, "--initial-cluster-token", "other")
-	again.DataDir, again.PeerURL = lost.DataDir, lost.PeerURL
-	again.Start(survivors, "new")
-	Eventually(t, ReadyLimit, "word of the other token", func() error {
-		if !strings.Contains(again.LogText(), "so --initial-cluster-token (\\\"other\\\") is another one") {
-			return Wanted("%s", again.LogText())
-		}
-		return nil
-	})
-	if again.Healthy() == nil {
-		t.Error("a member with another token serves")
 	}
 }
 
@@ -373,5 +260,65 @@ func TestASuccessorAtTheSameAddress(t *testing.T) {
 	}
 	if now := voters(t, client); !slices.Equal(now, []string{"m1", "m2", "m9"}) {
 		t.Errorf("the voters are now %q", now)
+	}
+}
+
+// A member is replaced: removed, its process ends by itself, its place is taken by a learner that is promoted.
+func TestReplacementOfAMember(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	client := Client(t, c.Members...)
+	var writes []acknowledged
+	for n := range 300 {
+		key := fmt.Sprint("load/", n)
+		reply, err := client.Put(within(t), key, "v")
+		if err != nil {
+			t.Fatal(err)
+		}
+		writes = append(writes, acknowledged{key, "v", reply.Header.Revision})
+	}
+	old := c.Followers()[0]
+	status, err := old.Status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	rest := Client(t, c.Leader())
+	Eventually(t, ReadyLimit, "the removal", func() error {
+		_, err := rest.MemberRemove(within(t), status.Header.MemberId)
+		if err == rpctypes.ErrMemberNotFound {
+			return nil // an earlier try was not heard of
+		}
+		return err
+	})
+	old.AwaitExit(ReadyLimit)
+	old.CloseConn()
+	if err := os.RemoveAll(old.DataDir); err != nil {
+		t.Fatal(err)
+	}
+	var added *clientv3.MemberAddResponse
+	Eventually(t, ReadyLimit, "the addition of a learner", func() error {
+		added, err = rest.MemberAddAsLearner(within(t), []string{old.PeerURL})
+		return err
+	})
+	var initial []string
+	for _, s := range c.Members {
+		initial = append(initial, s.Name+"="+s.PeerURL)
+	}
+	old.Start(strings.Join(initial, ","), "existing")
+	Eventually(t, ReadyLimit, "the learner's promotion", func() error {
+		_, err := rest.MemberPromote(within(t), added.Member.ID)
+		return err
+	})
+	old.AwaitReady()
+	holdsAll(t, old, writes)
+	equal(t, c)
+	list, err := rest.MemberList(within(t))
+	if err != nil || len(list.Members) != 3 {
+		t.Fatalf("members: %v, %v", list, err)
+	}
+	for _, member := range list.Members {
+		if member.IsLearner || member.ID == status.Header.MemberId {
+			t.Errorf("member %v", member)
+		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -78,4 +79,113 @@ func TestAFullClusterFreesItself(t *testing.T) {
 		_, err := client.Put(short, "configmaps/0", string(make([]byte, 900_000)))
 		return err
 	})
+}
+
+// fill writes until the quota refuses, and answers how often it could.
+func fill(t *testing.T, client *clientv3.Client) int {
+	t.Helper()
+	value := strings.Repeat("q", 16<<10)
+	for count := range 1000 {
+		_, err := client.Put(within(t), fmt.Sprintf("quota/%d", count), value)
+		if errors.Is(err, rpctypes.ErrNoSpace) {
+			return count
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Fatal("the quota never refuses")
+	return 0
+}
+
+// A member judges by what it has applied, so those that lag let a few more in than fit.
+//
+// The alarm for want of space is over when there is room: nobody has to defragment or disarm.
+func TestTheQuotaEndsByItself(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	c := start(t, "--quota-backend-bytes=2097152")
+	client := Client(t, c.Members...)
+	if count := fill(t, client); count < 100 || count > 140 {
+		t.Fatalf("%d values of 16 KiB fit into 2 MiB", count)
+	}
+	found, err := alarms(t, c.Members[0])
+	if err != nil || len(found) == 0 || found[0].Alarm != pb.AlarmType_NOSPACE {
+		t.Fatalf("alarms: %v, %v", found, err)
+	}
+	for _, s := range c.Members {
+		if _, err := Client(t, s).Put(within(t), "further", strings.Repeat("x", 2000)); !errors.Is(err, rpctypes.ErrNoSpace) {
+			t.Fatalf("%s answers a put with %v", s.Name, err)
+		}
+	}
+	compactAll(t, client)
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, c.Members[0]) })
+	if _, err := client.Put(within(t), "small", "x"); err != nil {
+		t.Fatal(err)
+	}
+	if !c.Members[0].Logs("the store is filling up") {
+		t.Error("nobody was warned")
+	}
+}
+
+// etcd's form of it, for those that rely on it.
+func TestTheQuotaStaysWhenAsked(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	s := Single(t, Programs(t).Server, "--quota-backend-bytes=2097152", "--quorate-sticky-nospace=true")
+	client := Client(t, s)
+	fill(t, client)
+	compactAll(t, client)
+	// Room is there well before a later look finds it, if anybody looked.
+	Eventually(t, ReadyLimit, "a store with room", func() error {
+		status, err := s.Status()
+		if err == nil && status.DbSizeInUse > 1<<20 {
+			err = fmt.Errorf("%d bytes in use", status.DbSizeInUse)
+		}
+		return err
+	})
+	if _, err := client.Put(within(t), "small", "x"); !errors.Is(err, rpctypes.ErrNoSpace) {
+		t.Fatalf("a put is answered with %v", err)
+	}
+	if _, err := client.AlarmDisarm(within(t), &clientv3.AlarmMember{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Put(within(t), "small", "x"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestKubernetesCanCompactWhenTheReserveIsFull(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	s := StartCluster(t, Programs(t).Server, 1, "--quota-backend-bytes=65536").Members[0]
+	client := Client(t, s)
+	for _, size := range []int{4000, 200, 0} {
+		var err error
+		for err == nil {
+			_, err = client.Put(within(t), "node", strings.Repeat("n", size))
+		}
+		if !errors.Is(err, rpctypes.ErrNoSpace) {
+			t.Fatal(err)
+		}
+	}
+
+	const key = "compact_rev_key"
+	reply, err := client.Txn(within(t)).If(clientv3.Compare(clientv3.Version(key), "=", 0)).
+		Then(clientv3.OpPut(key, "0")).Else(clientv3.OpGet(key)).Commit()
+	Must(t, err)
+	_, err = client.Compact(within(t), reply.Header.Revision)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+}
+
+func TestAFullReplicaStopsNoWritesAtTheVoters(t *testing.T) {
+	a := newAutomatic(t, 1)
+	a.found()
+	replica := a.addReplicas([]string{"small"}, "--quota-backend-bytes=1048576")[0]
+	fill(t, Client(t, replica))
+
+	Must(t, noAlarms(t, a.Members[0]))
+	_, err := Client(t, a.Members[0]).Put(within(t), "large", strings.Repeat("v", 100<<10))
+	Must(t, err)
 }

@@ -2,15 +2,12 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -116,84 +113,4 @@ func TestCallsWaitForASlowElection(t *testing.T) {
 			t.Error(err)
 		}
 	}
-}
-
-// A leader that reaches no quorum stops leading, and says so to those who require a leader.
-func TestALeaderWithoutAQuorumStepsDown(t *testing.T) {
-	t.Parallel()
-	c := start(t)
-	leader, followers := c.Leader(), c.Followers()
-	for _, s := range followers {
-		s.Pause()
-		t.Cleanup(func() { s.Signal(syscall.SIGCONT) })
-	}
-	Eventually(t, ReadyLimit, "the end of its lead", func() error {
-		status, err := leader.Status()
-		if err == nil && status.Leader != 0 {
-			err = Wanted("leader %x", status.Leader)
-		}
-		return err
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	if reply, err := pb.NewKVClient(leader.Conn()).Range(ctx, &pb.RangeRequest{Key: []byte("k")}); err == nil {
-		t.Errorf("it reads %v without a quorum", reply)
-	}
-	if _, err := pb.NewKVClient(leader.Conn()).Range(within(t), &pb.RangeRequest{Key: []byte("k"), Serializable: true}); err != nil {
-		t.Errorf("a serializable read: %v", err)
-	}
-	for _, s := range followers {
-		s.Signal(syscall.SIGCONT)
-	}
-	Eventually(t, ReadyLimit, "a leader again", func() error {
-		_, err := Client(t, c.Members...).Put(within(t), "k", "v")
-		return err
-	})
-	equal(t, c)
-}
-
-// No client can renew a lease while there is no quorum, so that time does not count. Otherwise all locks and registrations
-// would end at once after a long outage.
-func TestLeasesOutliveAnOutage(t *testing.T) {
-	t.Parallel()
-	c := start(t)
-	client := Client(t, c.Members...)
-	OnShortLease(t, 6, func(lease *ShortLease) error {
-		followers := c.Followers()
-		lease.Since = time.Now()
-		granted, err := client.Grant(within(t), lease.Seconds)
-		Must(t, err)
-		if _, err := client.Put(within(t), "service", "up", clientv3.WithLease(granted.ID)); err != nil {
-			return err
-		}
-
-		for _, s := range followers {
-			s.Pause()
-			t.Cleanup(func() { s.Signal(syscall.SIGCONT) })
-		}
-		// The outage itself is the fault, and must be longer than the lease.
-		outage := lease.TTL() + 2*time.Second
-		<-time.After(outage)
-		lease.Since = lease.Since.Add(outage)
-		for _, s := range followers {
-			s.Signal(syscall.SIGCONT)
-		}
-
-		var found *clientv3.GetResponse
-		Eventually(t, ReadyLimit, "a quorum", func() error {
-			found, err = client.Get(within(t), "service")
-			return err
-		})
-		if len(found.Kvs) != 1 {
-			return fmt.Errorf("the key is gone with the outage: %w", rpctypes.ErrLeaseNotFound)
-		}
-		return lease.Renew(within(t), client, granted.ID)
-	})
-	Eventually(t, ReadyLimit, "the end of a lease that nobody renews", func() error {
-		found, err := client.Get(within(t), "service")
-		if err == nil && len(found.Kvs) != 0 {
-			err = Wanted("%v", found.Kvs)
-		}
-		return err
-	})
 }

@@ -1,10 +1,10 @@
 package cluster
 
-// These tests cover drills, and recoveries with a backup destination that cannot be read.
+// These tests cover drills of a disaster recovery.
 
 import (
-	"os"
-	"os/exec"
+	"io/fs"
+	"maps"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -123,86 +123,63 @@ func TestALoginAtADrillIsNotValidAtTheOriginal(t *testing.T) {
 	}
 }
 
-func TestAnUnreadableBackupIsNotTakenForNone(t *testing.T) {
-	a, place, _ := backedUp(t)
-	own := a.Members[0]
-	a.wipe(own)
-	series, _ := filepath.Glob(filepath.Join(place, "2*"))
-	Must(t, os.Chmod(series[0], 0))
-	t.Cleanup(func() { _ = os.Chmod(series[0], 0o700) })
-	if os.Geteuid() == 0 {
-		own.Wrapper = []string{"setpriv", "--bounding-set=-dac_override,-dac_read_search"}
-	}
-
-	for _, state := range []string{"auto", "new"} {
-		own.Kill()
-		own.Start(a.first, state)
-		waitsFor(t, own, "cannot be listed", series[0])
-		a.recovers("Permission denied", "--yes")
-	}
-
-	Must(t, os.Chmod(series[0], 0o700))
-	a.recovers("The cluster serves again", "--yes")
-	if found := a.count(own, "key/"); found != 1 {
-		t.Errorf("%d keys", found)
-	}
+func filesIn(t *testing.T, place string) map[string]int64 {
+	files := map[string]int64{}
+	Must(t, filepath.WalkDir(place, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil {
+			info, _ := entry.Info()
+			files[path] = info.ModTime().UnixNano()
+		}
+		return err
+	}))
+	return files
 }
 
-func TestARecoveryFromAMemberGoesOnWithoutABackupThatHangs(t *testing.T) {
+func TestADrillHasAnotherIDAndWritesNothingToTheSource(t *testing.T) {
+	a, place, flags := backedUp(t)
+	original := a.Members[0]
+	id, _, _ := header(t, original)
+	original.Kill()
+	before := filesIn(t, place)
+
+	drill := elsewhere(t, flags...)
+	copied := drill.Members[0]
+	drill.recovers("The copy serves", "--drill", "--yes", "--lost=x")
+	drill.put(copied, "junk/1")
+	if own, _, _ := header(t, copied); own == id || drill.count(copied, "key/") != 1 {
+		t.Errorf("the copy has the id %s, and the original %s", own, id)
+	}
+	if said, _ := control(t, copied, "backup", "status"); strings.Contains(said, place) {
+		t.Errorf("the copy backs up: %s", said)
+	}
+	if after := filesIn(t, place); !maps.Equal(before, after) {
+		t.Errorf("the destination has changed from %v to %v", before, after)
+	}
+
+	a.start(original)
+	original.AwaitReady()
+	a.put(original, "key/2")
+}
+
+func TestADrillAtTheAddressOfAReplicaDoesNotStopTheCluster(t *testing.T) {
 	place := t.TempDir()
-	a := newAutomatic(t, 2, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
+	a := newAutomatic(t, 1, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
 	a.found()
-	survivor := a.Members[0]
-	a.put(survivor, "key/1")
-	awaitBackup(t, survivor)
-	a.Members[1].Kill()
-	a.recovers("Taken: the data of m0", "--dry-run", "--from=m0", "--lost=m1")
+	serving, copied := a.Members[0], a.addReplicas([]string{"r0"}, "--initial-cluster-token=recovery")[0]
+	a.put(serving, "key/1")
+	awaitBackup(t, serving)
 
-	// Opening a pipe without a writer blocks, as every call on a dead mount does.
-	manifests, _ := filepath.Glob(filepath.Join(place, "*", "manifest"))
-	Must(t, os.Remove(manifests[0]))
-	Must(t, syscall.Mkfifo(manifests[0], 0o600))
-
-	said := a.recoverOnce("--yes", "--from=m0", "--lost=m1")
-	if !strings.Contains(said, "Waiting for m0 to read "+place) || !strings.Contains(said, "has not responded") {
-		t.Errorf("the command does not name what it has waited for:\n%s", said)
+	// The pause stands for a cut line.
+	serving.Pause()
+	a.wipe(copied)
+	copied.AddFlags("--quorate-backup-to=" + t.TempDir())
+	drill := &automatic{ClusterOf(t, copied), t, initial(copied) + ",x=" + nowhere}
+	drill.start(copied)
+	drill.recovers("The cluster serves again", "--yes", "--lost=x", "--from="+place)
+	awaitBackup(t, copied)
+	serving.Signal(syscall.SIGCONT)
+	if !serving.Logs("a cluster that was recovered from this member's backup") {
+		t.Fatal("the member has not met the drill")
 	}
-	survivor.CloseConn()
-	if found := a.count(survivor, "key/"); found != 1 {
-		t.Errorf("%d keys", found)
-	}
-}
-
-func TestARecoveryPausesLocksButNoRegistrations(t *testing.T) {
-	a, _, _ := backedUp(t)
-	own := a.Members[0]
-	register := exec.Command(Programs(t).Control, "ctl", "--endpoints", own.ClientURL, "register", "web", "one", "127.0.0.1:80", "--ttl=2")
-	register.Args[0] = "quorate"
-	Must(t, register.Start())
-	t.Cleanup(func() { _ = register.Process.Kill(); _ = register.Wait() })
-	registered := func(after int64) (revision int64) {
-		Eventually(t, ReadyLimit, "the registration", func() error {
-			reply, err := etcdserverpb.NewKVClient(own.Conn()).Range(t.Context(), &etcdserverpb.RangeRequest{Key: []byte("web/one")})
-			if err != nil || len(reply.Kvs) == 0 || reply.Kvs[0].ModRevision <= after {
-				return Wanted("%v, %v", reply, err)
-			}
-			revision = reply.Kvs[0].ModRevision
-			return nil
-		})
-		return revision
-	}
-	first := registered(0)
-	awaitBackup(t, own)
-
-	id := a.timeline()
-	if said := a.recoverOnce("--to=end", "--dry-run"); !strings.Contains(said, "Taken: the data of the backup") || !strings.Contains(said, "--fence="+id) {
-		t.Errorf("the dry run shows no plan, or no ID:\n%s", said)
-	}
-	a.recoverOnce("--yes", "--to=end", "--fence="+id, "--lock-pause=1h")
-	own.CloseConn()
-	registered(first)
-
-	if said, code := control(t, own, "lock", "--wait=1s", "job", "true"); code == 0 {
-		t.Errorf("a lock is granted during the pause: %s", said)
-	}
+	a.put(serving, "key/2")
 }

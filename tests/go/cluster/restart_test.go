@@ -3,13 +3,12 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"os"
-	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
-	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
@@ -25,12 +24,6 @@ func lead(t *testing.T, c *Cluster, s *Server) {
 		}
 		return err
 	})
-}
-
-func stopInOrder(s *Server) {
-	s.Signal(syscall.SIGTERM)
-	s.AwaitExit(ReadyLimit)
-	s.CloseConn()
 }
 
 // In the middle of a rolling change of --max-request-bytes, one member accepts what the others would refuse from a client.
@@ -53,111 +46,71 @@ func TestMembersTakeWhatAnyMemberAccepts(t *testing.T) {
 	c.Equal()
 }
 
-// The leader has heard from later processes of the member than the copy knows of.
-func TestAMemberServesFromAnOlderCopyOfItsFolder(t *testing.T) {
+// Each member is stopped and started again, under load: a client that tries each call twice sees no failure.
+func TestRollingRestart(t *testing.T) {
 	t.Parallel()
-	c := StartCluster(t, Programs(t).Server, 3)
-	first, second, copied := c.Members[0], c.Members[1], c.Members[2]
-	writes := func() {
-		t.Helper()
-		c.Start(copied)
-		copied.AwaitReady()
-		_, err := Client(t, copied).Put(within(t), "k", "v")
-		Must(t, err)
-		stopInOrder(copied)
+	c := start(t)
+	ctx, cancel := context.WithCancel(context.Background())
+	var wait sync.WaitGroup
+	failures := make(chan error, 1000)
+	for writer := range 4 {
+		client := Client(t, c.Members...)
+		wait.Go(func() {
+			for n := 0; ctx.Err() == nil; n++ {
+				put := func() error {
+					call, cancel := context.WithTimeout(context.Background(), CallLimit)
+					defer cancel()
+					_, err := client.Put(call, fmt.Sprint("rolling/", writer, "/", n), "v")
+					return err
+				}
+				if put() == nil {
+					continue
+				}
+				if err := put(); err != nil {
+					select {
+					case failures <- err:
+					default:
+					}
+				}
+			}
+		})
 	}
-
-	lead(t, c, first)
-	stopInOrder(copied)
-	Must(t, os.CopyFS(copied.DataDir+".copy", os.DirFS(copied.DataDir)))
-	writes()
-	writes()
-
-	// A new term makes the leader forget how much of the log the member had.
-	lead(t, c, second)
-	lead(t, c, first)
-	Must(t, os.RemoveAll(copied.DataDir))
-	Must(t, os.Rename(copied.DataDir+".copy", copied.DataDir))
-	writes()
+	for _, s := range c.Members {
+		s.Signal(syscall.SIGTERM)
+		s.AwaitExit(ReadyLimit)
+		s.CloseConn()
+		c.Start(s)
+		s.AwaitReady()
+	}
+	cancel()
+	wait.Wait()
+	close(failures)
+	for err := range failures {
+		t.Errorf("failed twice: %v", err)
+	}
+	equal(t, c)
 }
 
-// A follower that starts again has no memory of deadlines. Neither its answer nor its later leadership prolongs a lease.
-func TestARestartedMemberKnowsTheTimeOfLeases(t *testing.T) {
+// What a lone member acknowledged is there at once after a kill, also for reads from its own copy.
+func TestKillOfALoneMember(t *testing.T) {
 	t.Parallel()
-	if !OursIsQuorate(t) {
-		t.Skip("etcd gives every lease its whole TTL at an election")
-	}
-	c := StartCluster(t, Programs(t).Server, 3)
-	client := Client(t, c.Leader())
-	granted, err := client.Grant(within(t), 100)
-	Must(t, err)
-	left := func(s *Server) int64 {
-		t.Helper()
-		reply, err := Client(t, s).TimeToLive(within(t), granted.ID)
-		Must(t, err)
-		return reply.TTL
-	}
-	Eventually(t, ReadyLimit, "some of the lease's time", func() error {
-		if reply, err := client.TimeToLive(within(t), granted.ID); err != nil || reply.TTL > 95 {
-			return Wanted("%v, %v", reply, err)
+	s := Single(t, Programs(t).Server)
+	for round := range ByTier(3, 8) {
+		kv := pb.NewKVClient(s.Conn())
+		var last string
+		for n := range 50 {
+			last = fmt.Sprintf("%d of round %d", n, round)
+			if _, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k"), Value: []byte(last)}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		return nil
-	})
-
-	follower := c.Followers()[0]
-	stopInOrder(follower)
-	c.Start(follower)
-	follower.AwaitReady()
-	// The other follower is down, so the leader's reply proves that this one has the deadlines.
-	for _, s := range c.Followers() {
-		if s != follower {
-			stopInOrder(s)
+		s.Kill()
+		s.CloseConn()
+		s.Start("", "new")
+		s.AwaitReady()
+		reply, err := pb.NewKVClient(s.Conn()).Range(within(t), &pb.RangeRequest{Key: []byte("k"), Serializable: true})
+		if err != nil || len(reply.Kvs) != 1 || string(reply.Kvs[0].Value) != last {
+			t.Fatalf("wrote %q, then killed: %v, %v", last, reply, err)
 		}
 	}
-	asFollower := left(follower)
-	lead(t, c, follower)
-	if asLeader := left(follower); asFollower > 96 || asLeader > 97 {
-		t.Errorf("95 s were left; the member says %d s as a follower, and %d s as the leader", asFollower, asLeader)
-	}
-}
-
-// Its vote is of no use once the others have applied the removal, however long an election timeout is.
-func TestARemovedMemberEndsSoon(t *testing.T) {
-	t.Parallel()
-	c := start(t, fmt.Sprint("--election-timeout=", longestElection.Milliseconds()), "--strict-reconfig-check=false")
-	removed := c.Followers()[0]
-	status, err := removed.Status()
-	Must(t, err)
-	_, err = Client(t, c.Leader()).MemberRemove(within(t), status.Header.MemberId)
-	Must(t, err)
-	removed.AwaitExit(longestElection * 4 / 5)
-}
-
-func TestAWriteThatItsClientGivesUpCountsAsFailed(t *testing.T) {
-	t.Parallel()
-	c := StartCluster(t, Programs(t).Server, 3, "--election-timeout=10000")
-	leader := c.Leader()
-	failed := func() string {
-		_, page := Page(t, leader.ClientURL+"/metrics")
-		return regexp.MustCompile(`(?m)^etcd_server_proposals_failed_total .*$`).FindString(page)
-	}
-	client := Client(t, leader)
-	_, err := client.Put(within(t), "k", "v")
-	Must(t, err)
-	before := failed()
-	for _, s := range c.Followers() {
-		s.Pause()
-	}
-
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	if _, err := client.Put(ctx, "k", "v"); err == nil {
-		t.Fatal("a write succeeds without a quorum")
-	}
-	Eventually(t, ReadyLimit, "the count", func() error {
-		if now := failed(); now == before {
-			return Wanted("%s", now)
-		}
-		return nil
-	})
 }

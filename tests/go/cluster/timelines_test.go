@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"io/fs"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -54,18 +52,6 @@ func (a *automatic) timeline() string {
 	return rest[:16]
 }
 
-func filesIn(t *testing.T, place string) map[string]int64 {
-	files := map[string]int64{}
-	Must(t, filepath.WalkDir(place, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil {
-			info, _ := entry.Info()
-			files[path] = info.ModTime().UnixNano()
-		}
-		return err
-	}))
-	return files
-}
-
 func TestOnlyItsIDLetsACopyStopAnIdleClusterAndThatCanBeUndone(t *testing.T) {
 	a, _, flags := backedUp(t)
 	serving, other := a.Members[0], elsewhere(t, flags...)
@@ -107,32 +93,6 @@ func copyBeside(t *testing.T, earlier string) {
 
 	elsewhere(t, flags...).recovers("still serves", "--yes", "--lost=x")
 	a.put(a.Members[0], "key/2")
-}
-
-func TestADrillHasAnotherIDAndWritesNothingToTheSource(t *testing.T) {
-	a, place, flags := backedUp(t)
-	original := a.Members[0]
-	id, _, _ := header(t, original)
-	original.Kill()
-	before := filesIn(t, place)
-
-	drill := elsewhere(t, flags...)
-	copied := drill.Members[0]
-	drill.recovers("The copy serves", "--drill", "--yes", "--lost=x")
-	drill.put(copied, "junk/1")
-	if own, _, _ := header(t, copied); own == id || drill.count(copied, "key/") != 1 {
-		t.Errorf("the copy has the id %s, and the original %s", own, id)
-	}
-	if said, _ := control(t, copied, "backup", "status"); strings.Contains(said, place) {
-		t.Errorf("the copy backs up: %s", said)
-	}
-	if after := filesIn(t, place); !maps.Equal(before, after) {
-		t.Errorf("the destination has changed from %v to %v", before, after)
-	}
-
-	a.start(original)
-	original.AwaitReady()
-	a.put(original, "key/2")
 }
 
 func TestANoticeFromTheTimeOfAStoppedBackupStopsNobody(t *testing.T) {
