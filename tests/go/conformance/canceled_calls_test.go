@@ -119,3 +119,56 @@ func TestCallsThatWereGivenUpAreCounted(t *testing.T) {
 		s.Note("the lock is free", RenderError(err))
 	})
 }
+
+// Clients that are killed count as Canceled at once, not as something that failed here.
+func TestKilledWatchersAreCounted(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		for range 6 {
+			conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+			Must(t, err)
+			stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+			Must(t, err)
+			Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: bytesOf("a")}}}))
+			_, err = stream.Recv()
+			Must(t, err)
+			conn.Close()
+		}
+		const name = `grpc_server_handled_total{grpc_code="Canceled",grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}`
+		Eventually(t, ReadyLimit, "six cancelled watches", func() error {
+			if count := samples(t, s)[name]; count != "6" {
+				return Wanted("%q", count)
+			}
+			return nil
+		})
+		s.Note(name, samples(t, s)[name])
+		s.Note("watchers", samples(t, s)["etcd_debugging_mvcc_watcher_total"])
+	})
+}
+
+// Whoever finds a server slow gives up before it answers: such requests are told of, too.
+func TestSlowRequestsThatWereGivenUp(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, binary := range []string{programs.Peer, programs.Server} {
+		cluster := StartCluster(t, binary, 2, "--warning-unary-request-duration=1ms")
+		cluster.AwaitReady()
+		leader := cluster.Leader()
+		cluster.Followers()[0].Pause()
+		Eventually(t, ReadyLimit, "line of a request that was given up", func() error {
+			ctx, cancel := context.WithCancel(t.Context())
+			patience := time.AfterFunc(100*time.Millisecond, cancel)
+			defer patience.Stop()
+			if _, err := pb.NewKVClient(leader.Conn()).Put(ctx, put("given up", "")); err == nil {
+				return Wanted("a put without a quorum that waits")
+			}
+			for _, read := range with(lines(t, leader), "request stats") {
+				if content, _ := read.fields["request content"].(string); strings.Contains(content, "given up") {
+					return nil
+				}
+			}
+			return Wanted("a line")
+		})
+	}
+}

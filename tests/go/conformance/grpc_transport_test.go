@@ -13,7 +13,6 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding/gzip"
 
 	. "quorate/tests/harness"
@@ -49,25 +48,6 @@ func TestCompressedRequests(t *testing.T) {
 	})
 }
 
-// Old clients name an endpoint's URL where HTTP/2 wants an authority.
-func TestURLAsAuthority(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		for _, authority := range []string{s.Server.ClientURL, strings.Replace(s.Server.ClientURL, "http:", "https:", 1), "http://localhost", "x"} {
-			conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithAuthority(authority), grpc.WithDisableRetry())
-			Must(t, err)
-			for range 3 {
-				ctx, cancel := s.Context()
-				_, err = pb.NewKVClient(conn).Range(ctx, get("a"))
-				cancel()
-				s.Note("range for authority", RenderError(err))
-			}
-			conn.Close()
-		}
-	})
-}
-
 // rawHTTP2 opens a connection without a client library.
 func rawHTTP2(t *testing.T, s *Side) (net.Conn, *http2.Framer) {
 	conn, err := net.Dial("tcp", s.Server.Endpoint())
@@ -77,35 +57,6 @@ func rawHTTP2(t *testing.T, s *Side) (net.Conn, *http2.Framer) {
 	framer := http2.NewFramer(conn, conn)
 	Must(t, framer.WriteSettings())
 	return conn, framer
-}
-
-// A client that pings without end is told to calm down, and others go on.
-func TestPingFlood(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		conn, framer := rawHTTP2(t, s)
-		defer conn.Close()
-		go func() {
-			for number := range 1000 {
-				if framer.WritePing(false, [8]byte{byte(number), byte(number >> 8)}) != nil {
-					return
-				}
-			}
-		}()
-		for {
-			frame, err := framer.ReadFrame()
-			if err != nil {
-				s.Note("end without a word", "")
-				return
-			}
-			if goaway, isGoaway := frame.(*http2.GoAwayFrame); isGoaway {
-				s.Note("goaway", fmt.Sprint(goaway.ErrCode, " ", string(goaway.DebugData())))
-				break
-			}
-		}
-		Do(s, s.KV.Range, get("a"))
-	})
 }
 
 // What a server tells of its bound on streams.

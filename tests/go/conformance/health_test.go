@@ -1,12 +1,13 @@
 package conformance
 
 import (
-	"bufio"
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
+	"os/exec"
 	"regexp"
 	"sort"
 	"strings"
@@ -50,9 +51,6 @@ func ask(t *testing.T, s *Side, method, path, body string, header ...string) (in
 
 // The fields that only etcd 3.4 and 3.5 add to an error. The suite etcdctl compares them with those releases.
 var olderErrorFields = regexp.MustCompile(`("message":"(?:[^"\\]|\\.)*"),(?:"error":"(?:[^"\\]|\\.)*"|"grpc_code":\d+,"http_code":\d+,"http_status":"[^"]*")\}`)
-
-// The metrics that only those releases have.
-var olderMetrics = regexp.MustCompile(`^etcd_(http_|debugging_mvcc_(db_total_size_in_bytes|(put|delete|txn|range)_total))`)
 
 // compact takes the blanks out of JSON: Go's protobuf library puts one behind a comma or not, by chance of the build, and
 // one of two kinds of blanks into its errors. Behind a colon there is never one, and clients that search the text rely on it.
@@ -135,100 +133,6 @@ func alarm(t *testing.T, s *Side, action pb.AlarmRequest_AlarmAction, kind pb.Al
 	return err
 }
 
-// Peer port: what other members and their operators ask there.
-func TestPeerPages(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.AwaitVersions(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		for _, path := range []string{"/version", "/members"} {
-			reply, err := http.Get(s.Server.PeerURL + path)
-			Must(t, err)
-			text, err := io.ReadAll(reply.Body)
-			reply.Body.Close()
-			Must(t, err)
-			shown := strings.NewReplacer(s.Server.PeerURL, "PEER", s.Server.ClientURL, "CLIENT").Replace(string(text))
-			shown = regexp.MustCompile(`"id":\d+`).ReplaceAllString(shown, `"id":N`)
-			s.Note(path, fmt.Sprint(reply.StatusCode, reply.Header.Get("Content-Type"), shown))
-		}
-	})
-}
-
-// samples reads the text format into name{labels} -> value.
-func samples(t *testing.T, s *Side) map[string]string {
-	code, _, text := ask(t, s, "GET", "/metrics", "")
-	if code != http.StatusOK {
-		t.Errorf("/metrics gives %d", code)
-	}
-	return Samples(text)
-}
-
-func TestMetrics(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.AwaitVersions(t)
-	// Families that describe the Go runtime, the process or bbolt's and rafthttp's own inside.
-	foreign := regexp.MustCompile(`^(go_|process_|promhttp_|os_|etcd_debugging_disk_backend_|etcd_debugging_store_|etcd_disk_backend_|grpc_)`)
-	pair.Each(t, []Script{
-		{"counts", func(t *testing.T, s *Side) {
-			Do(s, s.KV.Put, put("a", "1"))
-			Do(s, s.KV.Put, put("b", "1"))
-			Do(s, s.KV.Range, all())
-			Do(s, s.KV.DeleteRange, &pb.DeleteRangeRequest{Key: bytesOf("a")})
-			Do(s, s.KV.Txn, succeed(opPut("c", "1"), opRange(get("c"))))
-			Do(s, s.KV.Range, get(""))
-			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1, TTL: 100})
-			Do(s, s.Lease.LeaseRevoke, &pb.LeaseRevokeRequest{ID: 1})
-			Do(s, s.Lease.LeaseRevoke, &pb.LeaseRevokeRequest{ID: 1})
-			Do(s, s.Maintenance.Alarm, &pb.AlarmRequest{})
-			Do(s, s.Auth.RoleAdd, &pb.AuthRoleAddRequest{Name: "r"})
-			Do(s, s.Auth.RoleList, &pb.AuthRoleListRequest{})
-			Do(s, s.Auth.RoleDelete, &pb.AuthRoleDeleteRequest{Role: "r"})
-			got := samples(t, s)
-			for _, name := range []string{
-				"etcd_mvcc_put_total", "etcd_mvcc_delete_total", "etcd_mvcc_range_total", "etcd_mvcc_txn_total", "etcd_debugging_mvcc_keys_total",
-				"etcd_debugging_mvcc_current_revision", "etcd_debugging_mvcc_compact_revision", "etcd_debugging_lease_granted_total",
-				"etcd_debugging_lease_revoked_total", "etcd_server_has_leader", "etcd_server_is_leader", "etcd_server_is_learner",
-				"etcd_server_leader_changes_seen_total", "etcd_server_proposals_failed_total", "etcd_server_proposals_pending",
-				`etcd_server_version{server_version="3.7.5"}`, `etcd_cluster_version{cluster_version="3.7"}`,
-				`grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_handled_total{grpc_code="OK",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_started_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_msg_received_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_msg_sent_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
-				`grpc_server_msg_sent_total{grpc_method="LeaseRevoke",grpc_service="etcdserverpb.Lease",grpc_type="unary"}`,
-				`etcd_server_request_duration_seconds_count{success="true",type="Alarm"}`,
-				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleAdd"}`,
-				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleList"}`,
-				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleDelete"}`,
-				"etcd_server_quota_backend_bytes", "etcd_debugging_mvcc_watcher_total", "etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_slow_watcher_total",
-			} {
-				s.Note(name, got[name])
-			}
-		}},
-		{"compressed for who takes it", func(t *testing.T, s *Side) {
-			for _, accepted := range []string{"gzip", "deflate, gzip;q=0.5", "gzip;q=0", "deflate", "identity"} {
-				code, header, text := ask(t, s, "GET", "/metrics", "", "Accept-Encoding="+accepted)
-				s.Note(accepted, fmt.Sprint(code, header.Get("Content-Type"), header.Get("Content-Encoding"), strings.HasPrefix(text, "\x1f\x8b")))
-			}
-		}},
-		{"every family of etcd's, by its type", func(t *testing.T, s *Side) {
-			_, _, text := ask(t, s, "GET", "/metrics", "")
-			var types []string
-			for scanner := bufio.NewScanner(strings.NewReader(text)); scanner.Scan(); {
-				if line, found := strings.CutPrefix(scanner.Text(), "# TYPE "); found && !foreign.MatchString(line) && !olderMetrics.MatchString(line) && strings.HasPrefix(line, "etcd_") {
-					types = append(types, line)
-				}
-			}
-			sort.Strings(types)
-			for _, line := range types {
-				s.Note(line, "present")
-			}
-		}},
-	})
-}
-
 // What load balancers and gRPC clients ask beside etcd's own services.
 func TestHealthService(t *testing.T) {
 	t.Parallel()
@@ -245,4 +149,69 @@ func TestHealthService(t *testing.T) {
 		reply, err := stream.Recv()
 		s.Note("watch", fmt.Sprint(Render(reply, nil), RenderError(err)))
 	})
+}
+
+// A member whose others are gone: it says that it is not ready, and serves its own copy. And who is
+// asked to hand over, and is no leader, says so.
+func TestPagesWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	shown := map[string][]string{}
+	for _, binary := range []string{programs.Peer, programs.Server} {
+		// Long enough that the leader stays until its followers die.
+		cluster := StartCluster(t, binary, 3, "--election-timeout=2000")
+		note := func(what, got string) { shown[binary] = append(shown[binary], what+": "+got) }
+		followers := cluster.Followers()
+		for _, control := range []string{programs.PeerControl, programs.Control} {
+			text, err := exec.Command(control, "--endpoints="+followers[0].ClientURL, "move-leader", "1").CombinedOutput()
+			note("move-leader", fmt.Sprint(strings.ReplaceAll(string(text), followers[0].Endpoint(), "*"), err))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
+		_, err := pb.NewMaintenanceClient(followers[0].Conn()).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: 1})
+		note("MoveLeader at a follower", RenderError(err))
+		_, err = pb.NewMaintenanceClient(cluster.Leader().Conn()).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: 1})
+		note("MoveLeader to nobody", RenderError(err))
+		cancel()
+		alone := cluster.Leader()
+		for _, member := range cluster.Members {
+			if member != alone {
+				member.CloseConn()
+				member.Kill()
+			}
+		}
+		Eventually(t, ReadyLimit, "the loss of the quorum", func() error {
+			if text := read(alone, "/metrics"); !strings.Contains(text, "\netcd_server_has_leader 0") {
+				return Wanted("no leader")
+			}
+			return nil
+		})
+		for _, path := range []string{"/health", "/health?serializable=true", "/health?serializable=false", "/livez", "/livez?verbose", "/readyz/serializable_read", "/readyz/data_corruption", "/readyz/non_learner", "/version"} {
+			text := read(alone, path)
+			if path == "/health" || path == "/health?serializable=false" {
+				if !strings.HasPrefix(text, "503 ") {
+					t.Errorf("%s %s: %s", binary, path, text)
+				}
+				continue
+			}
+			if strings.HasPrefix(text, "200 [+]") {
+				lines := strings.Split(text, "\n")
+				sort.Strings(lines)
+				text = strings.Join(lines, "\n")
+			}
+			note(path, text)
+		}
+		if text := read(alone, "/readyz?verbose"); !strings.HasPrefix(text, "503 ") || !strings.Contains(text, "[-]linearizable_read failed: ") || !strings.Contains(text, "[+]serializable_read ok") {
+			t.Errorf("%s: %s", binary, text)
+		}
+		ctx, cancel = context.WithTimeout(t.Context(), CallLimit)
+		_, err = pb.NewKVClient(alone.Conn()).Range(ctx, &pb.RangeRequest{Key: bytesOf("a"), Serializable: true})
+		note("serializable range", RenderError(err))
+		cancel()
+	}
+	expected, got := shown[programs.Peer], shown[programs.Server]
+	for i := range expected {
+		if expected[i] != got[i] {
+			t.Errorf("etcd: %s\nours: %s", expected[i], got[i])
+		}
+	}
 }

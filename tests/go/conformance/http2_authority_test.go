@@ -2,19 +2,17 @@ package conformance
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"net"
-	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf16"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
 	. "quorate/tests/harness"
 )
@@ -77,66 +75,21 @@ func awaitMessage(framer *http2.Framer, stream uint32) error {
 	}
 }
 
-func TestTheIPv4WildcardTakesIPv6(t *testing.T) {
+// Old clients name an endpoint's URL where HTTP/2 wants an authority.
+func TestURLAsAuthority(t *testing.T) {
 	t.Parallel()
-	OnBoth(t, func(t *testing.T, binary string) {
-		var ports []string
-		for range 4 {
-			free, err := net.Listen("tcp", ":0")
+	pair := NewPair(t)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		for _, authority := range []string{s.Server.ClientURL, strings.Replace(s.Server.ClientURL, "http:", "https:", 1), "http://localhost", "x"} {
+			conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithAuthority(authority), grpc.WithDisableRetry())
 			Must(t, err)
-			ports = append(ports, fmt.Sprint(free.Addr().(*net.TCPAddr).Port))
-			Must(t, free.Close())
-		}
-		s := NewServer(t, binary, "m0", "--listen-client-urls=http://0.0.0.0:"+ports[0], "--listen-peer-urls=http://0.0.0.0:"+ports[1],
-			"--listen-metrics-urls=http://0.0.0.0:"+ports[2])
-		s.ClientURL = "http://[::1]:" + ports[0]
-		s.Start("", "new")
-		s.AwaitReady()
-		Beside(t, binary, "gateway", "start", "--listen-addr=0.0.0.0:"+ports[3], "--endpoints=127.0.0.1:"+ports[0])
-
-		for _, host := range []string{"[::1]", "127.0.0.1"} {
-			for i, path := range []string{"/version", "/version", "/metrics", "/version"} {
-				Eventually(t, ReadyLimit, host+path, func() error {
-					reply, err := http.Get("http://" + host + ":" + ports[i] + path)
-					if err != nil {
-						return err
-					}
-					return reply.Body.Close()
-				})
+			for range 3 {
+				ctx, cancel := s.Context()
+				_, err = pb.NewKVClient(conn).Range(ctx, get("a"))
+				cancel()
+				s.Note("range for authority", RenderError(err))
 			}
-		}
-	})
-}
-
-func TestConfigurationFilesMergeKeysInEveryEncoding(t *testing.T) {
-	t.Parallel()
-	wide := func(order binary.AppendByteOrder) func(string) []byte {
-		return func(text string) (encoded []byte) {
-			for _, unit := range utf16.Encode([]rune("\ufeff" + text)) {
-				encoded = order.AppendUint16(encoded, unit)
-			}
-			return encoded
-		}
-	}
-	encodings := []func(string) []byte{func(text string) []byte { return []byte(text) }, wide(binary.LittleEndian), wide(binary.BigEndian)}
-
-	OnBoth(t, func(t *testing.T, binary string) {
-		for _, encode := range encodings {
-			file := filepath.Join(t.TempDir(), "member.yaml")
-			s := NewServer(t, binary, "m0", "--config-file", file)
-			text := fmt.Sprintf("a: &a {data-dir: %q, name: first}\r\nb: &b {<<: *a, listen-client-urls: %q}\r\nc: &c {name: second}\r\n"+
-				"name: above\r\n<<: [*b, *c]\r\nadvertise-client-urls: %[2]s\r\nlisten-peer-urls: %s\r\n", s.DataDir, s.ClientURL, s.PeerURL)
-			Must(t, os.WriteFile(file, encode(text), 0o600))
-			s.WorkDir = t.TempDir()
-			s.Start("", "new")
-			s.AwaitReady()
-
-			list, err := Client(t, s).MemberList(t.Context())
-			Must(t, err)
-			if _, err := os.Stat(filepath.Join(s.DataDir, "member")); err != nil || list.Members[0].Name != "first" {
-				t.Errorf("the member is %q; its folder: %v", list.Members[0].Name, err)
-			}
-			s.Kill()
+			conn.Close()
 		}
 	})
 }

@@ -497,3 +497,34 @@ func TestHTTPAccess(t *testing.T) {
 		})
 	}
 }
+
+// As many watches through the gateway as there are streams but one, and a range beside them.
+func TestGatewayWatchesUpToTheBound(t *testing.T) {
+	t.Parallel()
+	for _, bound := range []int{3, 100, 1_000} {
+		t.Run(fmt.Sprint(bound), func(t *testing.T) {
+			pair := NewPair(t, fmt.Sprint("--max-concurrent-streams=", bound))
+			pair.Both(t, func(t *testing.T, s *Side) {
+				ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
+				defer cancel()
+				client := &http.Client{Transport: &http.Transport{}}
+				created := 0
+				for range bound - 1 {
+					request, err := http.NewRequestWithContext(ctx, "POST", s.Server.ClientURL+"/v3/watch", strings.NewReader(`{"create_request":{"key":"YQ=="}}`))
+					Must(t, err)
+					reply, err := client.Do(request)
+					Must(t, err)
+					defer reply.Body.Close()
+					first := make([]byte, 4096)
+					count, err := reply.Body.Read(first)
+					Must(t, err)
+					if strings.Contains(string(first[:count]), `"created":true}}`) {
+						created++
+					}
+				}
+				s.Note("watches", fmt.Sprint(created))
+				page(t, s, "POST", "/v3/kv/range", `{"key":"YQ=="}`)
+			})
+		})
+	}
+}

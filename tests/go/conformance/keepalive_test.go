@@ -1,10 +1,15 @@
 package conformance
 
 import (
+	"bufio"
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -133,4 +138,69 @@ func TestSilentClientsArePinged(t *testing.T) {
 		close(gone)
 		s.Note("the polite one stays", fmt.Sprint(<-answers))
 	})
+}
+
+// A client that pings without end is told to calm down, and others go on.
+func TestPingFlood(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		conn, framer := rawHTTP2(t, s)
+		defer conn.Close()
+		go func() {
+			for number := range 1000 {
+				if framer.WritePing(false, [8]byte{byte(number), byte(number >> 8)}) != nil {
+					return
+				}
+			}
+		}()
+		for {
+			frame, err := framer.ReadFrame()
+			if err != nil {
+				s.Note("end without a word", "")
+				return
+			}
+			if goaway, isGoaway := frame.(*http2.GoAwayFrame); isGoaway {
+				s.Note("goaway", fmt.Sprint(goaway.ErrCode, " ", string(goaway.DebugData())))
+				break
+			}
+		}
+		Do(s, s.KV.Range, get("a"))
+	})
+}
+
+// Clients keep connections for their next request. Neither server closes one that rests, and both have the kernel ask now
+// and then whether the other side is still there: whoever vanished without a word must not hold its locks for ever.
+func TestConnectionsThatRest(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		connection, err := net.Dial("tcp", s.Server.Endpoint())
+		Must(t, err)
+		defer connection.Close()
+		fmt.Fprint(connection, "GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+		reply, err := http.ReadResponse(bufio.NewReader(connection), nil)
+		Must(t, err)
+		reply.Body.Close()
+		s.Note("the kernel's timer of the server's side", kernelTimer(t, connection))
+	})
+}
+
+// kernelTimer says which timer runs at the other end of a connection on this machine: "02" is that of keep-alives.
+func kernelTimer(t *testing.T, connection net.Conn) string {
+	hex := func(address net.Addr) string {
+		tcp := address.(*net.TCPAddr)
+		return fmt.Sprintf("%08X:%04X", binary.LittleEndian.Uint32(tcp.IP.To4()), tcp.Port)
+	}
+	table, err := os.ReadFile("/proc/net/tcp")
+	Must(t, err)
+	for line := range strings.Lines(string(table)) {
+		fields := strings.Fields(line)
+		if len(fields) > 5 && fields[1] == hex(connection.RemoteAddr()) && fields[2] == hex(connection.LocalAddr()) {
+			timer, _, _ := strings.Cut(fields[5], ":")
+			return timer
+		}
+	}
+	t.Errorf("the connection is not in /proc/net/tcp")
+	return ""
 }

@@ -19,6 +19,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -304,3 +305,62 @@ func TestUnixSocketThatCannotBeMade(t *testing.T) {
 }
 
 func trustingAnybody() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }
+
+func TestTheIPv4WildcardTakesIPv6(t *testing.T) {
+	t.Parallel()
+	OnBoth(t, func(t *testing.T, binary string) {
+		var ports []string
+		for range 4 {
+			free, err := net.Listen("tcp", ":0")
+			Must(t, err)
+			ports = append(ports, fmt.Sprint(free.Addr().(*net.TCPAddr).Port))
+			Must(t, free.Close())
+		}
+		s := NewServer(t, binary, "m0", "--listen-client-urls=http://0.0.0.0:"+ports[0], "--listen-peer-urls=http://0.0.0.0:"+ports[1],
+			"--listen-metrics-urls=http://0.0.0.0:"+ports[2])
+		s.ClientURL = "http://[::1]:" + ports[0]
+		s.Start("", "new")
+		s.AwaitReady()
+		Beside(t, binary, "gateway", "start", "--listen-addr=0.0.0.0:"+ports[3], "--endpoints=127.0.0.1:"+ports[0])
+
+		for _, host := range []string{"[::1]", "127.0.0.1"} {
+			for i, path := range []string{"/version", "/version", "/metrics", "/version"} {
+				Eventually(t, ReadyLimit, host+path, func() error {
+					reply, err := http.Get("http://" + host + ":" + ports[i] + path)
+					if err != nil {
+						return err
+					}
+					return reply.Body.Close()
+				})
+			}
+		}
+	})
+}
+
+// Others may listen on a server's ports when --socket-reuse-port says so, and else not.
+func TestPortsAreSharedWhenAsked(t *testing.T) {
+	t.Parallel()
+	for _, flag := range []string{"--socket-reuse-port", "--socket-reuse-port=false"} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+			metrics := map[*Server]string{}
+			pair := NewPairOf(t, func(s *Server) {
+				metrics[s] = "http://" + Address(t)
+				s.AddFlags(flag, "--listen-metrics-urls="+metrics[s])
+			})
+			pair.Both(t, func(t *testing.T, s *Side) {
+				sharing := net.ListenConfig{Control: func(_, _ string, socket syscall.RawConn) (err error) {
+					socket.Control(func(file uintptr) { err = unix.SetsockoptInt(int(file), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
+					return err
+				}}
+				for number, url := range []string{s.Server.ClientURL, s.Server.PeerURL, metrics[s.Server]} {
+					listener, err := sharing.Listen(t.Context(), "tcp", strings.TrimPrefix(url, "http://"))
+					if err == nil {
+						listener.Close()
+					}
+					s.Note(fmt.Sprint([]string{"clients", "members", "metrics"}[number], " shared"), fmt.Sprint(err == nil))
+				}
+			})
+		})
+	}
+}

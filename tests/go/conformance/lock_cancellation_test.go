@@ -3,7 +3,11 @@ package conformance
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
+	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	electionpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
@@ -97,6 +101,71 @@ func awaitQueueLength(t *testing.T, s *Side, name string, keys int64) {
 		}
 		if reply.Count == keys {
 			return
+		}
+	}
+}
+
+// A client that hangs up while it waits for a lock must not get the lock, however soon that is free: it would hold the lock
+// until its lease ends. Over HTTP/1 a client that closes its sending side may still want an answer, but waiting for a lock ends
+// at once.
+func TestALockIsNotForThoseWhoHungUp(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, binary := range []string{programs.Peer, programs.Server} {
+		server := Single(t, binary)
+		ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
+		defer cancel()
+		post := func(ctx context.Context, path, body string) (string, error) {
+			request, err := http.NewRequestWithContext(ctx, "POST", server.ClientURL+path, strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			answer, err := http.DefaultClient.Do(request)
+			if err != nil {
+				return "", err
+			}
+			defer answer.Body.Close()
+			content, err := io.ReadAll(answer.Body)
+			return string(content), err
+		}
+		must := func(path, body string) string {
+			t.Helper()
+			answer, err := post(ctx, path, body)
+			if err != nil {
+				t.Fatalf("%s %s: %v", path, body, err)
+			}
+			return answer
+		}
+		for _, lease := range []string{"16", "17", "18"} {
+			must("/v3/lease/grant", `{"TTL":"1000","ID":"`+lease+`"}`)
+		}
+		must("/v3/lock/lock", `{"name":"bA==","lease":17}`)
+		waiting, hangUp := context.WithCancel(ctx)
+		left := make(chan struct{})
+		go func() {
+			post(waiting, "/v3/lock/lock", `{"name":"bA==","lease":16}`)
+			close(left)
+		}()
+		client := Client(t, server)
+		Eventually(t, ReadyLimit, "the one that waits", func() error {
+			if reply, err := client.Get(ctx, "l/10"); err != nil || len(reply.Kvs) == 0 {
+				return Wanted("its key")
+			}
+			return nil
+		})
+		hangUp()
+		<-left
+		began := time.Now()
+		Eventually(t, ReadyLimit, "its end", func() error {
+			if reply, err := client.Get(ctx, "l/10"); err != nil || len(reply.Kvs) > 0 {
+				return Wanted("no key")
+			}
+			return nil
+		})
+		t.Logf("%s: gone after %v", binary, time.Since(began))
+		must("/v3/lock/unlock", `{"key":"bC8xMQ=="}`)
+		if answer := must("/v3/lock/lock", `{"name":"bA==","lease":18}`); !strings.Contains(answer, `"key":"bC8xMg=="`) {
+			t.Errorf("%s: %s", binary, answer)
 		}
 	}
 }

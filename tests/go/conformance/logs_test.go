@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"compress/gzip"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -139,4 +141,86 @@ func TestLogRotation(t *testing.T) {
 			s.Note("a file aside", moment.ReplaceAllString(filepath.Base(name), "MOMENT"))
 		}
 	})
+}
+
+func TestCollectorsCanReadLogFiles(t *testing.T) {
+	t.Parallel()
+	OnBoth(t, func(t *testing.T, binary string) {
+		fresh, rotated, group := logFolder(t)+"/etcd.log", logFolder(t)+"/etcd.log", os.Getgid()
+		if os.Geteuid() == 0 {
+			group = 4
+		}
+		Must(t, os.WriteFile(rotated, make([]byte, 1<<20-100), 0o600))
+		Must(t, os.Chmod(rotated, 0o640))
+		Must(t, os.Chown(rotated, -1, group))
+		check := func(file string, mode os.FileMode, group int, flags ...string) {
+			s := NewServer(t, binary, "m0", append(flags, "--log-outputs="+file)...)
+			s.Wrapper = []string{"sh", "-c", `umask 022; exec "$@"`, "sh"}
+			s.Start("", "new")
+			s.AwaitReady()
+			info, err := os.Stat(file)
+			Must(t, err)
+			if owner := int(info.Sys().(*syscall.Stat_t).Gid); info.Mode() != mode || owner != group {
+				t.Errorf("%v: mode %s and group %d", flags, info.Mode(), owner)
+			}
+		}
+		check(fresh, 0o644, os.Getgid())
+		check(rotated, 0o640, group, "--enable-log-rotation", `--log-rotation-config-json={"maxsize":1}`)
+		if aside, _ := filepath.Glob(filepath.Dir(rotated) + "/etcd-*"); len(aside) != 1 {
+			t.Errorf("rotated files: %v", aside)
+		}
+	})
+}
+
+// From the first line to the last one after SIGTERM: JSON, "ready" once, and nothing at level error, plain and with TLS.
+func TestLogOfALife(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
+		for _, size := range []int{1, 3} {
+			for _, security := range []string{"plain", "auto TLS"} {
+				t.Run(fmt.Sprint(name, " ", size, " ", security), func(t *testing.T) {
+					t.Parallel()
+					cluster := StartClusterOf(t, binary, size, func(s *Server) {
+						s.AddFlags("--log-level=debug")
+						if security == "auto TLS" {
+							s.Secure(trustingAnybody(), "--auto-tls")
+							s.SecurePeers("--peer-auto-tls")
+						}
+					})
+					client := Client(t, cluster.Members...)
+					ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
+					defer cancel()
+					_, err := client.Put(ctx, "a", "1")
+					Must(t, err)
+					_, err = client.Get(ctx, "a")
+					Must(t, err)
+					client.Close()
+					for _, member := range cluster.Members {
+						member.CloseConn()
+						member.Signal(syscall.SIGTERM)
+					}
+					for _, member := range cluster.Members {
+						member.AwaitExit(ReadyLimit)
+						ready := 0
+						for _, read := range lines(t, member) {
+							// etcd's own way of telling that its listeners closed.
+							if read.Level == "error" && read.Msg != "setting up serving from embedded etcd failed." && binary == programs.Server {
+								t.Errorf("%s: %s %v", member.Name, read.Msg, read.fields)
+							}
+							if read.Msg == "ready to serve client requests" {
+								ready++
+							}
+						}
+						if ready != 1 {
+							t.Errorf("%s is ready %d times", member.Name, ready)
+						}
+						if !member.Logs("serving client traffic") {
+							t.Errorf("%s does not say what it serves", member.Name)
+						}
+					}
+				})
+			}
+		}
+	}
 }

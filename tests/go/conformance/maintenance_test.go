@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"io"
@@ -13,85 +14,6 @@ import (
 
 	. "quorate/tests/harness"
 )
-
-// own shows addresses that each server has for itself.
-var own = Identity.With(Scrub{
-	"Member.ID":         Presence,
-	"Member.peerURLs":   listLength,
-	"Member.clientURLs": listLength,
-})
-
-// inAnyOrder is own for several members: they are listed by their IDs, which come of addresses drawn by chance.
-var inAnyOrder = own.With(Scrub{"members": func(v protoreflect.Value) string {
-	var members []string
-	for i := range v.List().Len() {
-		members = append(members, Render(v.List().Get(i).Message().Interface(), own))
-	}
-	slices.Sort(members)
-	return fmt.Sprint(members)
-}})
-
-func listLength(v protoreflect.Value) string { return fmt.Sprintf("%d URLs", v.List().Len()) }
-
-func TestMembers(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.Each(t, []Script{
-		{"list", func(_ *testing.T, s *Side) {
-			DoScrubbed(s, own, s.Cluster.MemberList, &pb.MemberListRequest{})
-			DoScrubbed(s, own, s.Cluster.MemberList, &pb.MemberListRequest{Linearizable: true})
-		}},
-		{"the list's facts", func(t *testing.T, s *Side) {
-			reply, err := s.Cluster.MemberList(t.Context(), &pb.MemberListRequest{})
-			Must(t, err)
-			m := reply.Members[0]
-			s.Note("the answering member is listed", fmt.Sprint(m.ID == reply.Header.MemberId))
-			s.Note("its URLs", fmt.Sprint(m.PeerURLs[0] == s.Server.PeerURL, m.ClientURLs[0] == s.Server.ClientURL))
-			s.Note("revision and term of a new cluster", fmt.Sprint(reply.Header.Revision, reply.Header.RaftTerm))
-		}},
-		{"refused changes", func(t *testing.T, s *Side) {
-			reply, err := s.Cluster.MemberList(t.Context(), &pb.MemberListRequest{})
-			Must(t, err)
-			self := reply.Members[0].ID
-			Do(s, s.Cluster.MemberRemove, &pb.MemberRemoveRequest{ID: 4711})
-			Do(s, s.Cluster.MemberRemove, &pb.MemberRemoveRequest{})
-			Do(s, s.Cluster.MemberUpdate, &pb.MemberUpdateRequest{ID: 4711, PeerURLs: []string{"http://127.0.0.1:1"}})
-			Do(s, s.Cluster.MemberPromote, &pb.MemberPromoteRequest{ID: 4711})
-			for _, urls := range [][]string{nil, {""}, {"nonsense"}, {"127.0.0.1:1"}, {"http://"}, {"http://127.0.0.1"}, {"http://127.0.0.1:1/path"}, {"ftp://127.0.0.1:1"}} {
-				Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: urls})
-				Do(s, s.Cluster.MemberUpdate, &pb.MemberUpdateRequest{ID: 4711, PeerURLs: urls})
-			}
-			_, err = s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{s.Server.PeerURL}})
-			s.Note("add the own URL", RenderError(err))
-			_, err = s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{s.Server.PeerURL}, IsLearner: true})
-			s.Note("add the own URL as a learner", RenderError(err))
-			_, err = s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: self})
-			s.Note("promote a voter", RenderError(err))
-			_, err = s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: self})
-			s.Note("remove the last voter", RenderError(err))
-		}},
-		{"learner", func(t *testing.T, s *Side) {
-			reply, _ := DoScrubbed(s, inAnyOrder, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:9"}, IsLearner: true})
-			DoScrubbed(s, inAnyOrder, s.Cluster.MemberList, &pb.MemberListRequest{})
-			Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:10"}, IsLearner: true})
-			Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:9"}})
-			id := reply.GetMember().GetID()
-			_, err := s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: id})
-			s.Note("promote a learner that never started", RenderError(err))
-			updated, err := s.Cluster.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: id, PeerURLs: []string{"http://127.0.0.1:11"}})
-			s.Note("update", Render(updated, inAnyOrder)+RenderError(err))
-			_, err = s.Cluster.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: id, PeerURLs: []string{s.Server.PeerURL}})
-			s.Note("update to another's URL", RenderError(err))
-			_, err = s.Maintenance.MoveLeader(t.Context(), &pb.MoveLeaderRequest{TargetID: id})
-			s.Note("move the lead to a learner", RenderError(err))
-			removed, err := s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: id})
-			s.Note("remove", Render(removed, inAnyOrder)+RenderError(err))
-			_, err = s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: id})
-			s.Note("remove again", RenderError(err))
-			Do(s, s.KV.Put, put("still", "writes"))
-		}},
-	})
-}
 
 // sizes shows what depends on the storage.
 var sizes = Identity.With(Scrub{
@@ -207,45 +129,98 @@ func TestMaintenance(t *testing.T) {
 	})
 }
 
-// A full store refuses what would grow it, goes on with the rest, and is well again after compaction and disarm.
-func TestQuota(t *testing.T) {
+// Every member has the same hash at every revision that is left, and it is etcd's: with keys that were deleted and written
+// again, before and after compactions (one at a deletion) and defragmentation.
+func TestHashesOfAllMembers(t *testing.T) {
 	t.Parallel()
-	pair := NewPairOf(t, func(s *Server) {
-		s.AddFlags("--quota-backend-bytes", "2000000")
-		// Ours would take the alarm back by itself once there is room. Etcd takes no notice of a variable that it does not know.
-		s.Environment = []string{"ETCD_QUORATE_STICKY_NOSPACE=true"}
-	})
-	full := Identity.With(Scrub{"ResponseHeader.revision": Presence, "AlarmMember.memberID": Presence})
-	pair.Both(t, func(t *testing.T, s *Side) {
-		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 5, TTL: 1000})
-		value := make([]byte, 50_000)
-		var refused error
-		for range 200 {
-			if _, refused = s.KV.Put(t.Context(), &pb.PutRequest{Key: bytesOf("same"), Value: value}); refused != nil {
-				break
+	programs := Programs(t)
+	found := map[string][]string{}
+	for _, binary := range []string{programs.Peer, programs.Server} {
+		cluster := StartCluster(t, binary, 3)
+		s := NewSide(cluster.Leader())
+		ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
+		defer cancel()
+		hashes := func(what string, from, to int64) {
+			for revision := from; revision <= to; revision++ {
+				var shown []string
+				// etcd compacts in its own time, and hashes otherwise until that is done.
+				Eventually(t, ReadyLimit, fmt.Sprint(what, ", one hash of revision ", revision), func() error {
+					shown = nil
+					for _, member := range cluster.Members {
+						reply, err := pb.NewMaintenanceClient(member.Conn()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
+						if err != nil {
+							return err
+						}
+						shown = append(shown, fmt.Sprint(reply.Hash, reply.CompactRevision, reply.HashRevision))
+					}
+					slices.Sort(shown)
+					if shown = slices.Compact(shown); len(shown) != 1 {
+						return Wanted("%v", shown)
+					}
+					return nil
+				})
+				found[binary] = append(found[binary], fmt.Sprint(what, " ", revision, ": ", shown))
 			}
 		}
-		s.Note("filled", RenderError(refused))
-		ask := func(r *pb.AlarmRequest) { DoScrubbed(s, full, s.Maintenance.Alarm, r) }
-		ask(&pb.AlarmRequest{})
-		DoScrubbed(s, full, s.KV.Put, put("k", "v"))
-		DoScrubbed(s, full, s.KV.Txn, succeed(opPut("k", "v")))
-		DoScrubbed(s, full, s.KV.Txn, &pb.TxnRequest{Compare: []*pb.Compare{version("k", pb.Compare_EQUAL, 9)}, Success: []*pb.RequestOp{opPut("k", "v")}})
-		DoScrubbed(s, full, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 6, TTL: 1000})
-		DoScrubbed(s, full, s.Lease.LeaseRevoke, &pb.LeaseRevokeRequest{ID: 5})
-		DoScrubbed(s, full, s.KV.Range, get("nosuch"))
-		DoScrubbed(s, full, s.KV.DeleteRange, &pb.DeleteRangeRequest{Key: bytesOf("nosuch")})
-		DoScrubbed(s, full, s.KV.DeleteRange, &pb.DeleteRangeRequest{Key: bytesOf("same")})
-		status, err := s.Maintenance.Status(t.Context(), &pb.StatusRequest{})
+		for number := range 20 {
+			key := fmt.Sprint("k", number%4)
+			if number%5 == 4 {
+				Must(t, only(s.KV.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: bytesOf(key)})))
+			} else {
+				Must(t, only(s.KV.Put(ctx, put(key, fmt.Sprint(number)))))
+			}
+		}
+		hashes("all", 1, 20)
+		// Revision 11 deletes k1.
+		for _, revision := range []int64{7, 11} {
+			Must(t, only(s.KV.Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})))
+			hashes(fmt.Sprint("compacted at ", revision), revision, 20)
+		}
+		for _, member := range cluster.Members {
+			Must(t, only(pb.NewMaintenanceClient(member.Conn()).Defragment(ctx, &pb.DefragmentRequest{})))
+		}
+		hashes("defragmented", 11, 20)
+	}
+	for number, expected := range found[programs.Peer] {
+		if got := found[programs.Server][number]; got != expected {
+			t.Errorf("etcd: %s\nours: %s", expected, got)
+		}
+	}
+}
+
+// Scripts defragment when much of the file is free, and look at the size afterwards.
+func TestDefragmentingShrinksTheDatabase(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		const values = 480
+		var revision int64
+		// Every third value is replaced, so no file of ours is half dead, which would make it shrink by itself.
+		for i := range values {
+			reply, err := s.KV.Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "%d", i*2/3), Value: make([]byte, 64<<10)})
+			Must(t, err)
+			revision = reply.Header.Revision
+		}
+		_, err := s.KV.Compact(t.Context(), &pb.CompactionRequest{Revision: revision, Physical: true})
 		Must(t, err)
-		s.Note("quota", fmt.Sprint(status.DbSizeQuota, len(status.Errors)))
-		_, err = s.KV.Compact(t.Context(), &pb.CompactionRequest{Revision: status.Header.Revision, Physical: true})
-		Must(t, err)
+		status := func() *pb.StatusResponse {
+			reply, err := s.Maintenance.Status(t.Context(), &pb.StatusRequest{})
+			Must(t, err)
+			return reply
+		}
+		// etcd counts pages as free only after a later write.
+		var before *pb.StatusResponse
+		Eventually(t, ReadyLimit, "free space", func() error {
+			Must(t, only(s.KV.Put(t.Context(), &pb.PutRequest{Key: bytesOf("later")})))
+			if before = status(); before.DbSizeInUse*10 >= before.DbSize*8 {
+				return Wanted("a fifth of %v", before)
+			}
+			return nil
+		})
 		_, err = s.Maintenance.Defragment(t.Context(), &pb.DefragmentRequest{})
 		Must(t, err)
-		DoScrubbed(s, full, s.KV.Put, put("k", "v"))
-		ask(&pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE})
-		ask(&pb.AlarmRequest{})
-		DoScrubbed(s, full, s.KV.Put, put("k", "v"))
+		after := status()
+		s.Note("little is free", fmt.Sprint(after.DbSizeInUse*10 > after.DbSize*9))
+		s.Note("it shrank", fmt.Sprint(after.DbSize*10 < before.DbSize*8))
 	})
 }

@@ -1,10 +1,8 @@
 package conformance
 
 import (
-	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -75,123 +73,90 @@ func TestAdditionsWhileMembersAreDown(t *testing.T) {
 	}
 }
 
-// Every member has the same hash at every revision that is left, and it is etcd's: with keys that were deleted and written
-// again, before and after compactions (one at a deletion) and defragmentation.
-func TestHashesOfAllMembers(t *testing.T) {
+func TestMembers(t *testing.T) {
 	t.Parallel()
-	programs := Programs(t)
-	found := map[string][]string{}
-	for _, binary := range []string{programs.Peer, programs.Server} {
-		cluster := StartCluster(t, binary, 3)
-		s := NewSide(cluster.Leader())
-		ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
-		defer cancel()
-		hashes := func(what string, from, to int64) {
-			for revision := from; revision <= to; revision++ {
-				var shown []string
-				// etcd compacts in its own time, and hashes otherwise until that is done.
-				Eventually(t, ReadyLimit, fmt.Sprint(what, ", one hash of revision ", revision), func() error {
-					shown = nil
-					for _, member := range cluster.Members {
-						reply, err := pb.NewMaintenanceClient(member.Conn()).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-						if err != nil {
-							return err
-						}
-						shown = append(shown, fmt.Sprint(reply.Hash, reply.CompactRevision, reply.HashRevision))
-					}
-					slices.Sort(shown)
-					if shown = slices.Compact(shown); len(shown) != 1 {
-						return Wanted("%v", shown)
-					}
-					return nil
-				})
-				found[binary] = append(found[binary], fmt.Sprint(what, " ", revision, ": ", shown))
-			}
-		}
-		for number := range 20 {
-			key := fmt.Sprint("k", number%4)
-			if number%5 == 4 {
-				Must(t, only(s.KV.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: bytesOf(key)})))
-			} else {
-				Must(t, only(s.KV.Put(ctx, put(key, fmt.Sprint(number)))))
-			}
-		}
-		hashes("all", 1, 20)
-		// Revision 11 deletes k1.
-		for _, revision := range []int64{7, 11} {
-			Must(t, only(s.KV.Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})))
-			hashes(fmt.Sprint("compacted at ", revision), revision, 20)
-		}
-		for _, member := range cluster.Members {
-			Must(t, only(pb.NewMaintenanceClient(member.Conn()).Defragment(ctx, &pb.DefragmentRequest{})))
-		}
-		hashes("defragmented", 11, 20)
-	}
-	for number, expected := range found[programs.Peer] {
-		if got := found[programs.Server][number]; got != expected {
-			t.Errorf("etcd: %s\nours: %s", expected, got)
-		}
-	}
-}
-
-// etcd_server_is_learner tells dashboards what a member is: when it joined by a snapshot, was started again, was promoted,
-// and was started again after that.
-func TestTheLearnersMetric(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	for _, binary := range []string{programs.Peer, programs.Server} {
-		t.Run(filepath.Base(binary), func(t *testing.T) {
-			t.Parallel()
-			first := Single(t, binary, "--snapshot-count=5", "--snapshot-catchup-entries=1")
-			s := NewSide(first)
-			for number := range 20 {
-				Must(t, only(s.KV.Put(t.Context(), put("k", fmt.Sprint(number)))))
-			}
-			second := NewServer(t, binary, "second")
-			added, err := s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{second.PeerURL}, IsLearner: true})
+	pair := NewPair(t)
+	pair.Each(t, []Script{
+		{"list", func(_ *testing.T, s *Side) {
+			DoScrubbed(s, own, s.Cluster.MemberList, &pb.MemberListRequest{})
+			DoScrubbed(s, own, s.Cluster.MemberList, &pb.MemberListRequest{Linearizable: true})
+		}},
+		{"the list's facts", func(t *testing.T, s *Side) {
+			reply, err := s.Cluster.MemberList(t.Context(), &pb.MemberListRequest{})
 			Must(t, err)
-			shows := func(when string, learns string) {
-				Eventually(t, ReadyLimit, when, func() error {
-					text := read(second, "/metrics")
-					if !strings.Contains(text, "\netcd_server_is_learner "+learns+"\n") || !strings.Contains(text, "\netcd_debugging_mvcc_current_revision 21\n") {
-						return Wanted("is_learner %s at revision 21", learns)
-					}
-					return nil
-				})
+			m := reply.Members[0]
+			s.Note("the answering member is listed", fmt.Sprint(m.ID == reply.Header.MemberId))
+			s.Note("its URLs", fmt.Sprint(m.PeerURLs[0] == s.Server.PeerURL, m.ClientURLs[0] == s.Server.ClientURL))
+			s.Note("revision and term of a new cluster", fmt.Sprint(reply.Header.Revision, reply.Header.RaftTerm))
+		}},
+		{"refused changes", func(t *testing.T, s *Side) {
+			reply, err := s.Cluster.MemberList(t.Context(), &pb.MemberListRequest{})
+			Must(t, err)
+			self := reply.Members[0].ID
+			Do(s, s.Cluster.MemberRemove, &pb.MemberRemoveRequest{ID: 4711})
+			Do(s, s.Cluster.MemberRemove, &pb.MemberRemoveRequest{})
+			Do(s, s.Cluster.MemberUpdate, &pb.MemberUpdateRequest{ID: 4711, PeerURLs: []string{"http://127.0.0.1:1"}})
+			Do(s, s.Cluster.MemberPromote, &pb.MemberPromoteRequest{ID: 4711})
+			for _, urls := range [][]string{nil, {""}, {"nonsense"}, {"127.0.0.1:1"}, {"http://"}, {"http://127.0.0.1"}, {"http://127.0.0.1:1/path"}, {"ftp://127.0.0.1:1"}} {
+				Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: urls})
+				Do(s, s.Cluster.MemberUpdate, &pb.MemberUpdateRequest{ID: 4711, PeerURLs: urls})
 			}
-			again := func() {
-				second.CloseConn()
-				second.Kill()
-				second.Start("m0="+first.PeerURL+",second="+second.PeerURL, "existing")
-			}
-			again()
-			shows("a learner that joined", "1")
-			again()
-			shows("a learner that was started again", "1")
-			Eventually(t, ReadyLimit, "the promotion", func() error {
-				return only(s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: added.Member.ID}))
-			})
-			shows("a voter", "0")
-			again()
-			shows("a voter that was started again", "0")
-		})
-	}
+			_, err = s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{s.Server.PeerURL}})
+			s.Note("add the own URL", RenderError(err))
+			_, err = s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{s.Server.PeerURL}, IsLearner: true})
+			s.Note("add the own URL as a learner", RenderError(err))
+			_, err = s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: self})
+			s.Note("promote a voter", RenderError(err))
+			_, err = s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: self})
+			s.Note("remove the last voter", RenderError(err))
+		}},
+		{"learner", func(t *testing.T, s *Side) {
+			reply, _ := DoScrubbed(s, inAnyOrder, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:9"}, IsLearner: true})
+			DoScrubbed(s, inAnyOrder, s.Cluster.MemberList, &pb.MemberListRequest{})
+			Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:10"}, IsLearner: true})
+			Do(s, s.Cluster.MemberAdd, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:9"}})
+			id := reply.GetMember().GetID()
+			_, err := s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: id})
+			s.Note("promote a learner that never started", RenderError(err))
+			updated, err := s.Cluster.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: id, PeerURLs: []string{"http://127.0.0.1:11"}})
+			s.Note("update", Render(updated, inAnyOrder)+RenderError(err))
+			_, err = s.Cluster.MemberUpdate(t.Context(), &pb.MemberUpdateRequest{ID: id, PeerURLs: []string{s.Server.PeerURL}})
+			s.Note("update to another's URL", RenderError(err))
+			_, err = s.Maintenance.MoveLeader(t.Context(), &pb.MoveLeaderRequest{TargetID: id})
+			s.Note("move the lead to a learner", RenderError(err))
+			removed, err := s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: id})
+			s.Note("remove", Render(removed, inAnyOrder)+RenderError(err))
+			_, err = s.Cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: id})
+			s.Note("remove again", RenderError(err))
+			Do(s, s.KV.Put, put("still", "writes"))
+		}},
+	})
 }
 
-// The pages for whoever looks into a server: figures as JSON, and with --log-level=debug the latest calls, of which none
-// shows a password.
-func TestDebugPages(t *testing.T) {
+// --max-learners is how many learners there may be, and not one more.
+func TestTheBoundOnLearnersIsWhatIsAsked(t *testing.T) {
 	t.Parallel()
-	const secret = "open-sesame"
-	pair := NewPair(t, "--log-level=debug", "--bcrypt-cost=4")
+	pair := NewPair(t, "--max-learners=2")
 	pair.Both(t, func(t *testing.T, s *Side) {
-		Do(s, s.Auth.UserAdd, &pb.AuthUserAddRequest{Name: "u", Password: secret})
-		Do(s, s.Auth.UserChangePassword, &pb.AuthUserChangePasswordRequest{Name: "u", Password: secret})
-		page(t, s, "POST", "/v3/auth/user/changepw", `{"name":"u","password":"`+secret+`"}`)
-		for _, path := range []string{"/debug/vars", "/debug/requests", "/debug/requests?fam=grpc.Recv.Auth&b=0&exp=1", "/debug/events"} {
-			code, headers, text := ask(t, s, "GET", path, "")
-			s.Note(path, fmt.Sprint(code, headers.Get("Content-Type"), strings.Contains(text, secret), strings.HasPrefix(text, "{\n")))
+		var last uint64
+		add := func(number int) {
+			ctx, cancel := s.Context()
+			defer cancel()
+			request := &pb.MemberAddRequest{PeerURLs: []string{fmt.Sprint("http://127.0.0.1:", number)}, IsLearner: true}
+			reply, err := s.Cluster.MemberAdd(ctx, request)
+			s.Note(fmt.Sprint("learner ", number), RenderError(err))
+			if err == nil {
+				last = reply.Member.ID
+			}
 		}
-		s.Note("the log", fmt.Sprint(strings.Contains(s.Server.LogText(), secret)))
+		add(1)
+		add(2)
+		add(3)
+		ctx, cancel := s.Context()
+		defer cancel()
+		_, err := s.Cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: last})
+		s.Note("one goes", RenderError(err))
+		add(4)
+		add(5)
 	})
 }

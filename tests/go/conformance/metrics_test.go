@@ -2,12 +2,8 @@ package conformance
 
 import (
 	"bufio"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"sort"
@@ -124,60 +120,6 @@ func TestMetricsURLs(t *testing.T) {
 	}
 }
 
-// refusal is what a start with wrong flags comes to: the exit code, and the first line of a usage error or the error
-// that was logged.
-func refusal(t *testing.T, binary string, flags []string) string {
-	dir := t.TempDir()
-	data := filepath.Join(dir, "data")
-	command := exec.Command(binary, append([]string{"--name=m0", "--data-dir=" + data}, flags...)...)
-	command.Dir = dir
-	var stderr strings.Builder
-	command.Stderr = &stderr
-	var exit *exec.ExitError
-	if err := command.Run(); !errors.As(err, &exit) {
-		t.Fatalf("%s %v: %v", binary, flags, err)
-	}
-	if _, err := os.Stat(data); !os.IsNotExist(err) {
-		t.Errorf("%s %v: the data folder was touched: %v", binary, flags, err)
-	}
-	said := ""
-	for scanner := bufio.NewScanner(strings.NewReader(stderr.String())); scanner.Scan(); {
-		var line struct{ Error string }
-		switch {
-		case exit.ExitCode() == 2 && said == "":
-			said = scanner.Text()
-		case exit.ExitCode() != 2 && json.Unmarshal(scanner.Bytes(), &line) == nil && line.Error != "" && said == "":
-			said = line.Error
-		}
-	}
-	return fmt.Sprintf("%d %s", exit.ExitCode(), said)
-}
-
-func TestWrongFlags(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	for _, flags := range [][]string{
-		{"--nosuchflag"}, {"extra"}, {"--snapshot-count=abc"}, {"--snapshot-count"},
-		{"--listen-client-urls=foo"}, {"--initial-cluster-state=old"}, {"--warning-apply-duration=5"}, {"--enable-pprof=maybe"},
-		{"--max-concurrent-streams=x"}, {"--feature-gates=Nonsense=true"}, {"--feature-gates=CompactHashCheck"},
-		{"--feature-gates=CompactHashCheck=maybe"}, {"--feature-gates=LeaseCheckpointPersist=true"},
-		{"--auto-compaction-mode=never"}, {"--logger=x"}, {"--log-format=xml"},
-		{"--log-outputs=default,stdout"}, {"--enable-log-rotation"}, {"--enable-log-rotation", "--log-outputs=a,b"},
-		{"--heartbeat-interval=0"}, {"--election-timeout=50001"}, {"--listen-metrics-urls=http://example.com:1"},
-		{"--enable-distributed-tracing", "--distributed-tracing-sampling-rate=-1"},
-		{"--enable-distributed-tracing", "--distributed-tracing-sampling-rate=1000001"},
-		{"--compact-hash-check-time=0"}, {"--compact-hash-check-time=-90s"},
-		{"--listen-client-http-urls=http://example.com:1"}, {"--listen-client-http-urls=https://localhost:1"},
-		{"--listen-client-http-urls=http://localhost:2379"}, {"--listen-client-http-urls=unixs://a.sock"},
-		{"--listen-client-urls=unix://a", "--advertise-client-urls=unix://a", "--listen-client-http-urls=unix://a"},
-	} {
-		expected := refusal(t, programs.Peer, flags)
-		if got := refusal(t, programs.Server, flags); got != expected {
-			t.Errorf("%v: %q, not %q", flags, got, expected)
-		}
-	}
-}
-
 // Each kind of command counts under etcd's name, with how often it went well and not. Reads, and log-ins, are commands of
 // etcd's log and not of ours; a lease's renewal the other way round.
 func TestAppliedCommandsByName(t *testing.T) {
@@ -227,4 +169,117 @@ func TestAppliedCommandsByName(t *testing.T) {
 			s.Note("counted", name)
 		}
 	})
+}
+
+// The metrics that only those releases have.
+var olderMetrics = regexp.MustCompile(`^etcd_(http_|debugging_mvcc_(db_total_size_in_bytes|(put|delete|txn|range)_total))`)
+
+func TestMetrics(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t)
+	pair.AwaitVersions(t)
+	// Families that describe the Go runtime, the process or bbolt's and rafthttp's own inside.
+	foreign := regexp.MustCompile(`^(go_|process_|promhttp_|os_|etcd_debugging_disk_backend_|etcd_debugging_store_|etcd_disk_backend_|grpc_)`)
+	pair.Each(t, []Script{
+		{"counts", func(t *testing.T, s *Side) {
+			Do(s, s.KV.Put, put("a", "1"))
+			Do(s, s.KV.Put, put("b", "1"))
+			Do(s, s.KV.Range, all())
+			Do(s, s.KV.DeleteRange, &pb.DeleteRangeRequest{Key: bytesOf("a")})
+			Do(s, s.KV.Txn, succeed(opPut("c", "1"), opRange(get("c"))))
+			Do(s, s.KV.Range, get(""))
+			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1, TTL: 100})
+			Do(s, s.Lease.LeaseRevoke, &pb.LeaseRevokeRequest{ID: 1})
+			Do(s, s.Lease.LeaseRevoke, &pb.LeaseRevokeRequest{ID: 1})
+			Do(s, s.Maintenance.Alarm, &pb.AlarmRequest{})
+			Do(s, s.Auth.RoleAdd, &pb.AuthRoleAddRequest{Name: "r"})
+			Do(s, s.Auth.RoleList, &pb.AuthRoleListRequest{})
+			Do(s, s.Auth.RoleDelete, &pb.AuthRoleDeleteRequest{Role: "r"})
+			got := samples(t, s)
+			for _, name := range []string{
+				"etcd_mvcc_put_total", "etcd_mvcc_delete_total", "etcd_mvcc_range_total", "etcd_mvcc_txn_total", "etcd_debugging_mvcc_keys_total",
+				"etcd_debugging_mvcc_current_revision", "etcd_debugging_mvcc_compact_revision", "etcd_debugging_lease_granted_total",
+				"etcd_debugging_lease_revoked_total", "etcd_server_has_leader", "etcd_server_is_leader", "etcd_server_is_learner",
+				"etcd_server_leader_changes_seen_total", "etcd_server_proposals_failed_total", "etcd_server_proposals_pending",
+				`etcd_server_version{server_version="3.7.5"}`, `etcd_cluster_version{cluster_version="3.7"}`,
+				`grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_handled_total{grpc_code="OK",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_started_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_msg_received_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_msg_sent_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
+				`grpc_server_msg_sent_total{grpc_method="LeaseRevoke",grpc_service="etcdserverpb.Lease",grpc_type="unary"}`,
+				`etcd_server_request_duration_seconds_count{success="true",type="Alarm"}`,
+				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleAdd"}`,
+				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleList"}`,
+				`etcd_server_request_duration_seconds_count{success="true",type="AuthRoleDelete"}`,
+				"etcd_server_quota_backend_bytes", "etcd_debugging_mvcc_watcher_total", "etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_slow_watcher_total",
+			} {
+				s.Note(name, got[name])
+			}
+		}},
+		{"compressed for who takes it", func(t *testing.T, s *Side) {
+			for _, accepted := range []string{"gzip", "deflate, gzip;q=0.5", "gzip;q=0", "deflate", "identity"} {
+				code, header, text := ask(t, s, "GET", "/metrics", "", "Accept-Encoding="+accepted)
+				s.Note(accepted, fmt.Sprint(code, header.Get("Content-Type"), header.Get("Content-Encoding"), strings.HasPrefix(text, "\x1f\x8b")))
+			}
+		}},
+		{"every family of etcd's, by its type", func(t *testing.T, s *Side) {
+			_, _, text := ask(t, s, "GET", "/metrics", "")
+			var types []string
+			for scanner := bufio.NewScanner(strings.NewReader(text)); scanner.Scan(); {
+				if line, found := strings.CutPrefix(scanner.Text(), "# TYPE "); found && !foreign.MatchString(line) && !olderMetrics.MatchString(line) && strings.HasPrefix(line, "etcd_") {
+					types = append(types, line)
+				}
+			}
+			sort.Strings(types)
+			for _, line := range types {
+				s.Note(line, "present")
+			}
+		}},
+	})
+}
+
+// etcd_server_is_learner tells dashboards what a member is: when it joined by a snapshot, was started again, was promoted,
+// and was started again after that.
+func TestTheLearnersMetric(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, binary := range []string{programs.Peer, programs.Server} {
+		t.Run(filepath.Base(binary), func(t *testing.T) {
+			t.Parallel()
+			first := Single(t, binary, "--snapshot-count=5", "--snapshot-catchup-entries=1")
+			s := NewSide(first)
+			for number := range 20 {
+				Must(t, only(s.KV.Put(t.Context(), put("k", fmt.Sprint(number)))))
+			}
+			second := NewServer(t, binary, "second")
+			added, err := s.Cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{second.PeerURL}, IsLearner: true})
+			Must(t, err)
+			shows := func(when string, learns string) {
+				Eventually(t, ReadyLimit, when, func() error {
+					text := read(second, "/metrics")
+					if !strings.Contains(text, "\netcd_server_is_learner "+learns+"\n") || !strings.Contains(text, "\netcd_debugging_mvcc_current_revision 21\n") {
+						return Wanted("is_learner %s at revision 21", learns)
+					}
+					return nil
+				})
+			}
+			again := func() {
+				second.CloseConn()
+				second.Kill()
+				second.Start("m0="+first.PeerURL+",second="+second.PeerURL, "existing")
+			}
+			again()
+			shows("a learner that joined", "1")
+			again()
+			shows("a learner that was started again", "1")
+			Eventually(t, ReadyLimit, "the promotion", func() error {
+				return only(s.Cluster.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: added.Member.ID}))
+			})
+			shows("a voter", "0")
+			again()
+			shows("a voter that was started again", "0")
+		})
+	}
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	. "quorate/tests/harness"
 )
 
@@ -89,5 +91,23 @@ func TestProfilesThatAreRefused(t *testing.T) {
 			}
 			return nil
 		})
+	})
+}
+
+// The pages for whoever looks into a server: figures as JSON, and with --log-level=debug the latest calls, of which none
+// shows a password.
+func TestDebugPages(t *testing.T) {
+	t.Parallel()
+	const secret = "open-sesame"
+	pair := NewPair(t, "--log-level=debug", "--bcrypt-cost=4")
+	pair.Both(t, func(t *testing.T, s *Side) {
+		Do(s, s.Auth.UserAdd, &pb.AuthUserAddRequest{Name: "u", Password: secret})
+		Do(s, s.Auth.UserChangePassword, &pb.AuthUserChangePasswordRequest{Name: "u", Password: secret})
+		page(t, s, "POST", "/v3/auth/user/changepw", `{"name":"u","password":"`+secret+`"}`)
+		for _, path := range []string{"/debug/vars", "/debug/requests", "/debug/requests?fam=grpc.Recv.Auth&b=0&exp=1", "/debug/events"} {
+			code, headers, text := ask(t, s, "GET", path, "")
+			s.Note(path, fmt.Sprint(code, headers.Get("Content-Type"), strings.Contains(text, secret), strings.HasPrefix(text, "{\n")))
+		}
+		s.Note("the log", fmt.Sprint(strings.Contains(s.Server.LogText(), secret)))
 	})
 }

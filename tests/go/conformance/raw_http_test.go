@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -123,23 +124,6 @@ func TestHTTPAsItComes(t *testing.T) {
 	})
 }
 
-// Clients keep connections for their next request. Neither server closes one that rests, and both have the kernel ask now
-// and then whether the other side is still there: whoever vanished without a word must not hold its locks for ever.
-func TestConnectionsThatRest(t *testing.T) {
-	t.Parallel()
-	pair := NewPair(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		connection, err := net.Dial("tcp", s.Server.Endpoint())
-		Must(t, err)
-		defer connection.Close()
-		fmt.Fprint(connection, "GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
-		reply, err := http.ReadResponse(bufio.NewReader(connection), nil)
-		Must(t, err)
-		reply.Body.Close()
-		s.Note("the kernel's timer of the server's side", kernelTimer(t, connection))
-	})
-}
-
 // Half of a large request takes memory that other requests need. It is refused after a minute, over HTTP/1 and v2, too, and its
 // client gets the reason.
 func TestHalfRequestsEnd(t *testing.T) {
@@ -171,4 +155,34 @@ func TestHalfRequestsEnd(t *testing.T) {
 		})
 	}
 	wait.Wait()
+}
+
+// headerNames are those of an answer as they stand there: scripts look for them by their letters.
+func headerNames(t *testing.T, server *Server, request string) string {
+	connection, err := net.Dial("tcp", strings.TrimPrefix(server.ClientURL, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer connection.Close()
+	fmt.Fprintf(connection, "%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", request)
+	var names []string
+	lines := bufio.NewScanner(connection)
+	for lines.Scan() && lines.Text() != "" {
+		if name, _, found := strings.Cut(lines.Text(), ":"); found {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(names, " ")
+}
+
+func TestHeaderNamesAreGos(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	peer, ours := Single(t, programs.Peer), Single(t, programs.Server)
+	for _, request := range []string{"GET /health", "GET /version", "POST /v3/kv/range", "GET /nowhere"} {
+		if expected, got := headerNames(t, peer, request), headerNames(t, ours, request); expected != got {
+			t.Errorf("%s: %q, etcd has %q", request, got, expected)
+		}
+	}
 }

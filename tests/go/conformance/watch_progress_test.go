@@ -145,3 +145,51 @@ func TestEagerProgress(t *testing.T) {
 		}
 	})
 }
+
+func TestWatchProgress(t *testing.T) {
+	t.Parallel()
+	pair := NewPair(t, "--watch-progress-notify-interval", "200ms")
+	pair.Each(t, []Script{
+		{"on request", func(t *testing.T, s *Side) {
+			seed(s)
+			w := openWatch(t, s)
+			w.create(watchKey("a"))
+			w.control("create")
+			w.progress()
+			w.control("progress")
+			w.create(watchKey("b"))
+			w.control("create another")
+			w.progress()
+			w.control("progress of both")
+		}},
+		{"each question has its answer", func(t *testing.T, s *Side) {
+			seed(s)
+			w := openWatch(t, s)
+			w.create(watchKey("a"))
+			w.control("create")
+			w.progress()
+			w.progress()
+			w.control("first")
+			w.control("second")
+			w.progress()
+			w.cancel(0)
+			w.control("in front of a cancel")
+			w.control("cancelled")
+		}},
+		{"by itself", func(t *testing.T, s *Side) {
+			w := openWatch(t, s)
+			r := watchKey("a")
+			r.ProgressNotify = true
+			w.create(r)
+			w.control("create")
+			w.control("first")
+			w.control("second")
+			write(t, s, "unrelated", "x")
+			var response *pb.WatchResponse
+			for response == nil || response.Header.Revision == w.received[0].Header.Revision {
+				response = w.next()
+			}
+			s.Note("progress follows the head", Render(response, s.Scrub))
+		}},
+	})
+}
