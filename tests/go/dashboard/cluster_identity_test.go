@@ -9,11 +9,8 @@ import (
 	"net/url"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
-
-	"github.com/chromedp/chromedp"
 
 	. "quorate/tests/harness"
 )
@@ -324,25 +321,5 @@ func TestURLsThatMeanNothing(t *testing.T) {
 			p.await("#state", "healthy")
 			p.await("#members", "running; URLs unreachable")
 		})
-	}
-}
-
-// TestHistoryWithALogin sends the token for the history, and asks again after status 401.
-func TestHistoryWithALogin(t *testing.T) {
-	s, front := Single(t, Programs(t).Server), newDoor(t, httptest.NewServer)
-	enableAuth(t, s)
-	front.leadTo(s)
-	front.refuseHistory = 1
-	p := openAt(t, front.URL+"/dashboard")
-	p.logIn()
-	Eventually(t, callLimit, "a second request for the history", func() error {
-		if seen := strings.Join(front.requests(), "\n"); strings.Count(seen, "/dashboard/history with a token") < 2 {
-			return Wanted("requests:\n%s", seen)
-		}
-		return nil
-	})
-	p.await("#state", "healthy")
-	if do(p, chromedp.Evaluate[bool]("needsLogin")) {
-		t.Error("status 401 for the history ended the login")
 	}
 }

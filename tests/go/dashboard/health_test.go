@@ -45,3 +45,17 @@ func TestADisplacedMemberIsShownAsFailed(t *testing.T) {
 	p.click("#to-clients")
 	p.await("#heaviest tr:last-child", "dashboard")
 }
+
+// TestPagesOfTheirOwn shows a cluster as healthy whose client URLs speak gRPC only.
+func TestPagesOfTheirOwn(t *testing.T) {
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
+		s.PagesURL = "http://" + Address(t)
+		s.AddFlags("--listen-client-http-urls=" + s.PagesURL)
+	})
+	p := open(t, c.Leader(), "")
+	p.await("#state", "healthy")
+	p.await("#members", "m0", "m1", "m2", "leader", "running; URLs unreachable")
+	follower := c.Followers()[0]
+	follower.Kill()
+	p.await("#state", "1 of 3 unreachable")
+}
