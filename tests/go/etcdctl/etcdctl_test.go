@@ -6,23 +6,18 @@
 package etcdctl
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
 	. "quorate/tests/harness"
@@ -301,163 +296,5 @@ func recent() []command {
 		{args: "auth status"}, {args: "auth status -w json"}, {args: "put k v -w json -w fields"}, {args: "--hex put k v"},
 		{args: "get foo --write-out=json"}, {args: "--command-timeout=3s get foo"}, {args: "get k --min-mod-rev 1000"}, {args: "get --prefix %EMPTY --max-create-rev 10"},
 		{args: "downgrade validate 9.9"}, {args: "downgrade cancel"},
-	}
-}
-
-// A lock that is held is released by an interrupt, and the exit code is 0.
-func TestLockIsReleasedOnInterrupt(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	for _, binary := range []string{programs.PeerControl, programs.Control} {
-		server := Single(t, programs.Server)
-		client := Client(t, server)
-		holder := exec.Command(binary, "--endpoints", server.ClientURL, "lock", "name")
-		printed := &output{wrote: make(chan struct{}, 1)}
-		holder.Stdout = printed
-		holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		if err := holder.Start(); err != nil {
-			t.Fatal(err)
-		}
-		Eventually(t, ReadyLimit, "the lock", func() error {
-			if !strings.HasPrefix(printed.Text(), "name/") {
-				return Wanted("printed %q", printed.Text())
-			}
-			return nil
-		})
-		key := strings.TrimSpace(printed.Text())
-		if reply, err := client.Get(t.Context(), key); err != nil || len(reply.Kvs) != 1 {
-			t.Fatalf("the key of the lock: %v, %v", reply, err)
-		}
-		holder.Process.Signal(syscall.SIGINT)
-		if err := holder.Wait(); err != nil {
-			t.Errorf("%s: %v", filepath.Base(binary), err)
-		}
-		if reply, err := client.Get(t.Context(), key); err != nil || len(reply.Kvs) != 0 {
-			t.Errorf("%s left its key behind: %v, %v", filepath.Base(binary), reply, err)
-		}
-	}
-}
-
-// `quorate ctl lock` stops its command before another client can get the lock. It must not first ask a server that it cannot
-// reach to revoke the lease.
-func TestALostLockStopsItsCommand(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	server := Single(t, programs.Server)
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	// A way to the server that can be blocked without a word.
-	blocked := make(chan struct{})
-	go func() {
-		for {
-			near, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			far, err := net.Dial("tcp", strings.TrimPrefix(server.ClientURL, "http://"))
-			if err != nil {
-				near.Close()
-				continue
-			}
-			relay := func(to, from net.Conn) {
-				part := make([]byte, 4096)
-				for {
-					count, err := from.Read(part)
-					select {
-					case <-blocked:
-						return
-					default:
-					}
-					if err != nil {
-						return
-					}
-					to.Write(part[:count])
-				}
-			}
-			go relay(near, far)
-			go relay(far, near)
-		}
-	}()
-	t.Cleanup(func() { listener.Close() })
-	held := filepath.Join(t.TempDir(), "held")
-	holder := exec.Command(programs.Control, "ctl", "--endpoints", "http://"+listener.Addr().String(), "lock", "l", "--ttl", "30", "--",
-		"sh", "-c", "echo > "+held+"; exec sleep 1000")
-	holder.Args[0] = "quorate"
-	holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	var said bytes.Buffer
-	holder.Stderr = &said
-	if err := holder.Start(); err != nil {
-		t.Fatal(err)
-	}
-	Eventually(t, ReadyLimit, "the lock", func() error {
-		_, err := os.Stat(held)
-		return err
-	})
-	close(blocked)
-	ended := make(chan time.Time, 1)
-	go func() {
-		holder.Wait()
-		ended <- time.Now()
-	}()
-	client := Client(t, server)
-	// Three seconds lie between the command's end and the lock's, and more than those no machine stands still.
-	Eventually(t, 2*ReadyLimit, "the end of the lock", func() error {
-		reply, err := client.Get(t.Context(), "l/", clientv3.WithPrefix(), clientv3.WithCountOnly())
-		if err == nil && reply.Count > 0 {
-			err = Wanted("it is still held")
-		}
-		return err
-	})
-	free := time.Now()
-	select {
-	case end := <-ended:
-		if end.After(free) || holder.ProcessState.ExitCode() != 1 || !strings.HasSuffix(said.String(), "Error: session expired\n") {
-			t.Errorf("%v after the lock's end: exit %d, %q", end.Sub(free), holder.ProcessState.ExitCode(), said.String())
-		}
-	case <-time.After(ReadyLimit):
-		t.Error("the command still runs")
-	}
-}
-
-// A watch that the server ends leaves the others of the interactive form alone.
-func TestInteractiveWatchesOutliveOneAnother(t *testing.T) {
-	t.Parallel()
-	programs := Programs(t)
-	for _, binary := range []string{programs.PeerControl, programs.Control} {
-		server := Single(t, programs.Server)
-		watcher := exec.Command(binary, "--endpoints", server.ClientURL, "watch", "-i")
-		watcher.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		said, printed := &Log{}, &Log{}
-		watcher.Stderr, watcher.Stdout = said, printed
-		typed, err := watcher.StdinPipe()
-		if err == nil {
-			err = watcher.Start()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		await := func(log *Log, text string) {
-			t.Helper()
-			Eventually(t, ReadyLimit, text, func() error {
-				if !strings.Contains(log.Text(), text) {
-					return Wanted("%q, have %q", text, log.Text())
-				}
-				return nil
-			})
-		}
-		fmt.Fprintln(typed, "watch z a")
-		await(said, "watch was canceled (mvcc: watcher range is empty)\n")
-		fmt.Fprintln(typed, "watch k --rev 1")
-		if _, err := Client(t, server).Put(t.Context(), "k", "v"); err != nil {
-			t.Fatal(err)
-		}
-		await(printed, "PUT\nk\nv\n")
-		typed.Close()
-		watcher.Wait()
-		if code := watcher.ProcessState.ExitCode(); code != 3 {
-			t.Errorf("%s: exit %d, %q", binary, code, said.Text())
-		}
 	}
 }

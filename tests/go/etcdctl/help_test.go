@@ -4,9 +4,6 @@ package etcdctl
 
 import (
 	"context"
-	"net/http"
-	"net/http/httptest"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -89,51 +86,6 @@ func TestACommandInTheWrongPlaceGetsASuggestion(t *testing.T) {
 	}
 }
 
-func TestAClosedPipeEndsEveryToolSilently(t *testing.T) {
-	t.Parallel()
-	reader, closed, err := os.Pipe()
-	Must(t, err)
-	defer closed.Close()
-	Must(t, reader.Close())
-
-	for _, line := range []string{
-		"--help", "version", "server --help", "server --version", "recover --help", "gateway --help", "grpc-proxy start --help",
-		"demo --help", "man --help", "backup --help", "init --help", "cert --help", "ctl version", "utl version", "__complete c",
-	} {
-		process, said := calledAs(t, "quorate", line), &Log{}
-		process.Stdout, process.Stderr = closed, said
-		if err := process.Run(); process.ProcessState.ExitCode() != 141 || said.Text() != "" {
-			t.Errorf("quorate %s: %v\n%s", line, err, said.Text())
-		}
-	}
-
-	// Under this name, the usage goes to the standard error.
-	process := calledAs(t, "etcd", "--help")
-	process.Stderr = closed
-	if err := process.Run(); process.ProcessState.ExitCode() != 141 {
-		t.Errorf("etcd --help: %v", err)
-	}
-}
-
-// etcdctl sets no deadline on these requests. Their retries must end all the same.
-func TestCommandsEndBehindALoadBalancerWithoutMembers(t *testing.T) {
-	t.Parallel()
-	balancer := httptest.NewUnstartedServer(http.HandlerFunc(func(reply http.ResponseWriter, _ *http.Request) {
-		http.Error(reply, "no healthy upstream", http.StatusServiceUnavailable)
-	}))
-	balancer.Config.Protocols = &http.Protocols{}
-	balancer.Config.Protocols.SetUnencryptedHTTP2(true)
-	balancer.Start()
-	t.Cleanup(balancer.Close)
-
-	for command, code := range map[string]int{"user list": 1, "user get a --detail": 1, "role add a": 1, "lease list": 2, "rollback a --to=1": 1} {
-		t.Run(command, func(t *testing.T) {
-			t.Parallel()
-			says(t, "ctl --endpoints="+balancer.URL+" --command-timeout=2s "+command, code, "503 Service Unavailable", "load balancer")
-		})
-	}
-}
-
 func TestHabitsFromOtherToolsGetAHint(t *testing.T) {
 	t.Parallel()
 	for line, hint := range map[string]string{
@@ -144,14 +96,4 @@ func TestHabitsFromOtherToolsGetAHint(t *testing.T) {
 		says(t, "ctl "+line, 1, hint)
 	}
 	says(t, "ctl members", 128, "member list")
-}
-
-func TestCommandsOfV2ReachAUnixSocket(t *testing.T) {
-	t.Parallel()
-	s := NewServer(t, Programs(t).Server, "m0")
-	socket := "unix://" + s.DataDir + ".sock"
-	s.AddFlags("--listen-client-urls=" + s.ClientURL + "," + socket)
-	s.Start("", "new")
-	s.AwaitReady()
-	says(t, "ctl --v2 --no-sync --timeout=30s --total-timeout=30s --endpoints="+socket+" set a hello", 0, "hello")
 }

@@ -1,14 +1,21 @@
 package etcdctl
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -160,4 +167,194 @@ func TestTurnsOutlastACompaction(t *testing.T) {
 	holds(t, lock.shown, "mine\n", 1)
 	holds(t, candidate.shown, "me\n", 1)
 	holds(t, listener, "me\n", 1)
+}
+
+// A lock that is held is released by an interrupt, and the exit code is 0.
+func TestLockIsReleasedOnInterrupt(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, binary := range []string{programs.PeerControl, programs.Control} {
+		server := Single(t, programs.Server)
+		client := Client(t, server)
+		holder := exec.Command(binary, "--endpoints", server.ClientURL, "lock", "name")
+		printed := &output{wrote: make(chan struct{}, 1)}
+		holder.Stdout = printed
+		holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		if err := holder.Start(); err != nil {
+			t.Fatal(err)
+		}
+		Eventually(t, ReadyLimit, "the lock", func() error {
+			if !strings.HasPrefix(printed.Text(), "name/") {
+				return Wanted("printed %q", printed.Text())
+			}
+			return nil
+		})
+		key := strings.TrimSpace(printed.Text())
+		if reply, err := client.Get(t.Context(), key); err != nil || len(reply.Kvs) != 1 {
+			t.Fatalf("the key of the lock: %v, %v", reply, err)
+		}
+		holder.Process.Signal(syscall.SIGINT)
+		if err := holder.Wait(); err != nil {
+			t.Errorf("%s: %v", filepath.Base(binary), err)
+		}
+		if reply, err := client.Get(t.Context(), key); err != nil || len(reply.Kvs) != 0 {
+			t.Errorf("%s left its key behind: %v, %v", filepath.Base(binary), reply, err)
+		}
+	}
+}
+
+// `quorate ctl lock` stops its command before another client can get the lock. It must not first ask a server that it cannot
+// reach to revoke the lease.
+func TestALostLockStopsItsCommand(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	server := Single(t, programs.Server)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A way to the server that can be blocked without a word.
+	blocked := make(chan struct{})
+	go func() {
+		for {
+			near, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			far, err := net.Dial("tcp", strings.TrimPrefix(server.ClientURL, "http://"))
+			if err != nil {
+				near.Close()
+				continue
+			}
+			relay := func(to, from net.Conn) {
+				part := make([]byte, 4096)
+				for {
+					count, err := from.Read(part)
+					select {
+					case <-blocked:
+						return
+					default:
+					}
+					if err != nil {
+						return
+					}
+					to.Write(part[:count])
+				}
+			}
+			go relay(near, far)
+			go relay(far, near)
+		}
+	}()
+	t.Cleanup(func() { listener.Close() })
+	held := filepath.Join(t.TempDir(), "held")
+	holder := exec.Command(programs.Control, "ctl", "--endpoints", "http://"+listener.Addr().String(), "lock", "l", "--ttl", "30", "--",
+		"sh", "-c", "echo > "+held+"; exec sleep 1000")
+	holder.Args[0] = "quorate"
+	holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var said bytes.Buffer
+	holder.Stderr = &said
+	if err := holder.Start(); err != nil {
+		t.Fatal(err)
+	}
+	Eventually(t, ReadyLimit, "the lock", func() error {
+		_, err := os.Stat(held)
+		return err
+	})
+	close(blocked)
+	ended := make(chan time.Time, 1)
+	go func() {
+		holder.Wait()
+		ended <- time.Now()
+	}()
+	client := Client(t, server)
+	// Three seconds lie between the command's end and the lock's, and more than those no machine stands still.
+	Eventually(t, 2*ReadyLimit, "the end of the lock", func() error {
+		reply, err := client.Get(t.Context(), "l/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+		if err == nil && reply.Count > 0 {
+			err = Wanted("it is still held")
+		}
+		return err
+	})
+	free := time.Now()
+	select {
+	case end := <-ended:
+		if end.After(free) || holder.ProcessState.ExitCode() != 1 || !strings.HasSuffix(said.String(), "Error: session expired\n") {
+			t.Errorf("%v after the lock's end: exit %d, %q", end.Sub(free), holder.ProcessState.ExitCode(), said.String())
+		}
+	case <-time.After(ReadyLimit):
+		t.Error("the command still runs")
+	}
+}
+
+var refusedGrants = regexp.MustCompile(`(?m)^grpc_server_handled_total\{grpc_code="(?:Unavailable|DeadlineExceeded)",grpc_method="LeaseGrant",.*\} (\d+)$`)
+
+// A client that wants a lock while there is no leader gets it when there is one. The grant of its lease must be repeated until
+// then: a second lease does no harm.
+func TestALockWaitsForALeader(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, server := range []string{programs.Peer, programs.Server} {
+		c := StartCluster(t, server, 2, "--heartbeat-interval=20", "--election-timeout=200")
+		c.Members[1].Kill()
+		Eventually(t, ReadyLimit, "no leader", func() error {
+			if status, err := c.Members[0].Status(); err != nil || status.Leader != 0 {
+				return Wanted("%v, %v", status, err)
+			}
+			return nil
+		})
+		var waiting []*Log
+		for _, binary := range []string{programs.PeerControl, programs.Control} {
+			shown, said, _ := started(t, binary, "--endpoints="+c.Members[0].ClientURL, "lock", "job", "echo", "mine")
+			waiting = append(waiting, shown)
+			defer func() {
+				if t.Failed() {
+					t.Logf("%s: %s", filepath.Base(binary), said.Text())
+				}
+			}()
+		}
+		Eventually(t, ReadyLimit, "a refusal for each", func() error {
+			page, err := http.Get(c.Members[0].ClientURL + "/metrics")
+			if err != nil {
+				return err
+			}
+			defer page.Body.Close()
+			text, err := io.ReadAll(page.Body)
+			refusals := 0
+			for _, series := range refusedGrants.FindAllSubmatch(text, -1) {
+				count, _ := strconv.Atoi(string(series[1]))
+				refusals += count
+			}
+			if refusals < 2 {
+				return Wanted("%d, %v", refusals, err)
+			}
+			return nil
+		})
+		c.Start(c.Members[1])
+		for _, shown := range waiting {
+			holds(t, shown, "mine", 1)
+		}
+	}
+}
+
+// `ctl lock` ends with the exit code of its command, also when the lock cannot be given back: its lease ends by itself.
+func TestALockedCommandsCodeIsItsOwn(t *testing.T) {
+	t.Parallel()
+	for _, code := range []int{0, 3} {
+		s := Single(t, Programs(t).Server)
+		gone := filepath.Join(t.TempDir(), "gone")
+		work := fmt.Sprintf("echo begun; until test -e %s; do sleep 0.02; done; exit %d", gone, code)
+		var shown, said *Log
+		OnShortLease(t, 2, func(lease *ShortLease) error {
+			locking := fmt.Sprintf("%s --endpoints=%s lock --ttl=%d job -- sh -c '%s'; echo code $?", Programs(t).Control, s.ClientURL, lease.Seconds, work)
+			shown, said, _ = started(t, "sh", "-c", locking)
+			holds(t, shown, "\n", 1)
+			if shown.Text() != "begun\n" {
+				return fmt.Errorf("%w: %s%s", rpctypes.ErrLeaseNotFound, said.Text(), shown.Text())
+			}
+			return nil
+		})
+		s.Kill()
+		Must(t, os.WriteFile(gone, nil, 0o600))
+		holds(t, shown, fmt.Sprintf("code %d\n", code), 1)
+	}
 }

@@ -1,10 +1,12 @@
 package etcdctl
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -80,4 +82,112 @@ func TestAMirrorDividesWhatIsTooMuch(t *testing.T) {
 	}
 	Must(t, second(from.Txn(t.Context()).Then(puts...).Commit()))
 	count(101)
+}
+
+// content is every key and value, and at which version each is.
+func content(t *testing.T, client *clientv3.Client) string {
+	t.Helper()
+	reply, err := client.Get(t.Context(), "", clientv3.WithPrefix())
+	Must(t, err)
+	var text strings.Builder
+	for _, kv := range reply.Kvs {
+		fmt.Fprintf(&text, "%q=%q version %d\n", kv.Key, kv.Value, kv.Version)
+	}
+	return text.String()
+}
+
+// A mirror by etcdctl and one by ours hold the same, whatever the flags.
+func TestOurMirrorIsTheSame(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, flags := range []string{"", "--prefix p/", "--prefix p/ --dest-prefix q/", "--prefix p/ --no-dest-prefix", "--dest-prefix all/", "--rev 4", "--prefix p/ --rev 4", "--max-txn-ops 2"} {
+		t.Run(strings.ReplaceAll(flags, "/", "_"), func(t *testing.T) {
+			t.Parallel()
+			mirror := func(binary string) string {
+				source, destination := Single(t, programs.Peer), Single(t, programs.Peer)
+				from, to := Client(t, source), Client(t, destination)
+				for i := range 5 {
+					Must(t, second(from.Put(t.Context(), fmt.Sprintf("p/%d", i), "before")))
+				}
+				Must(t, second(from.Put(t.Context(), "other", "before")))
+				Must(t, second(from.Delete(t.Context(), "p/0")))
+				arguments := append(append([]string{"--endpoints", source.ClientURL, "make-mirror"}, strings.Fields(flags)...), destination.ClientURL)
+				process := exec.Command(binary, arguments...)
+				var shown bytes.Buffer
+				process.Stdout, process.Stderr = &shown, &shown
+				process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+				Must(t, process.Start())
+				defer func() { process.Process.Kill(); process.Wait() }()
+				var ops []clientv3.Op
+				for i := range 3 {
+					ops = append(ops, clientv3.OpPut(fmt.Sprintf("p/%d", i), "after"))
+				}
+				Must(t, second(from.Txn(t.Context()).Then(append(ops, clientv3.OpDelete("p/4"))...).Commit()))
+				Must(t, second(from.Put(t.Context(), "p/last", "after")))
+				last := map[bool]string{true: "q/", false: "p/"}[strings.Contains(flags, "q/")] + "last"
+				if strings.Contains(flags, "--no-dest-prefix") || flags == "--prefix p/ --rev 4" {
+					last = "last"
+				}
+				if strings.Contains(flags, "all/") {
+					last = "all/p/last"
+				}
+				Eventually(t, ReadyLimit, "the last key in the mirror", func() error {
+					reply, err := to.Get(t.Context(), last)
+					if err == nil && len(reply.Kvs) == 0 {
+						err = Wanted("%s has it not: %s", last, shown.String())
+					}
+					return err
+				})
+				// How often a key was written depends on whether the first copy saw the second write.
+				versions := strings.NewReplacer("version 1\n", "\n", "version 2\n", "\n", "version 3\n", "\n")
+				return versions.Replace(content(t, to))
+			}
+			if expected, got := mirror(programs.PeerControl), mirror(programs.Control); expected != got {
+				t.Errorf("expected\n%s\ngot\n%s", expected, got)
+			}
+		})
+	}
+}
+
+// `make-mirror` repeats a failed write until it succeeds. If it ended, or skipped the write, the destination would lack what
+// was written during its restart.
+func TestAMirrorOutlivesItsDestinationsRestart(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, binary := range []string{programs.PeerControl, programs.Control} {
+		source, destination := Single(t, programs.Server), Single(t, programs.Server)
+		client := Client(t, source)
+		mirror := exec.Command(binary, "--endpoints", source.ClientURL, "make-mirror", "--prefix", "m", destination.ClientURL)
+		var said strings.Builder
+		mirror.Stderr = &said
+		if err := mirror.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { mirror.Process.Kill(); mirror.Wait() })
+		put := func(key string) {
+			t.Helper()
+			if _, err := client.Put(t.Context(), key, ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+		await := func(count int64) {
+			t.Helper()
+			Eventually(t, ReadyLimit, "what was mirrored", func() error {
+				got, err := Client(t, destination).Get(t.Context(), "m", clientv3.WithPrefix())
+				if err != nil || got.Count != count {
+					return Wanted("%d keys: %v, %v; %s", count, got, err, said.String())
+				}
+				return nil
+			})
+		}
+		put("m1")
+		await(1)
+		destination.Signal(syscall.SIGTERM)
+		destination.AwaitExit(ReadyLimit)
+		put("m2")
+		destination.Start("", "new")
+		destination.AwaitReady()
+		put("m3")
+		await(3)
+	}
 }

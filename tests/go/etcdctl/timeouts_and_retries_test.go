@@ -8,7 +8,9 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -142,3 +144,52 @@ func TestLoadBalancersNeedNotPassTheProbe(t *testing.T) {
 		says(t, "ctl --dial-timeout=6s --command-timeout=30s --endpoints="+withoutMembers+","+balancer+" put a b", 0, "OK")
 	}
 }
+
+// etcdctl sets no deadline on these requests. Their retries must end all the same.
+func TestCommandsEndBehindALoadBalancerWithoutMembers(t *testing.T) {
+	t.Parallel()
+	balancer := httptest.NewUnstartedServer(http.HandlerFunc(func(reply http.ResponseWriter, _ *http.Request) {
+		http.Error(reply, "no healthy upstream", http.StatusServiceUnavailable)
+	}))
+	balancer.Config.Protocols = &http.Protocols{}
+	balancer.Config.Protocols.SetUnencryptedHTTP2(true)
+	balancer.Start()
+	t.Cleanup(balancer.Close)
+
+	for command, code := range map[string]int{"user list": 1, "user get a --detail": 1, "role add a": 1, "lease list": 2, "rollback a --to=1": 1} {
+		t.Run(command, func(t *testing.T) {
+			t.Parallel()
+			says(t, "ctl --endpoints="+balancer.URL+" --command-timeout=2s "+command, code, "503 Service Unavailable", "load balancer")
+		})
+	}
+}
+
+// A cluster without a quorum answers nothing in time. Client and server both keep the time, and the end of it may arrive as a
+// failure of the transport; both programs must report a timeout, not a broken connection.
+func TestOurEtcdctlRunsOutOfTime(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	for _, server := range []string{programs.Peer, programs.Server} {
+		c := StartCluster(t, server, 2)
+		c.Members[1].Kill()
+		peer := &session{t: t, binary: programs.PeerControl, server: c.Members[0], dir: t.TempDir()}
+		ours := &session{t: t, binary: programs.Control, server: c.Members[0], dir: t.TempDir()}
+		for _, args := range []string{"put a b", "get a", "get --stream a", "del a", "lease grant 5", "lease revoke 1", "compaction 1", "alarm list", "member list", "member remove 1"} {
+			expected, got := "", ""
+			var wait sync.WaitGroup
+			for client, answer := range map[*session]*string{peer: &expected, ours: &got} {
+				wait.Go(func() {
+					*answer = timeIsOver.ReplaceAllString(client.run(command{args: "--command-timeout=500ms " + args}), "TIME IS OVER")
+				})
+			}
+			wait.Wait()
+			if expected != got || !strings.Contains(got, "TIME IS OVER") {
+				t.Errorf("%s\n--- expected:\n%s\n--- got:\n%s", args, expected, got)
+			}
+		}
+	}
+}
+
+// timeIsOver is what is said of a call that ran out of time: client and server both keep it, and whoever is first has the word.
+// A server that is first may add a guess at the cause.
+var timeIsOver = regexp.MustCompile(`rpc error: code = DeadlineExceeded desc = .*|context deadline exceeded|etcdserver: request timed out.*`)

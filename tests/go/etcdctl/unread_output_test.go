@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -68,45 +67,64 @@ func TestLeasesOutliveUnreadOutput(t *testing.T) {
 	}
 }
 
-// `make-mirror` repeats a failed write until it succeeds. If it ended, or skipped the write, the destination would lack what
-// was written during its restart.
-func TestAMirrorOutlivesItsDestinationsRestart(t *testing.T) {
+func TestAClosedPipeEndsEveryToolSilently(t *testing.T) {
+	t.Parallel()
+	reader, closed, err := os.Pipe()
+	Must(t, err)
+	defer closed.Close()
+	Must(t, reader.Close())
+
+	for _, line := range []string{
+		"--help", "version", "server --help", "server --version", "recover --help", "gateway --help", "grpc-proxy start --help",
+		"demo --help", "man --help", "backup --help", "init --help", "cert --help", "ctl version", "utl version", "__complete c",
+	} {
+		process, said := calledAs(t, "quorate", line), &Log{}
+		process.Stdout, process.Stderr = closed, said
+		if err := process.Run(); process.ProcessState.ExitCode() != 141 || said.Text() != "" {
+			t.Errorf("quorate %s: %v\n%s", line, err, said.Text())
+		}
+	}
+
+	// Under this name, the usage goes to the standard error.
+	process := calledAs(t, "etcd", "--help")
+	process.Stderr = closed
+	if err := process.Run(); process.ProcessState.ExitCode() != 141 {
+		t.Errorf("etcd --help: %v", err)
+	}
+}
+
+// A reader that is gone ends the program without a word.
+func TestOurToolsLoseTheirReader(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
-	for _, binary := range []string{programs.PeerControl, programs.Control} {
-		source, destination := Single(t, programs.Server), Single(t, programs.Server)
-		client := Client(t, source)
-		mirror := exec.Command(binary, "--endpoints", source.ClientURL, "make-mirror", "--prefix", "m", destination.ClientURL)
-		var said strings.Builder
-		mirror.Stderr = &said
-		if err := mirror.Start(); err != nil {
-			t.Fatal(err)
+	server := Single(t, programs.Peer)
+	run := func(onlyOutput bool, binary string, arguments ...string) string {
+		reader, writer, err := os.Pipe()
+		Must(t, err)
+		Must(t, reader.Close())
+		defer writer.Close()
+		// The shell tells the end by a signal as a number.
+		process := exec.Command("sh", append([]string{"-c", `"$0" "$@"; exit $?`, binary}, arguments...)...)
+		process.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+server.ClientURL)
+		shown := &Log{}
+		process.Stdout, process.Stderr = writer, shown
+		if !onlyOutput {
+			process.Stderr = writer
 		}
-		t.Cleanup(func() { mirror.Process.Kill(); mirror.Wait() })
-		put := func(key string) {
-			t.Helper()
-			if _, err := client.Put(t.Context(), key, ""); err != nil {
-				t.Fatal(err)
+		process.Run()
+		return fmt.Sprintf("exit %d\n%s", process.ProcessState.ExitCode(), clientLogs.ReplaceAllString(shown.Text(), ""))
+	}
+	for _, line := range []string{"put a b", "get a", "get a -w json", "member list", "--help", "nosuch"} {
+		for _, onlyOutput := range []bool{true, false} {
+			expected, got := run(onlyOutput, programs.PeerControl, strings.Fields(line)...), run(onlyOutput, programs.Control, strings.Fields(line)...)
+			if expected != got {
+				t.Errorf("etcdctl %s\n--- expected:\n%s\n--- got:\n%s", line, expected, got)
 			}
 		}
-		await := func(count int64) {
-			t.Helper()
-			Eventually(t, ReadyLimit, "what was mirrored", func() error {
-				got, err := Client(t, destination).Get(t.Context(), "m", clientv3.WithPrefix())
-				if err != nil || got.Count != count {
-					return Wanted("%d keys: %v, %v; %s", count, got, err, said.String())
-				}
-				return nil
-			})
+	}
+	for _, line := range []string{"version", "--help", "nosuch"} {
+		if expected, got := run(false, programs.PeerUtility, line), run(false, programs.Utility, line); expected != got {
+			t.Errorf("etcdutl %s\n--- expected:\n%s\n--- got:\n%s", line, expected, got)
 		}
-		put("m1")
-		await(1)
-		destination.Signal(syscall.SIGTERM)
-		destination.AwaitExit(ReadyLimit)
-		put("m2")
-		destination.Start("", "new")
-		destination.AwaitReady()
-		put("m3")
-		await(3)
 	}
 }
