@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -357,4 +358,47 @@ func TestAWatchEndsWithAnUnfinishedRequest(t *testing.T) {
 		watchers("0")
 		s.Note("watchers", "came and went")
 	})
+}
+
+// A client asks for thousands of large answers at once and reads none of them. Large answers are made in turns, connection by
+// connection, so that the calls of other clients run in between.
+func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
+	// Who waits for all answers that are ready to be made does one or two gets meanwhile; who has turns does dozens. Both
+	// take longer on a busy machine, so that the count says it, and no clock. A put waits for the disk as well.
+	const callsMin, madeBytes = 5, 500_000_000
+	s := OursAlone(t, "--warning-unary-request-duration=1h")
+	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
+	defer cancel()
+	Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf("large"), Value: make([]byte, 200_000)})))
+	for number := range 1_000 {
+		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint("many/", number)), Value: make([]byte, 200)})))
+	}
+	made := func() float64 {
+		bytes, err := strconv.ParseFloat(samples(t, s)["etcd_network_client_grpc_sent_bytes_total"], 64)
+		Must(t, err)
+		return bytes
+	}
+	one, many := "\x0a\x05large", "\x0a\x05many/\x12\x05many0"
+	for _, flood := range []struct{ what, path, request string }{
+		{"one key", "/etcdserverpb.KV/Range", one},
+		{"many keys", "/etcdserverpb.KV/Range", many},
+		{"streams", "/etcdserverpb.KV/RangeStream", many},
+		{"transactions", "/etcdserverpb.KV/Txn", "\x12\x09\x0a\x07" + one},
+	} {
+		var longest time.Duration
+		before, calls := made(), 0
+		connection := asking(t, s.Server, 10_000, flood.path, message(flood.request))
+		Must(t, only(s.KV.Put(ctx, put("beside", "a flood"))))
+		for ; made() < before+madeBytes; calls++ {
+			began := time.Now()
+			Must(t, only(s.KV.Range(ctx, get("beside"))))
+			longest = max(longest, time.Since(began))
+		}
+		connection.Close()
+		t.Logf("%s: %d gets, the longest took %s", flood.what, calls, longest)
+		if calls < callsMin {
+			t.Errorf("%s: %d gets, the longest took %s", flood.what, calls, longest)
+		}
+	}
+	beside(t, s, "floods of answers")
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -14,6 +15,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
@@ -292,4 +295,13 @@ func TestMessagesForAPeerAreBounded(t *testing.T) {
 	}
 	silent.Signal(syscall.SIGCONT)
 	cluster.Equal()
+}
+
+func TestTheLogCountsTheOperationsOfARefusedTransaction(t *testing.T) {
+	s := OursAlone(t).Server
+	gets := slices.Repeat([]clientv3.Op{clientv3.OpGet("a")}, 100)
+	_, err := Client(t, s).Txn(t.Context()).Then(gets...).Else(clientv3.OpTxn(nil, gets[:30], nil)).Commit()
+	if err != rpctypes.ErrTooManyOps || !s.Logs(`"operations":130,"limit":128`) || !s.Logs("raise --max-txn-ops") {
+		t.Errorf("the error is %v, or the log lacks the count or the flag", err)
+	}
 }

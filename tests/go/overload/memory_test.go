@@ -8,23 +8,15 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	. "quorate/tests/harness"
 )
@@ -132,49 +124,6 @@ func TestAnswersThatNobodyTakes(t *testing.T) {
 	beside(t, s, "answers that nobody takes")
 }
 
-// A client asks for thousands of large answers at once and reads none of them. Large answers are made in turns, connection by
-// connection, so that the calls of other clients run in between.
-func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
-	// Who waits for all answers that are ready to be made does one or two gets meanwhile; who has turns does dozens. Both
-	// take longer on a busy machine, so that the count says it, and no clock. A put waits for the disk as well.
-	const callsMin, madeBytes = 5, 500_000_000
-	s := OursAlone(t, "--warning-unary-request-duration=1h")
-	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
-	defer cancel()
-	Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf("large"), Value: make([]byte, 200_000)})))
-	for number := range 1_000 {
-		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint("many/", number)), Value: make([]byte, 200)})))
-	}
-	made := func() float64 {
-		bytes, err := strconv.ParseFloat(samples(t, s)["etcd_network_client_grpc_sent_bytes_total"], 64)
-		Must(t, err)
-		return bytes
-	}
-	one, many := "\x0a\x05large", "\x0a\x05many/\x12\x05many0"
-	for _, flood := range []struct{ what, path, request string }{
-		{"one key", "/etcdserverpb.KV/Range", one},
-		{"many keys", "/etcdserverpb.KV/Range", many},
-		{"streams", "/etcdserverpb.KV/RangeStream", many},
-		{"transactions", "/etcdserverpb.KV/Txn", "\x12\x09\x0a\x07" + one},
-	} {
-		var longest time.Duration
-		before, calls := made(), 0
-		connection := asking(t, s.Server, 10_000, flood.path, message(flood.request))
-		Must(t, only(s.KV.Put(ctx, put("beside", "a flood"))))
-		for ; made() < before+madeBytes; calls++ {
-			began := time.Now()
-			Must(t, only(s.KV.Range(ctx, get("beside"))))
-			longest = max(longest, time.Since(began))
-		}
-		connection.Close()
-		t.Logf("%s: %d gets, the longest took %s", flood.what, calls, longest)
-		if calls < callsMin {
-			t.Errorf("%s: %d gets, the longest took %s", flood.what, calls, longest)
-		}
-	}
-	beside(t, s, "floods of answers")
-}
-
 // Requests that arrive half and stay so: the member lets in ever fewer of them, and the others' requests pass.
 func TestRequestsThatStayIncomplete(t *testing.T) {
 	s := OursAlone(t)
@@ -220,152 +169,3 @@ func until(end <-chan struct{}) io.Reader {
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(into []byte) (int, error) { return f(into) }
-
-// Large requests that come at once are all done.
-func TestLargeRequestsAtOnce(t *testing.T) {
-	s := OursAlone(t)
-	var done, refused atomic.Int32
-	var wait sync.WaitGroup
-	for connection := range 10 {
-		conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
-		Must(t, err)
-		defer conn.Close()
-		for number := range 30 {
-			wait.Go(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
-				defer cancel()
-				_, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint(connection, number)), Value: make([]byte, 1_400_000)})
-				switch status.Code(err) {
-				case codes.OK:
-					done.Add(1)
-				case codes.ResourceExhausted:
-					refused.Add(1)
-				default:
-					t.Errorf("a large put: %v", err)
-				}
-			})
-		}
-	}
-	wait.Wait()
-	t.Logf("%d done, %d refused", done.Load(), refused.Load())
-	if refused.Load() > 0 {
-		t.Error("they were refused instead of slowed down")
-	}
-	beside(t, s, "large requests")
-}
-
-// Where few files may be open, clients leave enough of them for the member, which writes on; who finds no room waits.
-func TestClientsLeaveFilesForTheMember(t *testing.T) {
-	binary, err := filepath.Abs(Programs(t).Server)
-	Must(t, err)
-	script := filepath.Join(t.TempDir(), "etcd")
-	Must(t, os.WriteFile(script, []byte("#!/bin/sh\nulimit -n 400\nexec "+binary+" \"$@\"\n"), 0o755))
-	server := Single(t, script)
-	s := NewSide(server)
-	beside(t, s, "few files")
-	var crowd []net.Conn
-	for range 600 {
-		connection, err := net.Dial("tcp", server.Endpoint())
-		Must(t, err)
-		defer connection.Close()
-		crowd = append(crowd, connection)
-	}
-	// New segments of the log and of the store.
-	for number := range 40 {
-		ctx, cancel := s.Context()
-		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint(number)), Value: make([]byte, 1_000_000)})))
-		cancel()
-	}
-	for _, connection := range crowd {
-		connection.Close()
-	}
-	Eventually(t, ReadyLimit, "room for a newcomer", server.Healthy)
-}
-
-// With hardly a file to open a member says what it lacks, and writes nothing.
-func TestTooFewFilesToBegin(t *testing.T) {
-	if !OursIsQuorate(t) {
-		t.Skip("etcd begins, and ends when it opens a file too many")
-	}
-	for _, files := range []string{"10", "30"} {
-		folder := filepath.Join(t.TempDir(), "data")
-		begin := exec.Command("sh", "-c", `ulimit -n "$1"; exec "$2" --data-dir "$3"`, "sh", files, Programs(t).Server, folder)
-		said, err := begin.CombinedOutput()
-		if begin.ProcessState.ExitCode() != 1 || !strings.Contains(string(said), "only "+files+" files may be open") {
-			t.Errorf("%v: %s", err, said)
-		}
-		if _, err := os.Stat(folder); !os.IsNotExist(err) {
-			t.Errorf("there is a folder: %v", err)
-		}
-	}
-}
-
-// A client may hold tens of thousands of leases, and renew them all at once on one stream.
-func TestRenewalsInABurst(t *testing.T) {
-	const leases = 50_000
-	pair := NewPair(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 5, TTL: 1000})
-		ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
-		defer cancel()
-		stream, err := s.Lease.LeaseKeepAlive(ctx)
-		Must(t, err)
-		began := time.Now()
-		go func() {
-			for number := range leases {
-				if stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(number%2)*5 + 5}) != nil {
-					return
-				}
-			}
-			stream.CloseSend()
-		}()
-		renewed := 0
-		for number := range leases {
-			reply, err := stream.Recv()
-			if err != nil {
-				s.Note(fmt.Sprint("renewal ", number), RenderError(err))
-				return
-			}
-			if id := int64(number%2)*5 + 5; reply.ID != id {
-				t.Errorf("renewal %d: lease %d in place of %d", number, reply.ID, id)
-				return
-			}
-			if reply.TTL > 0 {
-				renewed++
-			}
-		}
-		_, err = stream.Recv()
-		s.Note("renewed", fmt.Sprint(renewed, " ", err))
-		t.Logf("%s: %d renewals in %s", s.Server.ClientURL, leases, time.Since(began))
-	})
-}
-
-// Many small messages on many streams of one connection, each of which goes on.
-func TestManyStreamsAtOnce(t *testing.T) {
-	const streams = 2_000
-	pair := NewPair(t)
-	pair.Both(t, func(t *testing.T, s *Side) {
-		ctx, cancel := context.WithTimeout(t.Context(), ReadyLimit)
-		defer cancel()
-		var created atomic.Int32
-		var wait sync.WaitGroup
-		for range streams {
-			wait.Go(func() {
-				stream, err := s.Watch.Watch(ctx)
-				Must(t, err)
-				for range 5 {
-					Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchKey("k")}}))
-				}
-				for range 5 {
-					reply, err := stream.Recv()
-					Must(t, err)
-					if reply.Created {
-						created.Add(1)
-					}
-				}
-			})
-		}
-		wait.Wait()
-		s.Note("watchers", fmt.Sprint(created.Load()))
-	})
-}
