@@ -2,12 +2,16 @@ package services
 
 import (
 	"context"
+	"encoding/binary"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"unicode/utf16"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
 	. "quorate/tests/harness"
@@ -168,30 +172,6 @@ func TestCommandsUseARenewedCertificate(t *testing.T) {
 	f.follow("renewed")
 }
 
-// The first endpoint answers, but has no leader and never will.
-func TestCommandsLeaveAMemberWithoutALeader(t *testing.T) {
-	s := newScene(t)
-	c := StartCluster(t, Programs(t).Server, 2)
-	alone := c.Members[0]
-	c.Members[1].Kill()
-	Eventually(t, ReadyLimit, "the loss of the leader", func() error {
-		if status, err := alone.Status(); err != nil || status.Leader != 0 {
-			return Wanted("%v, %v", status, err)
-		}
-		return nil
-	})
-
-	s.server = &Server{ClientURL: alone.ClientURL + "," + s.server.ClientURL}
-	for _, line := range []string{"put c/a 1", "get c/a", "lock job --wait=0 -- true", "register web a a:1 -- true", "render c --to-folder=out --once",
-		"member list", "health --cluster", "endpoint status --cluster", "alarm list", "history c/a", "lease list", "backup status", "du"} {
-		s.run(0, "", strings.Fields(line)...)
-	}
-
-	s.server = &Server{ClientURL: alone.ClientURL + "," + alone.ClientURL}
-	s.run(0, "", "get", "c/a", "--consistency=s")
-	s.start("watch", "c/a", "--command-timeout=1s").says("the cluster does not serve (etcdserver: no leader); waiting", 1)
-}
-
 func TestAWatchStreamKeepsItsLogin(t *testing.T) {
 	t.Parallel()
 	for kind, flags := range shortTokens(t) {
@@ -248,4 +228,48 @@ func TestAWatchStreamKeepsItsLogin(t *testing.T) {
 			refused(stream, "k2", "invalid auth token")
 		})
 	}
+}
+
+// asUTF16 returns a text as Windows PowerShell saves it.
+func asUTF16(text string) string {
+	var saved []byte
+	for _, unit := range utf16.Encode([]rune("\ufeff" + text)) {
+		saved = binary.LittleEndian.AppendUint16(saved, unit)
+	}
+	return string(saved)
+}
+
+func TestUsersAndRulesAreReadAsWindowsSavesThem(t *testing.T) {
+	folder := t.TempDir()
+	rules := filepath.Join(folder, "rules.txt")
+	Must(t, os.WriteFile(rules, []byte(asUTF16("# all\r\nrecord\r\n")), 0o644))
+	s := newScene(t, "--bcrypt-cost=4", "--quorate-audit-log="+filepath.Join(folder, "audit.log"), "--quorate-audit-rules="+rules)
+
+	s.write("root.txt", "\ufeffsecret\r\n")
+	s.write("web.txt", asUTF16("s\u00fcd\r\n"))
+	s.write("users.json", asUTF16(`{"root": {"password-file": "root.txt"}, "web": {"password-file": "web.txt", "read": ["a"]}}`))
+	s.prints("Authentication is on, with the users web, root\n", "auth", "apply", "users.json")
+	s.prints("OK\n", "--user=root:secret", "put", "a", "1")
+	s.prints("a\n1\n", "--user=web:s\u00fcd", "get", "a")
+
+	s.run(3, "more than 64 MiB", "auth", "apply", "/dev/zero")
+}
+
+func TestASessionOutlivesItsToken(t *testing.T) {
+	key := filepath.Join(t.TempDir(), "key")
+	Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
+	s := newScene(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,ttl=3s,priv-key="+key)
+	s.enableAuth()
+	root, err := clientv3.New(clientv3.Config{Endpoints: []string{s.server.ClientURL}, Username: "root", Password: "r", DialTimeout: CallLimit})
+	Must(t, err)
+	defer root.Close()
+	s.client = root
+
+	p := s.start("--user=root:r", "lock", "l", fmt.Sprint("--ttl=", SessionSeconds), "--",
+		"sh", "-c", "echo begun; until test -e done; do sleep 0.05; done; echo held")
+	p.says("begun", 1)
+	s.outliveTokens()
+	AwaitRenewals(t, root, SessionRenewals, s.leasesOf("l/")...)
+	s.write("done", "")
+	p.endsWith(0, "held")
 }

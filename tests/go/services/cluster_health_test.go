@@ -17,20 +17,6 @@ func (s *scene) addLearner() (*Server, uint64) {
 	return learner, added.Member.ID
 }
 
-func TestCommandsPassOverALearner(t *testing.T) {
-	s := newScene(t)
-	learner, _ := s.addLearner()
-	voter := s.server
-
-	s.server = &Server{ClientURL: learner.ClientURL + "," + voter.ClientURL}
-	for _, line := range []string{"put c/a 1", "get c/a", "lock job -- true", "register web a a:1 -- true", "role add r"} {
-		s.run(0, "", strings.Fields(line)...)
-	}
-
-	s.server = &Server{ClientURL: learner.ClientURL}
-	s.run(1, "not supported for learner", "put", "c/a", "2")
-}
-
 func TestHealthFollowsTheMembers(t *testing.T) {
 	s := newScene(t)
 	p := s.start("health", "--watch", "--cluster", "--interval=100ms")

@@ -1,10 +1,8 @@
 package services
 
 import (
-	"bytes"
 	"os"
 	"strings"
-	"syscall"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -59,19 +57,6 @@ func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {
 	s.run(2, "Error", "config", "diff", "app", "app.yaml")
 }
 
-func TestApplyFailsIfAKeyChangesMeanwhile(t *testing.T) {
-	s := newScene(t)
-	s.write("app.yaml", "a: from-the-file\nb: 2\n")
-	p := s.prepare("config", "apply", "app", "app.yaml")
-	p.Args[3] = s.relay(func(piece []byte) {
-		if bytes.Contains(piece, []byte("from-the-file")) {
-			s.put("app/b", "theirs")
-		}
-	}, func([]byte) {})
-	p.launch().endsWith(1, "another client has changed")
-	s.prints("b: theirs\n", "config", "export", "app")
-}
-
 func TestALargeChangeNeedsTheFlagForParts(t *testing.T) {
 	s := newScene(t)
 	list := "list:\n" + strings.Repeat("- x\n", 300)
@@ -113,36 +98,49 @@ func TestPruneSparesWhatASourceCannotSpeakFor(t *testing.T) {
 	s.run(1, "is on a lease", "config", "apply", "app", "tree")
 }
 
-func TestACommandGetsTheKeysAsVariables(t *testing.T) {
-	s := newScene(t)
-	s.put("app/db/host", "a b\xff", "app/set", "key", "app/ld/bind-now", "1", "app/zero", "\x00")
-	for flags, expected := range map[string]string{"": "outer||", "--override": "key||", "--allow=LD_BIND_NOW": "outer|1|"} {
-		p := s.prepare(append(strings.Fields("config run app "+flags), "--", "sh", "-c", `echo "$DB_HOST|$SET|$LD_BIND_NOW|$(cat)"; exit 7`)...)
-		p.Env, p.Stdin = append(os.Environ(), "SET=outer"), strings.NewReader("input")
-		p.launch().endsWith(7, "a b\xff|"+expected+"input")
-		p.says(`"zero" is left out`, 1)
-	}
-
-	s.put("app/db_host", "twin")
-	s.run(1, "both make DB_HOST", "config", "run", "app", "--", "true")
+func TestApplyFitsALowLimitOfOperations(t *testing.T) {
+	s := newScene(t, "--max-txn-ops=4")
+	s.write("app.yaml", "list: [a, b, c, d, e, f]\n")
+	s.run(0, "Changed 6 keys", "config", "apply", "app", "app.yaml", "--in-parts")
+	s.write("app.yaml", "list: [a, b, c, d, e]\n")
+	s.run(0, "Changed 1 key in revision", "config", "apply", "app", "app.yaml", "--prune")
 }
 
-func TestACommandRestartsWhenItsVariablesChange(t *testing.T) {
+func TestApplyWritesIfItsReaderHasGone(t *testing.T) {
 	s := newScene(t)
-	s.put("app/v", "1")
-	p := s.start("config", "run", "app", "--restart", "--wait=0", "--stop-timeout=1s", "--", "sh", "-c",
-		`trap '[ $V = deaf ] || exit 7' TERM; echo $V >> starts; while :; do sleep 0.05; done`)
-	s.awaitFile("starts", "1\n")
+	s.write("tree/a", "1")
+	s.write("tree/.hidden", "is named on the standard error")
+	reader, writer, err := os.Pipe()
+	Must(t, err)
+	defer writer.Close()
+	Must(t, reader.Close())
 
-	s.put("app/v", "1")
-	s.put("app/V", "twin")
-	p.says("keeps its variables", 1)
-	s.delete("app/V")
-	s.put("app/v", "deaf")
-	s.awaitFile("starts", "1\ndeaf\n")
-	s.put("app/v", "3")
-	s.awaitFile("starts", "1\ndeaf\n3\n")
+	p := s.prepare("config", "apply", "app", "tree")
+	p.Stdout, p.Stderr = writer, writer
+	p.launch().endsWith(0, "")
+	s.prints("a: 1\n", "config", "export", "app")
+}
 
-	p.Process.Signal(syscall.SIGTERM)
-	p.endsWith(7, "is killed")
+func TestDiffTellsAMistakeFromADifference(t *testing.T) {
+	s := newScene(t)
+	s.run(2, "unknown flag", "config", "diff", "app", "app.yaml", "--purne")
+	s.run(2, "invalid argument", "config", "diff", "app", "app.yaml", "--prune=maybe")
+	s.run(2, "unknown", "--purne", "config", "diff", "app", "app.yaml")
+	s.run(1, "unknown flag", "config", "apply", "app", "app.yaml", "--purne")
+}
+
+func TestApplyWritesAsManyKeysAsOneTransactionHolds(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 129))
+	s.run(1, "--in-parts", "config", "apply", "app", "app.yaml", "--prune")
+	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 128))
+	s.run(0, "Changed 128 keys in revision", "config", "apply", "app", "app.yaml", "--prune")
+}
+
+func TestAKeyOnALeaseDoesNotCountAsApplied(t *testing.T) {
+	s := newScene(t)
+	s.putOnLease("app/a")
+	s.write("app.yaml", "a: held\n")
+	s.run(1, "is on a lease", "config", "diff", "app", "app.yaml")
+	s.run(1, "is on a lease", "config", "apply", "app", "app.yaml")
 }

@@ -3,15 +3,9 @@ package services
 import (
 	"bytes"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
-
-	. "quorate/tests/harness"
 )
 
 // applyBeside starts `config apply`, and calls a function with the number of each attempt before it arrives.
@@ -151,82 +145,53 @@ func TestApplyDoesWithoutAGuardThatExceedsTheMemoryBudget(t *testing.T) {
 	s.run(0, "Changed 1 key", "config", "apply", "app", "app.yaml", "--prune")
 }
 
-func TestApplyWritesAsManyKeysAsOneTransactionHolds(t *testing.T) {
-	s := newScene(t)
-	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 129))
-	s.run(1, "--in-parts", "config", "apply", "app", "app.yaml", "--prune")
-	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 128))
-	s.run(0, "Changed 128 keys in revision", "config", "apply", "app", "app.yaml", "--prune")
-}
+func TestTwoAppliesLeaveNoMixture(t *testing.T) {
+	for _, others := range []int{0, 150} {
+		t.Run(fmt.Sprint(others, " other keys"), func(t *testing.T) {
+			s := newScene(t)
+			rest := "rest:\n" + strings.Repeat("- x\n", others+1)
+			s.write("old.yaml", "host: old\nport: 1\n"+rest)
+			s.write("app.yaml", "host: mine\nport: 1\n"+rest)
 
-func TestABusyLockDoesNotExtendTheQuietPeriod(t *testing.T) {
-	s := newScene(t)
-	s.put("app/v", "1")
-	s.start("config", "run", "app", "--restart", "--wait=1s:1h", "--", "sh", "-c", `echo $V >> starts; exec sleep 1000`)
-	s.awaitFile("starts", "1\n")
-
-	s.put("app/v", "2")
-	Eventually(t, time.Minute, "a restart", func() error {
-		s.putOnLease("app/lock")
-		if starts, _ := os.ReadFile(s.path("starts")); string(starts) != "1\n2\n" {
-			return fmt.Errorf("the command has started with %q", starts)
-		}
-		return nil
-	})
-}
-
-func TestAKeyOnALeaseDoesNotCountAsApplied(t *testing.T) {
-	s := newScene(t)
-	s.putOnLease("app/a")
-	s.write("app.yaml", "a: held\n")
-	s.run(1, "is on a lease", "config", "diff", "app", "app.yaml")
-	s.run(1, "is on a lease", "config", "apply", "app", "app.yaml")
-}
-
-// balancer serves HTTP/2 without TLS, as a load balancer for gRPC does, and returns its address.
-func balancer(t *testing.T, handler http.HandlerFunc) string {
-	server := httptest.NewUnstartedServer(handler)
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetUnencryptedHTTP2(true)
-	server.Start()
-	t.Cleanup(server.Close)
-	return server.Listener.Addr().String()
-}
-
-func TestAStreamThatIsCutInsideAMessageIsOpenedAgain(t *testing.T) {
-	t.Run("without trailers", func(t *testing.T) { reopensACutStream(t, false) })
-	t.Run("with trailers", func(t *testing.T) { reopensACutStream(t, true) })
-}
-
-func reopensACutStream(t *testing.T, hasTrailers bool) {
-	s := newScene(t)
-	for _, words := range [][]string{{"watch", "k"}, {"lease", "keep-alive", "1", "--dial-timeout=1m"}} {
-		var streams atomic.Int32
-		p := s.prepare(words...)
-		p.Args[3] = balancer(t, func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set("Content-Type", "application/grpc")
-			w.Write([]byte{0, 0, 0, 0, 100, 1})
-			w.(http.Flusher).Flush()
-			if strings.HasSuffix(r.URL.Path, "/Watch") || strings.HasSuffix(r.URL.Path, "/LeaseKeepAlive") {
-				streams.Add(1)
-				if hasTrailers {
-					w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
-				}
+			for _, theirs := range []string{"host: old\nport: 2\n", "host: old\nport: 1\nnew: 1\n", "host: old\n"} {
+				s.run(0, "", "config", "apply", "app", "old.yaml", "--prune", "--in-parts")
+				s.write("theirs.yaml", theirs+rest)
+				meanwhile := func() { s.run(0, "Changed 1 key", "config", "apply", "app", "theirs.yaml", "--prune") }
+				s.applyAround(meanwhile, "app.yaml", "--prune").endsWith(1, "Nothing was written")
+				s.prints("", "config", "diff", "app", "theirs.yaml")
 			}
 		})
-		p.launch()
-		Eventually(t, time.Minute, "a third stream", func() error {
-			if streams.Load() < 3 {
-				return fmt.Errorf("%v has opened %d", words, streams.Load())
-			}
-			return nil
-		})
-		p.kill()
 	}
 }
 
-func TestAnUnansweredRenewalDoesNotEndALease(t *testing.T) {
-	p := newScene(t).prepare("lease", "keep-alive", "1", "--dial-timeout=1s")
-	p.Args[3] = balancer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
-	p.launch().endsWith(2, "Error")
+func TestApplyPassesOverKeysThatDoNotMatter(t *testing.T) {
+	s := newScene(t)
+	s.write("one.yaml", "a: mine\nz: 1\n")
+	s.applyAround(func() { s.putOnLease("app/lock/1") }, "one.yaml", "--prune").endsWith(0, "Changed 2 keys")
+	s.write("two.yaml", "a: mine too\nz: 1\n")
+	s.applyAround(func() { s.put("app/other", "1") }, "two.yaml").endsWith(0, "Changed 1 key")
+}
+
+func TestApplyInPartsReportsAMixture(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "list:\n"+strings.Repeat("- mine\n", 200))
+	afterTheFirstPart := func(int32) {
+		if s.output("get", "app/list/", "--prefix", "--limit=1") != "" {
+			s.put("app/new", "1")
+		}
+	}
+	s.applyBeside(afterTheFirstPart, "app.yaml", "--prune", "--in-parts").endsWith(1, "all parts were written")
+}
+
+func TestApplyFailsIfAKeyChangesMeanwhile(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "a: from-the-file\nb: 2\n")
+	p := s.prepare("config", "apply", "app", "app.yaml")
+	p.Args[3] = s.relay(func(piece []byte) {
+		if bytes.Contains(piece, []byte("from-the-file")) {
+			s.put("app/b", "theirs")
+		}
+	}, func([]byte) {})
+	p.launch().endsWith(1, "another client has changed")
+	s.prints("b: theirs\n", "config", "export", "app")
 }

@@ -2,6 +2,8 @@
 package services
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -188,4 +190,14 @@ func (s *scene) awaitFile(name, text string) {
 		}
 		return nil
 	})
+}
+
+// balancer serves HTTP/2 without TLS, as a load balancer for gRPC does, and returns its address.
+func balancer(t *testing.T, handler http.HandlerFunc) string {
+	server := httptest.NewUnstartedServer(handler)
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
 }

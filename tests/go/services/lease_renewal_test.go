@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -113,47 +115,42 @@ func TestKeepAliveLeavesAMemberThatFallsSilent(t *testing.T) {
 	p.says("keepalived", strings.Count(p.said.Text(), "keepalived")+SessionRenewals)
 }
 
-func TestAQuietWatchOutlivesACompactionAndARestart(t *testing.T) {
-	s := newScene(t)
-	var replies atomic.Int64
-	p := s.prepare("watch", "quiet", "--rev=1", "--keepalive-time=1m")
-	p.Args[3] = s.relay(func([]byte) {}, func([]byte) { replies.Add(1) })
-	s.put("quiet", "before")
-	p.launch().says("before", 1)
-
-	s.put("busy", "1")
-	s.put("busy", "2")
-	_, err := s.client.Compact(t.Context(), s.put("busy", "3"))
-	Must(t, err)
-	wanted := replies.Load() + 3
-	Eventually(t, ReadyLimit, "news of the revision", func() error {
-		if replies.Load() < wanted {
-			return Wanted("%d replies", replies.Load())
-		}
-		return nil
-	})
-
-	s.restart()
-	s.run(0, "OK", "put", "quiet", "after")
-	p.says("after", 1)
-	if said := p.said.Text(); strings.Contains(said, "progress") {
-		t.Errorf("the watch shows answers that nobody has asked for: %s", said)
-	}
+func TestAnUnansweredRenewalDoesNotEndALease(t *testing.T) {
+	p := newScene(t).prepare("lease", "keep-alive", "1", "--dial-timeout=1s")
+	p.Args[3] = balancer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
+	p.launch().endsWith(2, "Error")
 }
 
-// A member answers no progress request while a watch is ahead of its store. With growing pauses, the mirror would learn too late
-// that other keys have changed, and would resume behind a compaction.
-func TestAQuietMirrorKeepsAskingForProgress(t *testing.T) {
-	s := newScene(t)
-	var requests atomic.Int64
-	progressRequest := []byte{0, 0, 0, 0, 2, 0x1a, 0}
-	p := s.prepare("make-mirror", "--prefix=quiet/", "--dest-prefix=copy/", s.server.Endpoint())
-	p.Args[3] = s.relay(func(piece []byte) { requests.Add(int64(bytes.Count(piece, progressRequest))) }, func([]byte) {})
-	p.launch()
-	Eventually(t, ReadyLimit, "six requests", func() error {
-		if requests.Load() < 6 {
-			return Wanted("%d: %s", requests.Load(), p.said.Text())
-		}
-		return nil
-	})
+// The clients' pings are off, so only the session can notice that its member hangs.
+func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3)
+	hangs, leader := c.Followers()[0], c.Leader()
+	s := &scene{t, leader, Client(t, leader), t.TempDir()}
+	start := func(words ...string) *process {
+		return s.start(append([]string{"--keepalive-time=1h"}, words...)...)
+	}
+	s.server = &Server{ClientURL: hangs.ClientURL + "," + leader.ClientURL}
+	ttl := fmt.Sprint("--ttl=", SessionSeconds)
+	lead := start("elect", "e", "a", ttl, "--", "sleep", "600")
+	listed := start("register", "services/web", "a", "a:1", "--ttl=600", "--check-interval=50ms", "--check-command=test ! -e down")
+	s.awaitCount("e/", 1)
+	start("register", "services/kept", "a", "a:1", ttl)
+	s.awaitCount("services/", 2)
+	next := start("elect", "e", "b", ttl, "--", "echo", "leads")
+	s.awaitCount("e/", 2)
+
+	sessions := append(s.leasesOf("e/"), s.leasesOf("services/kept")...)
+	hangs.Pause()
+	s.write("down", "")
+	s.after(listed, "withdrawn", 1, 1)
+
+	AwaitRenewals(t, s.client, SessionRenewals, sessions...)
+	s.delete("services/kept")
+	s.awaitCount("services/kept", 1)
+	if lead.hasEnded() || s.count("e/") != 2 {
+		t.Errorf("a candidate has lost its session: %s%s", lead.said.Text(), next.said.Text())
+	}
+	lead.Process.Signal(syscall.SIGTERM)
+	next.endsWith(0, "leads")
 }

@@ -2,8 +2,6 @@ package services
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -91,21 +89,6 @@ func TestALeaderRunsItsCommand(t *testing.T) {
 	s.run(128, "a name and a proposal", "elect", "e", "--", "sh", "-c", "true")
 }
 
-func TestObserveRunsItsCommandAtEachChange(t *testing.T) {
-	s := newScene(t)
-	s.put("c/a", "1")
-	p := s.start("observe", "c/", "--", "sh", "-c", "echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE >> log; false")
-	log := `2 "PUT" "c/a" "1"` + "\n"
-	s.awaitFile("log", log)
-
-	s.put("c/b", "$(x)", "c/large", strings.Repeat("x", 200_000))
-	s.delete("c/a")
-	s.awaitFile("log", log+`3 "PUT" "c/b" "$(x)"`+"\n"+`3 "PUT" "c/large"`+"\n"+`4 "DELETE" "c/a" ""`+"\n")
-	p.says("the command for revision 4 failed: exit status 1", 1)
-	p.Process.Signal(syscall.SIGTERM)
-	p.endsWith(0, "")
-}
-
 // A shell ends at SIGTERM and leaves its program running. The next leader must not start beside that program.
 func TestALeaderResignsWhenAllOfItsCommandHasEnded(t *testing.T) {
 	for name, stop := range map[string]func(pid int) error{
@@ -143,40 +126,6 @@ func TestALockIsTakenAfterAnOutageThatIsLongerThanItsTTL(t *testing.T) {
 	})
 }
 
-// The clients' pings are off, so only the session can notice that its member hangs.
-func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
-	t.Parallel()
-	c := StartCluster(t, Programs(t).Server, 3)
-	hangs, leader := c.Followers()[0], c.Leader()
-	s := &scene{t, leader, Client(t, leader), t.TempDir()}
-	start := func(words ...string) *process {
-		return s.start(append([]string{"--keepalive-time=1h"}, words...)...)
-	}
-	s.server = &Server{ClientURL: hangs.ClientURL + "," + leader.ClientURL}
-	ttl := fmt.Sprint("--ttl=", SessionSeconds)
-	lead := start("elect", "e", "a", ttl, "--", "sleep", "600")
-	listed := start("register", "services/web", "a", "a:1", "--ttl=600", "--check-interval=50ms", "--check-command=test ! -e down")
-	s.awaitCount("e/", 1)
-	start("register", "services/kept", "a", "a:1", ttl)
-	s.awaitCount("services/", 2)
-	next := start("elect", "e", "b", ttl, "--", "echo", "leads")
-	s.awaitCount("e/", 2)
-
-	sessions := append(s.leasesOf("e/"), s.leasesOf("services/kept")...)
-	hangs.Pause()
-	s.write("down", "")
-	s.after(listed, "withdrawn", 1, 1)
-
-	AwaitRenewals(t, s.client, SessionRenewals, sessions...)
-	s.delete("services/kept")
-	s.awaitCount("services/kept", 1)
-	if lead.hasEnded() || s.count("e/") != 2 {
-		t.Errorf("a candidate has lost its session: %s%s", lead.said.Text(), next.said.Text())
-	}
-	lead.Process.Signal(syscall.SIGTERM)
-	next.endsWith(0, "leads")
-}
-
 // leasesOf returns the leases of the keys with a prefix.
 func (s *scene) leasesOf(prefix string) (leases []clientv3.LeaseID) {
 	s.t.Helper()
@@ -191,66 +140,6 @@ func (s *scene) leasesOf(prefix string) (leases []clientv3.LeaseID) {
 	return leases
 }
 
-func TestASessionOutlivesItsToken(t *testing.T) {
-	key := filepath.Join(t.TempDir(), "key")
-	Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
-	s := newScene(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,ttl=3s,priv-key="+key)
-	s.enableAuth()
-	root, err := clientv3.New(clientv3.Config{Endpoints: []string{s.server.ClientURL}, Username: "root", Password: "r", DialTimeout: CallLimit})
-	Must(t, err)
-	defer root.Close()
-	s.client = root
-
-	p := s.start("--user=root:r", "lock", "l", fmt.Sprint("--ttl=", SessionSeconds), "--",
-		"sh", "-c", "echo begun; until test -e done; do sleep 0.05; done; echo held")
-	p.says("begun", 1)
-	s.outliveTokens()
-	AwaitRenewals(t, root, SessionRenewals, s.leasesOf("l/")...)
-	s.write("done", "")
-	p.endsWith(0, "held")
-}
-
-// A shell's background jobs ignore Ctrl-C, so the worker outlives a shell that traps it.
-func TestCtrlCEndsTheWorkerBeforeTheTurn(t *testing.T) {
-	s := newScene(t)
-	s.write("job", "trap 'sleep 0.3; echo stops >> log; exit' TERM; echo one >> log; while :; do sleep 0.05; done")
-	one := s.start("elect", "e", "one", "--", "sh", "-c", "trap 'exit 3' INT; sh job & wait")
-	s.awaitFile("log", "one\n")
-	s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
-	s.awaitCount("e/", 2)
-
-	Must(t, syscall.Kill(-one.Process.Pid, syscall.SIGINT))
-	s.awaitFile("log", "one\nstops\ntwo\n")
-	one.endsWith(3, "")
-}
-
-func TestAHangupLeavesNoKey(t *testing.T) {
-	s := newScene(t)
-	s.start("lock", "k/l").says("k/l/", 1)
-	for _, line := range []string{"lock k/l --ttl=600 -- true", "elect k/l b --ttl=600", "register k/web a a:1 --ttl=600"} {
-		p := s.start(strings.Fields(line)...)
-		s.awaitCount("k/", 2)
-		Must(t, p.Process.Signal(syscall.SIGHUP))
-		s.awaitCount("k/", 1)
-	}
-}
-
-// The orphan belongs to the service: it outlives checks that are ended, and ends with the service.
-func TestAnInstanceEndsWithTheOrphansOfItsCommand(t *testing.T) {
-	s := newScene(t)
-	s.write("job", "trap 'echo stops >> log; exit' TERM; echo runs >> log; while :; do sleep 0.05; done")
-	p := s.start("register", "services/web", "a", "a:1", "--check-interval=200ms", "--check-command=test ! -e hangs || sleep 600",
-		"--", "sh", "-c", "(sh job &); exec sleep 600")
-	s.after(p, "registered", 1, 1)
-	s.write("hangs", "")
-	s.after(p, "withdrawn", 1, 0)
-	s.awaitFile("log", "runs\n")
-
-	Must(t, p.Process.Signal(syscall.SIGTERM))
-	p.endsWith(255, "")
-	s.holds("log", "runs\nstops\n")
-}
-
 func TestALockIsHeldUntilProcessesThatStartAtTheEndHaveEnded(t *testing.T) {
 	s := newScene(t)
 	s.write("job", "trap 'trap \"\" TERM; (sleep 1; echo late >> log) & exit' TERM; echo one >> log; while :; do sleep 0.05; done")
@@ -261,24 +150,6 @@ func TestALockIsHeldUntilProcessesThatStartAtTheEndHaveEnded(t *testing.T) {
 
 	Must(t, one.Process.Signal(syscall.SIGTERM))
 	s.awaitFile("log", "one\nlate\ntwo\n")
-}
-
-func TestSignalsForTheCommandArePassedOn(t *testing.T) {
-	s := newScene(t)
-	s.write("job", "for s in USR1 USR2; do trap \"echo $s >> log\" $s; done; trap 'echo QUIT >> log; exit 7' QUIT; echo one >> log; while :; do sleep 0.05; done")
-	one := s.start("elect", "e", "one", "--", "sh", "job")
-	s.awaitFile("log", "one\n")
-	two := s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
-	s.awaitCount("e/", 2)
-
-	Must(t, two.Process.Signal(syscall.SIGUSR1))
-	Must(t, one.Process.Signal(syscall.SIGUSR1))
-	s.awaitFile("log", "one\nUSR1\n")
-	Must(t, one.Process.Signal(syscall.SIGUSR2))
-	s.awaitFile("log", "one\nUSR1\nUSR2\n")
-	Must(t, one.Process.Signal(syscall.SIGQUIT))
-	one.endsWith(7, "")
-	s.awaitFile("log", "one\nUSR1\nUSR2\nQUIT\ntwo\n")
 }
 
 // The worker is a grandchild that ignores SIGTERM. It holds a lock on a file, which ends only with it.

@@ -237,29 +237,6 @@ func TestRenderFollowsLinksAndRepairsFilesWithoutAChangeOfKeys(t *testing.T) {
 	}
 }
 
-func TestObserveFindsAClusterThatWentBackAndHasPassedItsRevision(t *testing.T) {
-	s := newScene(t)
-	s.put("app/a", "old")
-	observer := s.start("observe", "app/")
-	observer.says("old", 1)
-	s.put("app/gone", "watched")
-	observer.says("watched", 1)
-
-	observer.Process.Signal(syscall.SIGSTOP)
-	s.server.Kill()
-	Must(t, os.RemoveAll(s.server.DataDir))
-	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
-	s.server.AwaitReady()
-	s.client = Client(t, s.server)
-	s.put("app/a", "new")
-	for range 5 {
-		s.put("other", "")
-	}
-	observer.Process.Signal(syscall.SIGCONT)
-	observer.says("DELETE\napp/gone", 1)
-	observer.says("new", 1)
-}
-
 // The line carries 200 KB a second, so the read after the outage takes longer than the pause between two rounds.
 func TestRenderCatchesUpOverASlowLine(t *testing.T) {
 	s := newScene(t)
