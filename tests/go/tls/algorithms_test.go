@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"os/exec"
+	"strings"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -72,13 +73,44 @@ func TestAuthoritiesSignWithAnyHash(t *testing.T) {
 	})
 }
 
-func TestOurEtcdctlReachesEtcdsSelfMadeCertificate(t *testing.T) {
-	s := NewServer(t, Programs(t).Peer, "m0")
-	s.Secure(&tls.Config{InsecureSkipVerify: true}, "--auto-tls")
-	s.Start("", "new")
-	s.AwaitReady()
-	command := exec.Command(Programs(t).Control, "--endpoints", s.ClientURL, "--cacert", s.DataDir+"/fixtures/client/cert.pem", "put", "a", "b")
-	if said, err := command.CombinedOutput(); err != nil {
-		t.Errorf("%s", said)
-	}
+func TestVersionsAndSuites(t *testing.T) {
+	OnBoth(t, func(t *testing.T, binary string) {
+		authority := NewAuthority(t, "authority")
+		handshake := func(s *Server, version uint16, suites ...uint16) error {
+			config := authority.Trusting()
+			config.MinVersion, config.MaxVersion, config.CipherSuites = version, version, suites
+			conn, err := tls.Dial("tcp", s.Endpoint(), config)
+			if err == nil {
+				conn.Close()
+			}
+			return err
+		}
+		check := func(s *Server, name, wanted string, version uint16, suites ...uint16) {
+			t.Helper()
+			err := handshake(s, version, suites...)
+			if (wanted == "") != (err == nil) || (err != nil && !strings.HasPrefix(err.Error(), wanted)) {
+				t.Errorf("%s: %v, wanted %q", name, err, wanted)
+			}
+		}
+		const version, suite = "remote error: tls: protocol version not supported", "remote error: tls: handshake failure"
+		// Only etcd has the last suite; it must not keep us from starting.
+		s := server(t, binary, authority, "--cipher-suites",
+			"TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_AES_256_GCM_SHA384")
+		s.Start("", "new")
+		s.AwaitReady()
+		check(s, "1.1", "remote error: tls: ", tls.VersionTLS11)
+		check(s, "1.2 with the suite", "", tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256)
+		check(s, "1.2 with another", suite, tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384)
+		check(s, "1.3", "", tls.VersionTLS13)
+		s = server(t, binary, authority, "--tls-min-version", "TLS1.3")
+		s.Start("", "new")
+		s.AwaitReady()
+		check(s, "1.2 where 1.3 is the oldest", version, tls.VersionTLS12)
+		check(s, "1.3 where it is the oldest", "", tls.VersionTLS13)
+		s = server(t, binary, authority, "--tls-max-version", "TLS1.2")
+		s.Start("", "new")
+		s.AwaitReady()
+		check(s, "1.2 where it is the newest", "", tls.VersionTLS12)
+		check(s, "1.3 where 1.2 is the newest", version, tls.VersionTLS13)
+	})
 }

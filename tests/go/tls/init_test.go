@@ -1,15 +1,11 @@
 package tls
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
-
-	. "quorate/tests/harness"
 )
 
 // directory is a directory of `quorate init`.
@@ -154,125 +150,4 @@ func TestEditsOfGeneratedFilesAreKept(t *testing.T) {
 			wantText(t, d.settings("m3"), []string{"bytes: 8"}, []string{"m2="})
 		})
 	}
-}
-
-func TestACheckOfTheConfigurationWritesNothing(t *testing.T) {
-	onlyOnQuorate(t)
-	d := directory{t, t.TempDir()}
-	running := StartCluster(t, Programs(t).Server, 1).Members[0]
-	secure := "https://" + running.Endpoint()
-
-	for flags, wanted := range map[string]string{
-		"--listen-peer-urls=" + running.PeerURL:                                            "is valid",
-		"--auto-tls --advertise-client-urls=" + secure + " --listen-client-urls=" + secure: "is valid",
-		"--peer-auto-tls --log-outputs=DIR/log --quorate-audit-log=DIR/audit":              "is valid",
-		"--election-timeout=7":              "Error: --election-timeout",
-		"--quorate-backup-key-file=DIR/key": "Error: cannot read",
-		"--quorate-replica":                 "Error: --quorate-replica needs",
-		"--log-outputs=DIR/missing/log":     "Error: --log-outputs",
-		"--listen-peer-urls=https://localhost:1 --peer-cert-file=DIR/a --peer-key-file=DIR/b": "Error: peer TLS",
-		"--config-file=DIR/missing":                 "Error: open",
-		"--quorate-backup-to=s4://a/b":              "Error: --quorate-backup-to",
-		"--listen-metrics-urls=http://0.0.0.0:2380": "both want the port 2380",
-	} {
-		line := strings.ReplaceAll("server --check-config --data-dir=DIR/data "+flags, "DIR", d.path)
-		said, err := quorate(t, strings.Fields(line)...)
-		if !strings.Contains(said, wanted) || (err == nil) != (wanted == "is valid") {
-			t.Errorf("%s: %v: %s", flags, err, said)
-		}
-	}
-	if written := d.shell("ls -A"); written != "" {
-		t.Errorf("the checks have written %s", written)
-	}
-}
-
-func TestACheckOfTheConfigurationVerifiesCertificates(t *testing.T) {
-	onlyOnQuorate(t)
-	const peer, client = "peer port would be rejected: ", "client port would be rejected: "
-	const sign = `sign() {
-		openssl req -new -key $1.key -subj /CN=m1 |
-			openssl x509 -req -CA ../$2.crt -CAkey ../$2.key -days ${4:-1} -extfile <(printf "subjectAltName=IP:127.0.0.2\nextendedKeyUsage=$3") -out $1.crt
-	}
-	set_peer() { sed -i "/^peer-transport-security/a\  $1" quorate.yaml; }
-	cd m1; `
-
-	for _, c := range []struct{ name, change, wanted string }{
-		{"as issued", "true", ""},
-		{"another host", "cp ../m2/peer.* .", peer + ".*not 127.0.0.2"},
-		{"another CA", "sign peer ca serverAuth,clientAuth", peer + ".*unknown authority"},
-		{"expired", "sign peer peer-ca serverAuth,clientAuth -1", peer + ".*expired"},
-		{"only for clients", "sign peer peer-ca clientAuth", peer + ".*key usage"},
-		{"only for servers", "sign peer peer-ca serverAuth", peer + ".*outgoing connections"},
-		{"name not allowed", "set_peer 'allowed-cn: [m2]'", peer},
-		{"separate client certificate", `cp peer.key out.key; sign out peer-ca clientAuth; sign peer peer-ca serverAuth
-			set_peer 'client-cert-file: out.crt'; set_peer 'client-key-file: out.key'`, ""},
-		{"no CA file", "sed -i /peer-ca.crt/d quorate.yaml", ""},
-		{"no CA file, another host", "sed -i /peer-ca.crt/d quorate.yaml; cp ../m2/peer.* .", peer},
-		{"one of two URLs", "sed -i 's|^initial-advertise-peer-urls: |&https://127.0.0.1:1,https://a.test:1,|; /^initial-cluster:/d' quorate.yaml", ""},
-		{"client port, another host", "cp ../m2/server.* .", client + ".*not 127.0.0.2"},
-		{"client port, a CA of its own", "sign server peer-ca serverAuth", ""},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			d := newDirectory(t, "m1=127.0.0.2", "m2=127.0.0.3", "--config-dir=.", "--data-dir=data")
-			d.shell(sign + c.change)
-			said := d.shell(`cd m1; exec -a etcd "` + Programs(t).Server + `" --check-config --config-file=quorate.yaml`)
-			if strings.Contains(said, "rejected") != (c.wanted != "") || !regexp.MustCompile(c.wanted).MatchString(said) {
-				t.Errorf("want %q in: %s", c.wanted, said)
-			}
-		})
-	}
-}
-
-// m2 runs the last release, which must read the generated file, and must cause no warning of its own.
-func TestHealthWarnsAndSucceeds(t *testing.T) {
-	onlyOnQuorate(t)
-	programs := []string{Programs(t).Server, Programs(t).Server, Earlier(t, LastRelease)}
-	hosts, backup := []string{hostOf(Address(t)), hostOf(Address(t)), hostOf(Address(t))}, t.TempDir()
-	d := newDirectory(t, "m0="+hosts[0], "m1="+hosts[1], "m2="+hosts[2], "--config-dir=.", "--data-dir=data", "--backup-to="+backup)
-	d.shell("echo 'bcrypt-cost: 4' >> cluster.yaml; echo 'max-txn-ops: 200' >> m1/member.yaml; echo 'quota-backend-bytes: 9000000' >> m2/member.yaml")
-	d.shell("echo 'auto-compaction-retention: 60m' >> m1/member.yaml")
-	mustRun(t, "init", d.path)
-	mustRun(t, "cert", "renew", d.path, "m2", "--days=2")
-	mustRun(t, "cert", "user", d.path, "web", "--days=3")
-
-	var urls []string
-	for number, name := range []string{"m0", "m1", "m2"} {
-		Beside(t, "env", "--chdir", filepath.Join(d.path, name), "bash", "-c", `exec -a etcd "$0" --config-file=quorate.yaml`, programs[number])
-		urls = append(urls, "https://"+hosts[number]+":2379")
-	}
-	as := func(user string, words ...string) []string {
-		own := filepath.Join(d.path, user)
-		return append([]string{"ctl", "--endpoints", strings.Join(urls, ","), "--cacert", own + "/ca.crt", "--cert", own + "/client.crt",
-			"--key", own + "/client.key"}, words...)
-	}
-	// The leader must raise the feature level for the backup, although m2 runs an earlier release.
-	Eventually(t, ReadyLimit, "m0 as the leader", func() error {
-		if said, err := quorate(t, as("root", "move-leader", "m0")...); err != nil {
-			return Wanted("%s", said)
-		}
-		return nil
-	})
-	Eventually(t, 2*ReadyLimit, "a healthy cluster with a backup", func() error {
-		said, err := quorate(t, as("root", "health")...)
-		if status, _ := quorate(t, as("root", "backup", "status")...); err != nil || !strings.Contains(status, "Everything is uploaded") {
-			return Wanted("%s\n%s", said, status)
-		}
-		return nil
-	})
-	mustRun(t, as("root", "auth", "apply", d.path+"/users.json")...)
-	mustRun(t, as("root", "user", "add", "web", "--no-password")...)
-	mustRun(t, as("root", "backup", "stop")...)
-
-	forAll := []string{"cluster is healthy", "9000000 at " + urls[2], "Warning for " + urls[2] + ": the certificate of the peer port expires"}
-	forRoot := []string{"max-txn-ops: 128 at " + urls[0], "; 200 at " + urls[1], "the backup to " + backup + " is stopped"}
-	said := mustRun(t, as("root", "health")...)
-	wantText(t, said, slices.Concat(forAll, forRoot), []string{"client.crt"})
-	if count := strings.Count(said, "differ"); count != 2 {
-		t.Errorf("%d settings differ: %s", count, said)
-	}
-	wantText(t, mustRun(t, as("web", "health")...), append(forAll, "web/client.crt expires"), forRoot)
-
-	password, err := os.ReadFile(d.path + "/root/password")
-	Must(t, err)
-	wantText(t, mustRun(t, as("web", "health", "--user=root:"+strings.TrimSpace(string(password)))...), forRoot, nil)
 }

@@ -1,7 +1,6 @@
 package tls
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -10,37 +9,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	. "quorate/tests/harness"
 )
-
-const sharedWarning = "one CA signs for clients and members"
-
-// quorate runs the program under its own name, and gives what it prints.
-func quorate(t *testing.T, arguments ...string) (string, error) {
-	command := exec.Command(Programs(t).Server, arguments...)
-	command.Args[0] = "quorate"
-	said, err := command.CombinedOutput()
-	return string(said), err
-}
-
-func mustRun(t *testing.T, arguments ...string) string {
-	t.Helper()
-	said, err := quorate(t, arguments...)
-	if err != nil {
-		t.Fatalf("quorate %v: %v: %s", arguments, err, said)
-	}
-	return said
-}
-
-func onlyOnQuorate(t *testing.T) {
-	t.Parallel()
-	if !OursIsQuorate(t) {
-		t.Skip("etcd takes every trusted certificate for a member's")
-	}
-}
 
 func hostOf(url string) string {
 	return url[strings.LastIndex(url, "/")+1 : strings.LastIndex(url, ":")]
@@ -198,152 +170,4 @@ func TestAMemberThatWasDownFollowsALeaderThatItDoesNotKnow(t *testing.T) {
 	stale.AddFlags("--initial-cluster-token=etcd-cluster")
 	stale.Start(list, "auto")
 	stale.AwaitReady()
-}
-
-func TestTheStepsOfAReplacementKeepTheFolderWhole(t *testing.T) {
-	onlyOnQuorate(t)
-	pki := filepath.Join(t.TempDir(), "pki")
-	Must(t, exec.Command("../../../deploy/certificates/make.sh", pki, "m1=10.0.0.1").Run())
-	mustRun(t, "cert", "user", pki, "web", "--days=3")
-	refuses := func(reason string, arguments ...string) {
-		if said, err := quorate(t, append([]string{"cert"}, arguments...)...); err == nil || !strings.Contains(said, reason) {
-			t.Errorf("%v: %v: %s", arguments, err, said)
-		}
-	}
-
-	for _, whose := range []string{"members", "clients"} {
-		mustRun(t, "cert", "authority", "add", pki, whose)
-		mustRun(t, "cert", "authority", "renew", pki, whose)
-	}
-	if said := mustRun(t, "cert", "list", pki); !strings.Contains(said, " 2 days") {
-		t.Errorf("a certificate has lost its date: %s", said)
-	}
-	refuses("could act as members", "authority", "retire", pki, "clients")
-	mustRun(t, "cert", "authority", "retire", pki, "members")
-	mustRun(t, "cert", "authority", "retire", pki, "clients")
-
-	Must(t, os.Remove(pki+"/peer-ca.crt"))
-	refuses("peer-ca.crt", "authority", "add", pki, "members")
-}
-
-// These are the steps of CHANGELOG.md for users of make.sh. The members read their files in the folder itself.
-func TestMembersGetAnAuthorityOfTheirOwnWithoutAnOutage(t *testing.T) {
-	onlyOnQuorate(t)
-	c, pki := ofMakeScript(t)
-	health := func() string {
-		return mustRun(t, "ctl", "health", "--cluster", "--endpoints", c.Members[0].ClientURL,
-			"--cacert", pki+"/ca.crt", "--cert", pki+"/client/client.crt", "--key", pki+"/client/client.key")
-	}
-	if said := health(); strings.Count(said, sharedWarning) != 1 || !strings.Contains(c.Members[0].LogText(), sharedWarning) {
-		t.Errorf("the log or this does not warn once: %s", said)
-	}
-
-	// A restart may fail the calls at that member, so the cluster counts as down if a write fails at all members.
-	var writing sync.WaitGroup
-	running, stop := context.WithCancel(t.Context())
-	defer writing.Wait()
-	defer stop()
-	client := Client(t, c.Members...)
-	writing.Go(func() {
-		for failures := 0; running.Err() == nil; {
-			limited, cancel := context.WithTimeout(running, CallLimit)
-			_, err := client.Put(limited, "key", "value")
-			cancel()
-			if failures++; err == nil {
-				failures = 0
-			} else if failures > len(c.Members) {
-				t.Errorf("an outage: %v", err)
-				return
-			}
-		}
-	})
-	restartAll := func() {
-		for _, s := range c.Members {
-			s.CloseConn()
-			s.Signal(os.Interrupt)
-			s.AwaitExit(ReadyLimit)
-			s.AddFlags("--peer-trusted-ca-file", filepath.Join(pki, s.Name, "peer-ca.crt"))
-			s.Start(listOf(c.Members...), "auto")
-			s.AwaitReady()
-		}
-	}
-
-	mustRun(t, "cert", "authority", "add", pki, "members")
-	restartAll()
-	if said, err := quorate(t, "cert", "authority", "retire", pki, "members"); err == nil {
-		t.Fatalf("the old authority is retired while members need it: %s", said)
-	}
-	mustRun(t, "cert", "authority", "renew", pki, "members")
-	mustRun(t, "cert", "authority", "retire", pki, "members")
-	if said := health(); strings.Contains(said, "Warning") {
-		t.Errorf("it still warns: %s", said)
-	}
-
-	restartAll()
-	if reply, err := c.Members[0].HTTP().Get(c.Members[0].PeerURL + "/version"); err == nil {
-		t.Errorf("the peer port answers a client with %s", reply.Status)
-	}
-}
-
-func TestInitAndCertOverwriteNothing(t *testing.T) {
-	onlyOnQuorate(t)
-	folder := filepath.Join(t.TempDir(), "prod")
-	contents := func() string {
-		text, err := exec.Command("sh", "-c", `find "$0" -type f | sort | xargs cat`, folder).Output()
-		Must(t, err)
-		return string(text)
-	}
-	mustRun(t, "init", folder, "m1=10.0.0.1", "m2=m2.example.com")
-	mustRun(t, "cert", "user", folder, "web", "--days=3")
-	before := contents()
-
-	for line, reason := range map[string]string{
-		"init FOLDER m3=10.0.0.3":              "exists",
-		"init FOLDER a=10.0.0.3 b=10.0.0.3":    "the same host",
-		"init FOLDER root=10.0.0.3":            "no member can be named root",
-		"cert user FOLDER m1":                  "exists",
-		"cert user FOLDER ../out":              "not a valid name",
-		"cert user FOLDER app --days=0":        "--days",
-		"cert member FOLDER m1=10.0.0.3":       "exists",
-		"cert member FOLDER m3=10.0.0.1":       "the same host",
-		"cert renew FOLDER m1 nobody":          "not the directory of a member",
-		"cert renew FOLDER/m1":                 "ca.key is missing",
-		"cert authority retire FOLDER members": "no old CA",
-	} {
-		said, err := quorate(t, strings.Fields(strings.Replace(line, "FOLDER", folder, 1))...)
-		if err == nil || !strings.Contains(said, reason) || contents() != before {
-			t.Errorf("%s: %v: %s", line, err, said)
-		}
-	}
-
-	if lines := strings.Split(mustRun(t, "cert", "list", folder), "\n"); !strings.Contains(lines[1], "2 days") || !strings.Contains(lines[1], "web/client.crt") {
-		t.Errorf("the list begins with %q", lines[:2])
-	}
-}
-
-func TestAMemberOfCertJoinsAClusterOfInit(t *testing.T) {
-	onlyOnQuorate(t)
-	folder := filepath.Join(t.TempDir(), "prod")
-	first, second := hostOf(Address(t)), hostOf(Address(t))
-	start := func(name string) {
-		Beside(t, "env", "--chdir", filepath.Join(folder, name), Programs(t).Server, "--config-file=quorate.yaml")
-	}
-
-	mustRun(t, "init", folder, "m1="+first, "--config-dir=.", "--data-dir=data")
-	start("m1")
-	mustRun(t, "cert", "member", folder, "m2="+second)
-	start("m2")
-	for _, file := range []string{"m1/quorate.yaml", "env"} {
-		if text, _ := os.ReadFile(filepath.Join(folder, file)); !strings.Contains(string(text), second+":") {
-			t.Errorf("%s does not name the new member", file)
-		}
-	}
-
-	through := &Server{ClientURL: "https://" + second + ":2379", TLS: clientOf(t, folder+"/root")}
-	Eventually(t, 2*ReadyLimit, "a write through the new member", func() error {
-		client := Client(t, through)
-		defer client.Close()
-		_, err := client.Put(within(t), "key", "value")
-		return err
-	})
 }

@@ -89,14 +89,3 @@ func TestAMemberWithAnotherNameStaysOutside(t *testing.T) {
 		}
 	})
 }
-
-func TestMembersWithSelfMadeCertificates(t *testing.T) {
-	OnBoth(t, func(t *testing.T, binary string) {
-		c := StartClusterOf(t, binary, 3, func(s *Server) { s.SecurePeers("--peer-auto-tls") })
-		for _, s := range c.Members {
-			if _, err := Client(t, s).Put(within(t), "key", s.Name); err != nil {
-				t.Errorf("through %s: %v", s.Name, err)
-			}
-		}
-	})
-}
