@@ -1,8 +1,11 @@
 package v2
 
 import (
+	"bufio"
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"quorate/tests/harness"
 )
@@ -203,4 +206,83 @@ w:pw PUT /v2/keys/foo value=1
 root:rootpw DELETE /v2/auth/enable
 - GET /v2/keys/foo
 `)
+}
+
+// TestWatchEndsWithItsRight holds what etcd has not: who loses the right to a key while watching it is sent nothing that
+// happens afterwards, by a role, by the user's end, or by auth that is turned on.
+func TestWatchEndsWithItsRight(t *testing.T) {
+	t.Parallel()
+	server := harness.NewServer(t, harness.Programs(t).Server, "m0")
+	server.Start("", "new")
+	server.AwaitReady()
+	awaitIndex(t, server)
+	const root = "root:p"
+	do := func(user, call string) {
+		t.Helper()
+		fields := append(strings.SplitN(call, " ", 3), "")
+		answer := ask(server, request{user: user, method: fields[0], path: fields[1], form: fields[2]})
+		if !strings.HasPrefix(answer, "20") {
+			t.Fatalf("%s: %s", call, answer)
+		}
+	}
+	// lines tells what a watch is sent, and closes the channel at its end.
+	lines := func(user, path string) <-chan string {
+		t.Helper()
+		r, err := http.NewRequest("GET", server.ClientURL+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if name, password, found := strings.Cut(user, ":"); found {
+			r.SetBasicAuth(name, password)
+		}
+		response, err := http.DefaultClient.Do(r)
+		if err != nil || response.StatusCode != http.StatusOK {
+			t.Fatal(response, err)
+		}
+		sent := make(chan string)
+		go func() {
+			defer close(sent)
+			defer response.Body.Close()
+			for scanner := bufio.NewScanner(response.Body); scanner.Scan(); {
+				sent <- scanner.Text()
+			}
+		}()
+		return sent
+	}
+	expect := func(sent <-chan string, value string) {
+		t.Helper()
+		select {
+		case line, open := <-sent:
+			if open != (value != "") || !strings.Contains(line, value) {
+				t.Errorf("wanted %q, was sent %q", value, line)
+			}
+		case <-time.After(harness.CallLimit):
+			t.Errorf("wanted %q, was sent nothing", value)
+		}
+	}
+	const stream = "/v2/keys/a?wait=true&stream=true&recursive=true"
+	do("", `PUT /v2/auth/users/root {"user":"root","password":"p"}`)
+	do("", `PUT /v2/auth/roles/r {"role":"r","permissions":{"kv":{"read":["/a*"]}}}`)
+	for _, user := range []string{"u", "v", "w"} {
+		do("", `PUT /v2/auth/users/`+user+` {"user":"`+user+`","password":"p","roles":["r"]}`)
+	}
+	before := lines("", stream)
+	do("", "PUT /v2/auth/enable")
+	u, v, w := lines("u:p", stream), lines("v:p", stream), lines("w:p", stream)
+	do(root, "PUT /v2/keys/a/1 value=first")
+	for _, sent := range []<-chan string{before, u, v, w} {
+		expect(sent, "first")
+	}
+	do(root, `PUT /v2/auth/users/u {"user":"u","revoke":["r"]}`)
+	do(root, "DELETE /v2/auth/users/v")
+	do(root, `PUT /v2/auth/users/w {"user":"w","password":"other"}`)
+	do(root, `PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"read":["/*"]}}}`)
+	do(root, "PUT /v2/keys/a/1 value=second")
+	for _, sent := range []<-chan string{before, u, v} {
+		expect(sent, "")
+	}
+	expect(w, "second")
+	do(root, `PUT /v2/auth/roles/r {"role":"r","revoke":{"kv":{"read":["/a*"]}}}`)
+	do(root, "PUT /v2/keys/a/1 value=third")
+	expect(w, "")
 }
