@@ -1,5 +1,5 @@
-// Package pointintime backs clusters up continuously to a real S3 server that fails in the ways of networks, and restores moments of their
-// past. The server is SeaweedFS (`weed`), which has to be on the PATH.
+// Package pointintime backs clusters up continuously to a real S3 server behind a faulty network, and restores them to earlier
+// points in time. The server is SeaweedFS (`weed`), which has to be on the PATH.
 package pointintime
 
 import (
