@@ -140,7 +140,7 @@ pub(super) static ROOT: Command<Action> = Command {
             Command::leaf("help [command]", "Help about any command", Action::Help),
             Command::leaf(
                 "import <etcd data dir> --data-dir {output dir} [options]",
-                "Migrates the data directory of a stopped etcd (3.4 to 3.8) into a new data directory",
+                "Migrates the data directory of a stopped etcd (3.4 to 3.7) into a new data directory",
                 run(import::import),
             )
             .quorate_only()

@@ -46,7 +46,7 @@ pub(super) const IMPORT: Command<Action> =
     leaf("import --data-dir {output dir} [options]", "Migrates a running etcd cluster to Quorate", &import::import)
         .group(CLUSTER)
         .long(
-            "Copies a running etcd (3.4 to 3.8) into the data directory of a new member, and follows every change \
+            "Copies a running etcd (3.4 to 3.7) into the data directory of a new member, and follows every change \
              there until you type \"cut over\". Revisions, history and leases stay the same. Import one member, \
              start it, and add the others with empty data directories. The command waits while etcd does not answer.",
         )

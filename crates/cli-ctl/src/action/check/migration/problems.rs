@@ -150,7 +150,7 @@ fn of_member(name: &str, Answer { status, flags, may_need_login, .. }: &Answer, 
     }
 
     if Release::parse(&status.version).is_none() {
-        problems.push(format!("Give {name} a release from etcd 3.4 to 3.8. Other data directories are not tested."));
+        problems.push(format!("Give {name} a release from etcd 3.4 to 3.7. Other data directories are not tested."));
     }
     if *may_need_login && (0..=7).any(|patch| status.version == format!("3.4.{patch}")) {
         problems.push(format!(
