@@ -9,7 +9,6 @@ use futures::{Stream, StreamExt};
 use http_body::Body;
 use quorate_api_core::{AbortSignal, Authorized, Freshness, Reply, Request};
 use quorate_member::CallError;
-use quorate_member::Urgency;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::{MessageReader, framed};
 use quorate_net::grpc::status::Status;
@@ -98,8 +97,7 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let abort_signal = AbortSignal::new(&request);
-    let renewals =
-        Renewals { request, reader, in_flight: FuturesOrdered::new(), urgency: Urgency::Immediate, end: None };
+    let renewals = Renewals { request, reader, in_flight: FuturesOrdered::new(), end: None };
     abort_signal.wrap(Box::pin(renewals))
 }
 
@@ -111,12 +109,6 @@ struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     in_flight: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// The urgency of the next renewal:
-    /// - The stream's first renewal is `Awaited`, so the member processes it at once. It may be a one-off renewal for
-    ///   which the application waits.
-    /// - Later renewals are `Background`, so the member may delay them to form a batch. They are usually periodic, and
-    ///   far from the lease's deadline.
-    urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,
 }
@@ -140,10 +132,9 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
                 Some(Ok(bytes)) => {
                     self.request.count_received(Method::LeaseKeepAlive, &bytes);
                     let request = self.request.clone();
-                    let urgency = std::mem::replace(&mut self.urgency, Urgency::Background);
                     self.in_flight.push_back(Box::pin(async move {
                         let _permit = permit;
-                        renew(&request, bytes, urgency).await
+                        renew(&request, bytes).await
                     }));
                 }
                 Some(Err(status)) => {
@@ -191,7 +182,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 }
 
 /// Decodes and authorizes one keep-alive request, renews its lease, and returns the framed response.
-async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
+async fn renew(request: &Arc<Request>, bytes: Bytes) -> Result<Bytes, Status> {
     let LeaseKeepAliveRequest { id } = decode_streamed(Method::LeaseKeepAlive, bytes)?;
     let call = request.authorize(AuthAction::LeaseRenew(id), Freshness::Provisional).await?;
     if let Some(admission) = call.admit(AuthAction::LeaseRenew(id)) {
@@ -203,7 +194,7 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     let ttl_s = if handle.reader().leases().is_frozen(id) {
         None
     } else if handle.reader().cluster().feature_level() >= FeatureLevel::V0_3 {
-        handle.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
+        handle.renew_lease(id).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
         renew_in_log(&call, id).await?
     };

@@ -47,11 +47,6 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// After a client thread has sent a batch of lease requests (renewals and TTL queries) to the node, it waits this long
-/// before it sends the next batch. A request with [`Urgency::Immediate`] ends the wait early.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
-/// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
-const RENEWAL_BATCH: usize = 64;
 /// How long [`MemberHandle::write_barrier`] trusts a successful probe before it sends another. A probe is a no-op
 /// command that tests whether writes work.
 const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -133,27 +128,9 @@ enum WhileDisplaced {
 struct ThreadBatches {
     /// Commands that calls on this thread have submitted since [`MemberHandle::run_batching`] last posted a batch.
     commands: Mutex<Vec<Command>>,
+    /// The same for lease renewals and TTL queries.
+    leases: Mutex<Vec<LeaseRequest>>,
     wake: Notify,
-    /// Lease renewals and TTL queries.
-    leases: Mutex<LeaseBatch>,
-    wake_leases: Notify,
-}
-
-#[derive(Default)]
-struct LeaseBatch {
-    requests: Vec<LeaseRequest>,
-    /// Whether the batch is sent at once, without waiting for more requests.
-    is_urgent: bool,
-}
-
-/// Whether a lease request must be sent at once, or may be delayed briefly to join a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
-    /// Send at once, because the client application is probably blocked on the reply.
-    Immediate,
-    /// The request may be delayed to join a batch. This suits periodic lease renewals, which clients send long before
-    /// the lease would expire.
-    Background,
 }
 
 /// A guard that a caller holds while it waits for the outcome of its command. If the caller disconnects or times out
@@ -204,7 +181,8 @@ impl MemberHandle {
         Self { inner: Arc::new(Inner { parts, batches, write_probed, call_ms, displaced }) }
     }
 
-    /// Sends this client thread's queued commands and reads to the node, in batches. Runs forever on each client thread.
+    /// Sends this client thread's queued commands, reads and lease requests to the node, in batches. Runs forever on each client
+    /// thread.
     ///
     /// The first call of a batch wakes this task. Before this task runs, Tokio runs the tasks that were woken
     /// earlier, and these may add more calls. So a burst of calls costs only one lock of the node's mailbox and one
@@ -216,29 +194,8 @@ impl MemberHandle {
             let batches = self.inner.batches.own();
             batches.wake.notified().await;
             std::mem::swap(&mut *batches.commands.lock(), &mut commands);
-            mailbox.post_calls(commands.drain(..), waiting.close_read_group());
-        }
-    }
-
-    /// Sends this client thread's queued lease requests to the node, in batches. Runs forever on each client thread.
-    ///
-    /// Each batch costs a round of messages between the members. So requests are collected until `RENEWAL_INTERVAL` has
-    /// passed since the previous batch. A batch is sent earlier if it reaches `RENEWAL_BATCH` requests, or if it holds
-    /// a request with [`Urgency::Immediate`].
-    pub async fn run_lease_batching(self) {
-        let batches = self.inner.batches.own();
-        let mut next_batch = tokio::time::Instant::now();
-        loop {
-            batches.wake_leases.notified().await;
-            while !batches.leases.lock().is_urgent && tokio::time::Instant::now() < next_batch {
-                let _ = tokio::time::timeout_at(next_batch, batches.wake_leases.notified()).await;
-            }
-
-            let requests = std::mem::take(&mut *batches.leases.lock()).requests;
-            if !requests.is_empty() {
-                self.inner.parts.mailbox.post(Input::LeaseRequests(requests));
-                next_batch = tokio::time::Instant::now() + RENEWAL_INTERVAL;
-            }
+            let leases = std::mem::take(&mut *batches.leases.lock());
+            mailbox.post_calls(commands.drain(..), waiting.close_read_group(), leases);
         }
     }
 
@@ -544,31 +501,27 @@ impl MemberHandle {
 
     /// Asks the leader for the remaining time of a lease, in ms. Returns `None` if the lease does not exist.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
-        self.request_lease(id, false, Urgency::Immediate).await
+        self.request_lease(id, false).await
     }
 
     /// Renews a lease without writing a log entry. The cluster must be at [`FeatureLevel::V0_3`] or above. Returns the
     /// lease's TTL in ms, or `None` if the lease does not exist.
-    pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
-        self.request_lease(id, true, urgency).await
+    pub async fn renew_lease(&self, id: i64) -> Result<Option<u64>, CallError> {
+        self.request_lease(id, true).await
     }
 
-    async fn request_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
+    async fn request_lease(&self, id: i64, renews: bool) -> Result<Option<u64>, CallError> {
         self.ensure_in_place()?;
         let (ticket, answer) = self.inner.parts.waiting.register_lease(self.deadline_ms())?;
 
-        // Add the request to this thread's batch, which the task `run_lease_batching` posts to the node. Wake that
-        // task only if this request starts a new batch, or if it makes the batch urgent (due to be sent at once).
         let batches = self.inner.batches.own();
-        let needs_wake = {
-            let mut batch = batches.leases.lock();
-            batch.requests.push(LeaseRequest { ticket, id, renews });
-            let was_urgent = batch.is_urgent;
-            batch.is_urgent |= urgency == Urgency::Immediate || batch.requests.len() >= RENEWAL_BATCH;
-            batch.requests.len() == 1 || batch.is_urgent != was_urgent
+        let is_first = {
+            let mut leases = batches.leases.lock();
+            leases.push(LeaseRequest { ticket, id, renews });
+            leases.len() == 1
         };
-        if needs_wake {
-            batches.wake_leases.notify_one();
+        if is_first {
+            batches.wake.notify_one();
         }
 
         answer.await.unwrap_or_else(|_| Err(self.explained(CallError::TimedOut, CallError::Displaced)))
@@ -639,3 +592,6 @@ impl MemberHandle {
         self.inner.parts.clock.now_ms() + self.inner.call_ms
     }
 }
+
+#[cfg(test)]
+mod tests;

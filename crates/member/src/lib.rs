@@ -36,7 +36,7 @@ pub use call_error::CallError;
 pub use command_times::Stages;
 pub use config::{BOOTSTRAP_TERM, MemberConfig, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
-pub use handle::{Identity, Limits, MemberHandle, Urgency};
+pub use handle::{Identity, Limits, MemberHandle};
 pub use lag::Lag;
 pub use permit::{PendingBytes, WritePermit};
 pub use running::{LogHold, RunningMember};

@@ -10,7 +10,7 @@
 
 use parking_lot::Mutex;
 use quorate_consensus::api::Input;
-use quorate_proto::quoratepb::{Command, PeerMessage};
+use quorate_proto::quoratepb::{Command, LeaseRequest, PeerMessage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -102,11 +102,17 @@ impl Mailbox {
         self.with(|state| state.is_due = true);
     }
 
-    /// Posts a client thread's batch: commands to be replicated, and the ticket of its linearizable reads.
-    pub fn post_calls(&self, commands: impl IntoIterator<Item = Command>, ticket: Option<u64>) {
+    /// Posts a client thread's batch: commands to be replicated, the ticket of its linearizable reads, and lease requests.
+    pub fn post_calls(
+        &self,
+        commands: impl IntoIterator<Item = Command>,
+        ticket: Option<u64>,
+        leases: Vec<LeaseRequest>,
+    ) {
         self.with(|state| {
             state.commands.extend(commands);
             state.inputs.extend(ticket.map(|ticket| Input::Read { ticket }));
+            state.inputs.extend((!leases.is_empty()).then_some(Input::LeaseRequests(leases)));
         });
     }
 
@@ -237,8 +243,8 @@ mod tests {
     #[test]
     fn a_batch_takes_all_input_in_order() {
         let mailbox = Mailbox::default();
-        mailbox.post_calls([command(1)], Some(7));
-        mailbox.post_calls([command(2), command(3)], None);
+        mailbox.post_calls([command(1)], Some(7), Vec::new());
+        mailbox.post_calls([command(2), command(3)], None, Vec::new());
         mailbox.post(Input::Tick);
         let mut batch = InputBatch::default();
         mailbox.take(&mut batch);
@@ -264,7 +270,7 @@ mod tests {
             assert!(Instant::now() < deadline, "the reader never slept");
             std::thread::yield_now();
         }
-        mailbox.post_calls([command(1)], None);
+        mailbox.post_calls([command(1)], None, Vec::new());
         let (taken, waited) = reader.join().expect("reader");
         assert_eq!(taken, 1);
         assert!(waited < Duration::from_secs(30), "{waited:?}");

@@ -71,8 +71,16 @@ impl RunningMember {
         metrics: Arc<Metrics>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
-        let Storage { disk: files, store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } =
-            storage;
+        let Storage {
+            disk: files,
+            mut store,
+            wal,
+            mut recovered,
+            identity,
+            incarnation,
+            imported_leases,
+            is_superseded,
+        } = storage;
         recovered.hard_state.term = recovered.hard_state.term.max(BOOTSTRAP_TERM);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
@@ -284,7 +292,6 @@ impl Wiring<'_> {
 
     fn spawn_tasks(&self, handle: &MemberHandle, peers: &Transport, client_threads: &ClientThreads) {
         client_threads.spawn_on_each(|| handle.clone().run_batching());
-        client_threads.spawn_on_each(|| handle.clone().run_lease_batching());
         client_threads.spawn_on_each(|| handle.clone().run_delivery());
 
         tokio::spawn(handle.clone().run_expiry());
