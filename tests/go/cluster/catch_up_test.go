@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"bufio"
+	"bytes"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -20,11 +23,11 @@ import (
 func TestANewMemberReceivesTheFilesAsTheyAreStored(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
-	const keys, valueBytes = 800, 100_000
+	const keys, valueBytes = 1600, 50_000
 	first := Single(t, Programs(t).Server)
 	client := Client(t, first)
 	for number := range keys {
-		value := strings.Repeat(fmt.Sprintf("value %3d ", number), valueBytes/10)
+		value := strings.Repeat(fmt.Sprintf("value%4d ", number), valueBytes/10)
 		reply, err := client.Put(within(t), fmt.Sprint("key/", number), value)
 		Must(t, err)
 		if number == 10 {
@@ -74,6 +77,89 @@ func TestANewMemberReceivesTheFilesAsTheyAreStored(t *testing.T) {
 	if snapshots := strings.Count(second.LogText(), "received and saved database snapshot"); snapshots != 1 {
 		t.Errorf("%d snapshots", snapshots)
 	}
+}
+
+// withholdFirstSnapshot puts a relay before a member, which swallows all but the beginning of the first snapshot. The channel tells
+// that this has begun, and then whether it was the sender that ended the transfer.
+func withholdFirstSnapshot(t *testing.T, s *Server) <-chan bool {
+	listening := s.PeerURL
+	listener, err := net.Listen("tcp", Address(t))
+	Must(t, err)
+	t.Cleanup(func() { listener.Close() })
+	s.PeerURL = "http://" + listener.Addr().String()
+	s.AddFlags("--listen-peer-urls=" + listening)
+
+	events := make(chan bool, 3)
+	var isTaken atomic.Bool
+	pass := func(sender net.Conn) {
+		defer sender.Close()
+		receiver, err := net.Dial("tcp", strings.TrimPrefix(listening, "http://"))
+		if err != nil {
+			return
+		}
+		defer receiver.Close()
+
+		incoming := bufio.NewReader(sender)
+		head, _ := incoming.Peek(32)
+		isWithheld := bytes.Contains(head, []byte("/quorate/snapshot")) && !isTaken.Swap(true)
+		go func() {
+			io.Copy(sender, receiver)
+			if isWithheld {
+				events <- false
+			}
+			sender.Close()
+		}()
+		if !isWithheld {
+			io.Copy(receiver, incoming)
+			return
+		}
+		io.CopyN(receiver, incoming, 1<<20)
+		events <- true
+		io.Copy(io.Discard, incoming)
+		events <- true
+	}
+	go func() {
+		for sender, err := listener.Accept(); err == nil; sender, err = listener.Accept() {
+			go pass(sender)
+		}
+	}()
+	return events
+}
+
+// A member takes one snapshot at a time, and would discard that of a former leader.
+func TestAFormerLeaderStopsSendingItsSnapshot(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	c := start(t)
+	leader, successor := c.Leader(), c.Followers()[0]
+	client := Client(t, leader)
+	for number := range 3 {
+		_, err := client.Put(within(t), fmt.Sprint("key/", number), strings.Repeat("v", 1<<20))
+		Must(t, err)
+	}
+	status, err := successor.Status()
+	Must(t, err)
+
+	learner := NewServer(t, Programs(t).Server, "learner")
+	events := withholdFirstSnapshot(t, learner)
+	Eventually(t, ReadyLimit, "the addition", func() error {
+		_, err := client.MemberAddAsLearner(within(t), []string{learner.PeerURL})
+		return err
+	})
+	initial := "learner=" + learner.PeerURL
+	for _, s := range c.Members {
+		initial += "," + s.Name + "=" + s.PeerURL
+	}
+	learner.Start(initial, "existing")
+
+	<-events
+	_, err = client.MoveLeader(within(t), status.Header.MemberId)
+	Must(t, err)
+	if isEndedBySender := <-events; !isEndedBySender {
+		t.Error("the former leader held the learner until that gave up")
+	}
+	learner.AwaitLog("received and saved database snapshot")
+	successor.AwaitLog("sent database snapshot")
 }
 
 // A member that missed more than the others keep in their logs gets a snapshot and is equal again. It takes clients only once

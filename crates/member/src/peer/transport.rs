@@ -10,7 +10,7 @@ use super::snapshot;
 use super::warning_limiter::WarningLimiter;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_consensus::api::Input;
+use quorate_consensus::api::{Input, NodeStatus};
 use quorate_consensus::wire;
 use quorate_go_compat::{
     duration_text,
@@ -86,6 +86,15 @@ struct Inner {
     refusals: Mutex<WarningLimiter>,
     /// Held while records are read for another member.
     record_reads: Arc<Semaphore>,
+    /// The snapshots that this member sends as the leader.
+    transfers: Mutex<Vec<Transfer>>,
+}
+
+/// A snapshot on its way to a follower, which takes it only in the sender's term.
+struct Transfer {
+    to: u64,
+    term: u64,
+    task: Task,
 }
 
 #[derive(Default)]
@@ -121,6 +130,7 @@ impl Transport {
                 has_seen_restored_peer: AtomicBool::new(false),
                 refusals: Mutex::new(WarningLimiter::new(Duration::ZERO, REFUSAL_INTERVAL)),
                 record_reads: Arc::new(Semaphore::new(1)),
+                transfers: Mutex::default(),
             }),
         }
     }
@@ -299,7 +309,8 @@ impl Transport {
 
         let route = self.route(to);
         let (mailbox, metrics, dialer) = (config.mailbox.clone(), config.metrics.clone(), config.dialer.clone());
-        config.bulk_runtime.spawn(async move {
+        let term = message.term;
+        let sending = config.bulk_runtime.spawn(async move {
             tracing::info!("remote-peer-id" = format!("{to:x}"), "snapshot-index" = index, "sending database snapshot");
             let transfer = link.counters().snapshots_sent.begin();
             let result = snapshot::send(&link, &route, &dialer, &message, built).await;
@@ -329,6 +340,28 @@ impl Transport {
                 tokio::time::sleep(SNAPSHOT_RETRY_PAUSE).await;
             }
             mailbox.post(Input::SnapshotSent { to, delivered: result.is_ok() });
+        });
+
+        // A snapshot that replaces a corrupt store has no term, because any member may send it.
+        if term > 0 {
+            let mut transfers = self.inner.transfers.lock();
+            transfers.retain(|transfer| !transfer.task.0.is_finished());
+            transfers.push(Transfer { to, term, task: Task(sending.abort_handle()) });
+        }
+    }
+
+    /// Cancels the snapshots of terms in which this member no longer leads. Their receivers would discard them, and refuse
+    /// the new leader's snapshot until then.
+    pub fn cancel_outdated_snapshots(&self, status: &NodeStatus) {
+        self.inner.transfers.lock().retain(|Transfer { to, term, task }| {
+            let is_outdated = *term < status.term || (*term == status.term && status.leader != status.id);
+            if is_outdated && !task.0.is_finished() {
+                tracing::info!(
+                    "remote-peer-id" = format!("{to:x}"),
+                    "stopped sending database snapshot, because this member is no longer the leader"
+                );
+            }
+            !is_outdated
         });
     }
 

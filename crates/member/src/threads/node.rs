@@ -279,6 +279,7 @@ impl NodeParts {
             ),
             Effect::Status(status) => {
                 log_leader_change(&self.status.read(), &status);
+                self.peers.cancel_outdated_snapshots(&status);
                 self.status.publish(status);
             }
         }
