@@ -2,7 +2,7 @@
 //!
 //! Applying a compaction command only makes the store refuse reads below its revision. A *sweep* does the rest:
 //! 1. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
-//! 2. It hashes the history up to that revision, if the store is small. The files still hold the dead records.
+//! 2. It hashes the history up to that revision, if the store was small. The files still hold the dead records.
 //! 3. It rewrites segments to free the space of dead records.
 //!
 //! All compactions that come during a sweep merge into the next one, which prunes only after the disk space and the memory
@@ -26,8 +26,9 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
 /// keys would not bound a step's work, because one key may have millions of records.
 const MARK_DEAD_COST_BYTES: usize = 128;
-/// A hash reads the whole store, so a larger one is hashed only on request. The rule must not depend on what a process was asked
-/// earlier, or healthy members would return different hashes for one revision.
+/// A hash reads the whole store with the history that the compaction removes, so a larger one is hashed only on request. The rule
+/// must depend neither on what a process was asked earlier nor on which files it has rewritten, or healthy members would return
+/// different hashes for one revision.
 const HASHED_BYTES_MAX: u64 = 16 << 20;
 
 /// The pending work of one sweep.
@@ -168,16 +169,19 @@ impl Compaction {
 
     /// Does one step of hashing or pruning. Returns false if no compaction waits.
     fn sweep(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> bool {
-        let Some(job) = self.jobs.front() else { return false };
+        let Some(job) = self.jobs.front_mut() else { return false };
         if self.stage.is_none() && self.garbage.bytes() > 0 {
             self.garbage.free(bytes_max.max(1));
             return true;
+        }
+        if self.stage.is_none() {
+            job.hash &= log.live_bytes() <= HASHED_BYTES_MAX;
         }
 
         self.stage = match self.stage.take().unwrap_or_else(|| Stage::Pruning(Pruning::default())) {
             Stage::Pruning(pruning) => prune(core, log, &mut self.garbage, job.revision, pruning, bytes_max)
                 .map(Stage::Pruning)
-                .or_else(|| begin_hashing(core, log, job).map(Stage::Hashing)),
+                .or_else(|| begin_hashing(core, job).map(Stage::Hashing)),
             Stage::Hashing(run) => hash(core, log, job, run, bytes_max).map(Stage::Hashing),
         };
 
@@ -193,9 +197,8 @@ impl Compaction {
     }
 }
 
-fn begin_hashing(core: &Core, log: &RevLog, job: &Job) -> Option<Box<HashJob>> {
-    (job.hash && log.live_bytes() <= HASHED_BYTES_MAX)
-        .then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
+fn begin_hashing(core: &Core, job: &Job) -> Option<Box<HashJob>> {
+    job.hash.then(|| Box::new(HashJob::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
 }
 
 /// Does one step of hashing. Returns `None` when the hash is kept, or cannot be computed.
