@@ -25,7 +25,6 @@ func calls(ctx context.Context) {
 		members := r.start(3).Members
 		idle(r, members)
 		requests(r, members)
-		watchers(r, members)
 		leases(r, members)
 	}, quorate, etcd)
 	table(ctx, "Loss of the leader: three members, a write every 10 ms", leaderLoss, quorate, etcd)
@@ -60,39 +59,6 @@ func requests(r *run, members []*harness.Server) {
 	measure("transaction that writes, 64 callers", manyCallers, seconds(3), func(caller, _ int) error {
 		return guardedWrite(r.ctx, clients[caller%manyClients], fmt.Sprint("/guarded/", caller), &revisions[caller])
 	})
-
-	// This call needs no other member, no disk and no value. It uses the same connections, so the rest is the cost of the transport.
-	measure("floor: serializable get of an absent key, 64 callers", manyCallers, seconds(2), func(caller, _ int) error {
-		_, err := clients[caller%manyClients].Get(r.ctx, "absent", clientv3.WithSerializable())
-		return err
-	})
-}
-
-func watchers(r *run, members []*harness.Server) {
-	const puts = 100
-	count, clients := scaled(2000), r.clients(manyClients, members...)
-	ctx, cancel := context.WithCancel(r.ctx)
-	defer cancel()
-	var events atomic.Int64
-	r.callers(manyClients, upTo(count), func(caller, _ int) error {
-		replies := clients[caller].Watch(ctx, "/watched/", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-		created := <-replies
-		go func() {
-			for reply := range replies {
-				events.Add(int64(len(reply.Events)))
-			}
-		}()
-		return created.Err()
-	})
-
-	used := r.during(members, func() {
-		r.callers(1, upTo(puts), func(_, i int) error {
-			_, err := clients[0].Put(ctx, fmt.Sprint("/watched/", i), string(smallValue(nil)))
-			return err
-		})
-		r.await(func() bool { return events.Load() >= int64(count*puts) })
-	})
-	r.add(grouped(count)+" watchers of one prefix: CPU per event", used.microsPer(count*puts), micros)
 }
 
 func leases(r *run, members []*harness.Server) {

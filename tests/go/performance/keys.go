@@ -1,6 +1,6 @@
 package main
 
-// The part keys measures one member with many small keys, or with much history.
+// The parts keys and many-keys measure one member with many small keys.
 
 import (
 	"context"
@@ -14,20 +14,23 @@ import (
 )
 
 func keys(ctx context.Context) {
-	title := func(count int) string { return grouped(count) + " keys with values of 256 random bytes, one member" }
-	million := scaled(1_000_000)
-	table(ctx, title(million), func(r *run) { ranges(r, storeKeys(r, million, 1), million) }, quorate, etcd)
-	table(ctx, title(10*million), func(r *run) { storeKeys(r, 10*million, 1) }, quorate)
-
-	// A transaction must not write a key twice.
-	count := max(putsPerTransaction, million/10)
-	table(ctx, "50 versions each of "+title(count), func(r *run) { storeKeys(r, count, 50) }, quorate, etcd)
+	count := scaled(1_000_000)
+	table(ctx, keysTitle(count), func(r *run) { ranges(r, storeKeys(r, count), count) }, quorate, etcd)
 }
 
-func storeKeys(r *run, count, versions int) *harness.Server {
+func manyKeys(ctx context.Context) {
+	count := scaled(10_000_000)
+	table(ctx, keysTitle(count), func(r *run) { storeKeys(r, count) }, quorate)
+}
+
+func keysTitle(count int) string {
+	return grouped(count) + " keys with values of 256 random bytes, one member"
+}
+
+func storeKeys(r *run, count int) *harness.Server {
 	c := r.start(1)
 	member := c.Members[0]
-	r.fill(member, count*versions, smallPuts(count))
+	r.fill(member, count, smallPuts(count))
 	r.addBytes("memory after the writes", member.Memory())
 
 	// The kill follows the writes at once, so that the member has a log to replay.

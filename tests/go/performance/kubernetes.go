@@ -4,13 +4,9 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"math"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quorate/tests/harness"
 )
@@ -22,9 +18,6 @@ func kubernetes(ctx context.Context) {
 		title := fmt.Sprintf("Kubernetes: %s nodes and %s pods for %s, three members", grouped(nodes), grouped(podsPerNode*nodes), length)
 		table(ctx, title, func(r *run) { steadyLoad(r, nodes, length) }, quorate, etcd)
 	}
-
-	table(ctx, fmt.Sprintf("Pages of 500 from %s pods, one member of Quorate", grouped(scaled(listedPods))), listPods,
-		subject{compressedPods, quorate.binary}, subject{"plain", quorate.binary})
 }
 
 // kubeCluster starts three members with the objects of so many nodes.
@@ -149,38 +142,4 @@ func (k *kubeLoad) search(members []*harness.Server) (best step) {
 	}
 	k.Logf("%s carried %.0f writes/s, and did not carry %.0f", k.title, best.offered, tooHigh)
 	return best
-}
-
-const (
-	listedPods     = 20_000
-	compressedPods = "compressed"
-)
-
-// listPods reads all pods page by page. For the plain column, random bytes of the same length take their place, which no member compresses.
-func listPods(r *run) {
-	count, pods, members := scaled(listedPods), r.pods(), r.start(1).Members
-	r.fill(members[0], count, func(i int, put *pb.PutRequest) {
-		put.Value = pods.value(put.Value, i, count, 0)
-		put.Key = append(put.Key[:0], pods.key(put.Value)...)
-		if r.title != compressedPods {
-			rand.Read(put.Value)
-		}
-	})
-	r.awaitCompression(members...)
-
-	client, from := r.clients(1, members...)[0], podPrefix
-	var pages samples
-	used := r.during(members, func() {
-		r.callers(1, lasting(seconds(3)), func(int, int) error {
-			began := time.Now()
-			page, err := client.Get(r.ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(podPrefix)), clientv3.WithLimit(500))
-			pages.add(began)
-			if from = podPrefix; err == nil && page.More {
-				from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
-			}
-			return err
-		})
-	})
-	r.addMillis("a page: median", pages.quantile(0.5))
-	r.add("a page: CPU", used.microsPer(len(pages.all))/1e3, millis)
 }

@@ -26,7 +26,6 @@ var (
 	quorateLoad = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
 	etcdLoad    = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
 	budget      = flag.Duration("budget", 90*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
-	echoAt      = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
 )
 
 type part struct {
@@ -46,7 +45,8 @@ func allParts() []part {
 		{"replicas", readReplicas, 2},
 		// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
 		{"rolling", rolling, 13 + fillTime.Minutes() + min(7, fillTime.Minutes())},
-		{"keys", keys, 5},
+		{"keys", keys, 2},
+		{"many-keys", manyKeys, 2},
 		{"pods", largeStore, 0.5 + *gigabytes/2},
 	}
 }
@@ -60,9 +60,6 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	if *echoAt != "" {
-		log.Fatal(echo(*echoAt))
-	}
 	// The part costs runs only if it is named, because it needs root and valgrind.
 	chosen := slices.DeleteFunc(allParts(), func(p part) bool {
 		return !slices.Contains(flag.Args(), p.name) && (flag.NArg() > 0 || p.name == "costs")

@@ -15,26 +15,17 @@ import (
 )
 
 func others(ctx context.Context) {
-	table(ctx, "256 calls in flight on 16 connections of `quorate bench`, one member", inFlight, quorate, etcd)
+	table(ctx, "TLS and a user: 256 calls in flight on 16 connections of `quorate bench`, one member", secured, quorate, etcd)
 	table(ctx, "The v2 API: 256 clients of `quorate bench`, one member", v2, quorate, oldEtcd)
 	table(ctx, "Beside a flood: p99 of two clients with 200 calls/s each, one member", floods, quorate, etcd)
-	table(ctx, "Continuous backup of Quorate to a directory: 5,000 puts/s, three members", continuousBackup,
-		subject{withBackup, quorate.binary}, subject{"without", quorate.binary})
 	table(ctx, "Restore: Quorate from its continuous backup, etcd from a snapshot", restore, quorate, etcd)
-	table(ctx, fmt.Sprintf("A member of three catches up on %s pods", grouped(scaled(missedPods))), catchUp, quorate)
-	table(ctx, "DNS: 32 queries in flight for 1,000 services with three instances each", queries, quorate, subject{title: "bare UDP echo"})
 }
 
-func inFlight(r *run) {
+func secured(r *run) {
 	// The puts write nearly all keys that the gets read.
 	const load = " --clients=256 --connections=16 --key-space=2000"
-	members := r.start(1).Members
-	r.throughput("put", members, "put"+load)
-	r.throughput("get", members, "range"+load)
-	members[0].Kill()
-
 	authority := harness.NewAuthority(r, "performance")
-	members = harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
+	members := harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
 		r.configure(member)
 		own := authority.Issue("member", harness.For(member.Endpoint()))
 		// Logins are not the subject, so they get the lowest cost.
@@ -42,8 +33,8 @@ func inFlight(r *run) {
 	}).Members
 	addUser(r, r.clients(1, members...)[0])
 	access := []string{"--cacert=" + authority.File, "--user=bench:secret"}
-	r.throughput("put with TLS and a user", members, "put"+load, access...)
-	r.throughput("get with TLS and a user", members, "range"+load, access...)
+	r.throughput("put", members, "put"+load, access...)
+	r.throughput("get", members, "range"+load, access...)
 }
 
 // addUser enables authentication, with a user who may use the keys of `quorate bench`.
@@ -101,24 +92,6 @@ func besideFlood(r *run, name, work string) {
 	gets, puts := r.bench(members, seconds(3), "range"+modest), r.bench(members, seconds(3), "put"+modest)
 	r.add(name+": get", gets().Latency.P99, millis)
 	r.add(name+": put", puts().Latency.P99, millis)
-}
-
-const withBackup = "with a backup"
-
-func continuousBackup(r *run) {
-	var flags []string
-	if r.title == withBackup {
-		flags = append(flags, "--quorate-backup-to="+r.TempDir())
-	}
-	members := r.start(3, flags...).Members
-	if r.title == withBackup {
-		awaitUpload(r, members[0])
-	}
-
-	var result benchResult
-	used := r.during(members, func() { result = r.bench(members, seconds(5), "put --rate=5000")() })
-	r.add("CPU of all members", used.percent(), ofACore)
-	r.add("put: p99", result.Latency.P99, millis)
 }
 
 func awaitUpload(r *run, member *harness.Server) {
