@@ -87,8 +87,8 @@ type kubeLoad struct {
 
 // An outcome holds what the calls have met. Writes and events count from the time at which the write was due.
 type outcome struct {
-	writes, delays, reads, firstPages, laterPages histogram
-	failedWrites, failedOthers                    atomic.Int64
+	writes, delays, reads, pages histogram
+	failedWrites, failedOthers   atomic.Int64
 }
 
 func (o *outcome) failed() int64 { return o.failedWrites.Load() + o.failedOthers.Load() }
@@ -261,13 +261,13 @@ func (k *kubeLoad) list(ctx context.Context, i int) error {
 	from, revision := fmt.Sprintf("%s%x", podPrefix, i%8), int64(0)
 	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(podPrefix))
 	o := k.outcome.Load()
-	for _, times := range []*histogram{&o.firstPages, &o.laterPages} {
+	for range 2 {
 		began := time.Now()
 		page, err := k.servers[i%len(k.servers)].Get(ctx, from, end, clientv3.WithLimit(500), clientv3.WithRev(revision))
 		if err != nil {
 			return err
 		}
-		times.add(time.Since(began))
+		o.pages.add(time.Since(began))
 		if !page.More {
 			break
 		}

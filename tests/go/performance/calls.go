@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -94,15 +93,8 @@ func leases(r *run, members []*harness.Server) {
 
 func leaderLoss(r *run) {
 	c := r.start(3)
-	var pauses []time.Duration
-	for range 3 {
-		leader := c.Leader()
-		pauses = append(pauses, longestPause(r, r.clients(1, c.Followers()...)[0], leader.Kill))
-		c.Start(leader)
-		c.AwaitReady()
-	}
-	slices.Sort(pauses)
-	r.addMillis("longest time without a write after SIGKILL: median of three", pauses[1])
+	pause := longestPause(r, r.clients(1, c.Followers()...)[0], c.Leader().Kill)
+	r.addMillis("longest time without a write after SIGKILL", pause)
 }
 
 // longestPause returns the longest time between two successful writes around a fault.

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -189,7 +190,7 @@ func printTallies(title string, rows, columns []string, ours, theirs map[string]
 		case amount < 1:
 			return fmt.Sprintf("%.2f", amount)
 		}
-		return decimal(amount, 3)
+		return threeDigits(amount)
 	}
 	for _, row := range rows {
 		cells := []string{row}
@@ -202,4 +203,12 @@ func printTallies(title string, rows, columns []string, ours, theirs map[string]
 		}
 		printRow(cells)
 	}
+}
+
+// threeDigits writes an amount of at least 1. Unlike times, counts are steady enough for a third digit.
+func threeDigits(amount float64) string {
+	if amount == math.Trunc(amount) || amount >= 100 {
+		return grouped(int(math.Round(amount)))
+	}
+	return fmt.Sprintf("%.*f", 2-int(math.Log10(amount)), amount)
 }

@@ -15,12 +15,12 @@ import (
 
 func keys(ctx context.Context) {
 	count := scaled(1_000_000)
-	table(ctx, keysTitle(count), func(r *run) { ranges(r, storeKeys(r, count), count) }, quorate, etcd)
+	singleTable(ctx, keysTitle(count), func(r *run) { ranges(r, storeKeys(r, count), count) }, quorate, etcd)
 }
 
 func manyKeys(ctx context.Context) {
 	count := scaled(10_000_000)
-	table(ctx, keysTitle(count), func(r *run) { storeKeys(r, count) }, quorate)
+	singleTable(ctx, keysTitle(count), func(r *run) { storeKeys(r, count) }, quorate)
 }
 
 func keysTitle(count int) string {

@@ -12,7 +12,6 @@ import (
 )
 
 func kubernetes(ctx context.Context) {
-	// etcd carries these loads on two cores, so both programs do the same work.
 	for _, nodes := range []int{scaled(500), scaled(2000)} {
 		length := seconds(20)
 		title := fmt.Sprintf("Kubernetes: %s nodes and %s pods for %s, three members", grouped(nodes), grouped(podsPerNode*nodes), length)
@@ -31,10 +30,9 @@ func (r *run) kubeCluster(nodes int) (*kubeLoad, []*harness.Server) {
 
 func steadyLoad(r *run, nodes int, length time.Duration) {
 	k, members := r.kubeCluster(nodes)
-	s := k.step(members, writesPerNode*float64(nodes), length)
+	s := k.step(members, writesPerNode*float64(nodes), length, 2)
 
 	r.add("CPU of all members", s.percent(), ofACore)
-	r.add("CPU of the load generator", s.generatorPercent(), ofACore.unranked())
 	r.addBytes("disk used by a member", largest(members, func(m *harness.Server) int { return diskUsed(m.DataDir) }))
 	if s.deviceBytes > 0 {
 		r.addBytes("written to the device, as the device counts", s.deviceBytes)
@@ -44,14 +42,17 @@ func steadyLoad(r *run, nodes int, length time.Duration) {
 	r.addMillis("write: p99", s.writes.quantile(0.99))
 	r.addMillis("watch delay: p99", s.delays.quantile(0.99))
 	r.addMillis("consistent read: p99", s.reads.quantile(0.99))
-	r.addMillis("first page of 500 pods: median", s.firstPages.quantile(0.5))
-	r.addMillis("next page, at the same revision: median", s.laterPages.quantile(0.5))
-	r.add(fmt.Sprintf("failed writes, at %.0f a second", s.offered), float64(s.failedWrites.Load()), plain)
-	r.add("failed reads, compactions and watches", float64(s.failedOthers.Load()), plain)
-	r.add("events that did not arrive", float64(s.lostEvents), plain)
+	r.addMillis("page of 500 pods: median", s.pages.quantile(0.5))
+
+	if !s.isCarried() {
+		r.remark("did not carry this load, so the ratio of CPU is measured beside an overloaded store")
+	}
+	if s.failed() > 0 || s.lostEvents > 0 {
+		r.remark("failed calls or did not deliver all events")
+	}
 }
 
-// A step is a period of load at one rate, with two compactions.
+// A step is a period of load at one rate.
 type step struct {
 	*outcome
 	usage
@@ -60,10 +61,10 @@ type step struct {
 	lostEvents        int64
 }
 
-func (k *kubeLoad) step(members []*harness.Server, rate float64, length time.Duration) step {
+func (k *kubeLoad) step(members []*harness.Server, rate float64, length time.Duration, compactions int) step {
 	s := step{offered: rate}
 	writtenBefore := k.deviceWrites()
-	stop := k.play(rate, length*2/5)
+	stop := k.play(rate, length*2/time.Duration(2*compactions+1))
 	s.outcome = k.outcome.Load()
 	s.usage = k.during(members, func() { k.sleep(length) })
 	s.lostEvents = stop()
@@ -84,44 +85,55 @@ func (s step) isCarried() bool {
 	return s.keptUp() && s.failed() == 0 && s.lostEvents == 0 && max(s.writes.quantile(0.99), s.delays.quantile(0.99)) <= carriedDelayMax
 }
 
-func stepLength() time.Duration { return max(seconds(8), 2*time.Second) }
+func stepLength() time.Duration { return max(seconds(6), 2*time.Second) }
 
 // largestLoads holds the writes per second that each program carries, from the search or from a flag.
 var largestLoads = map[string]*float64{"Quorate": quorateLoad, "etcd": etcdLoad}
 
+// The search ends when a load that was not carried is at most this factor above one that was.
+const searchFactor = 1.2
+
 func largestLoad(ctx context.Context) {
+	const rateRow = "writes/s"
 	nodes := scaled(2000)
-	title := fmt.Sprintf("The largest load: the objects of %s nodes, written faster in steps of %s, three members", grouped(nodes), stepLength())
-	table(ctx, title, func(r *run) {
+	title := fmt.Sprintf("The largest load, to within %.0f %%: the objects of %s nodes, written faster in steps of %s, three members",
+		100*(searchFactor-1), grouped(nodes), stepLength())
+	found := table(ctx, title, func(r *run) {
 		k, members := r.kubeCluster(nodes)
 		s := k.search(members)
 
-		r.add("writes/s", math.Round(s.offered), perSecond)
-		r.add("nodes that write so often", math.Round(s.offered/writesPerNode), perSecond)
-		r.addMillis("write: p99", s.writes.quantile(0.99))
-		r.addMillis("watch delay: p99", s.delays.quantile(0.99))
-		r.add("CPU of all members per write", s.microsPer(s.writes.count()), micros)
-		r.add("CPU of all members", s.percent(), ofACore.unranked())
-		r.add("CPU of the load generator", s.generatorPercent(), ofACore.unranked())
+		r.add(rateRow, s.offered, perSecond)
+		r.add("nodes that write so often", s.offered/writesPerNode, perSecond)
+		r.add("at that load: CPU of all members per write", s.microsPer(s.writes.count()), micros)
 		if s.deviceBytes > 0 {
-			r.add("written to the device by a member", float64(s.deviceBytes/len(members))/1e6/s.elapsed.Seconds(), megabytesPerSecond.unranked())
+			r.add("at that load: written to the device by a member, per write", float64(s.deviceBytes/len(members))/1e3/float64(s.writes.count()), kilobytes)
 		}
 	}, quorate, etcd)
+
+	for _, c := range found {
+		*largestLoads[c[0].title] = c.spread(rateRow).median
+	}
 }
 
-// search doubles the rate until the store does not carry it, and then bisects to within 10 %. It returns the highest step that was carried.
+// firstRates are a little below what two cores carry, which saves steps.
+var firstRates = map[string]int{"Quorate": 2000, "etcd": 500}
+
+// search doubles the rate until the store does not carry it, and then bisects. It returns the highest step that was carried.
 func (k *kubeLoad) search(members []*harness.Server) (best step) {
-	const patience = 150 * time.Second
-	first, inTime := float64(scaled(1000)), lasting(max(time.Duration(*scale*float64(patience)), 5*stepLength()))
-	tooHigh := math.Inf(1)
-	for rate := first; tooHigh > 1.1*best.offered && inTime(0); {
-		s := k.step(members, rate, stepLength())
+	tooHigh, inTime := math.Inf(1), lasting(12*stepLength())
+	for rate := float64(scaled(firstRates[k.title])); tooHigh > searchFactor*best.offered; {
+		if !inTime(0) {
+			k.remark("may carry more, because its search ran out of time")
+			break
+		}
+
+		s := k.step(members, rate, stepLength(), 1)
 		// A single stall of the machine must not decide the search. A store that falls behind gets no second attempt.
 		if !s.isCarried() && s.keptUp() {
-			s = k.step(members, rate, stepLength())
+			s = k.step(members, rate, stepLength(), 1)
 		}
 		if s.isCarried() {
-			best, *largestLoads[k.title] = s, rate
+			best = s
 		} else {
 			tooHigh = rate
 			k.sleep(seconds(2))

@@ -20,7 +20,7 @@ const versionsPerPod = 3
 
 func largeStore(ctx context.Context) {
 	size := scaled(int(*gigabytes * 1e9))
-	table(ctx, fmt.Sprintf("%s GB of pods and their history, one member", decimal(float64(size)/1e9, 2)), func(r *run) {
+	singleTable(ctx, fmt.Sprintf("%s GB of pods and their history, one member", significant(float64(size)/1e9)), func(r *run) {
 		r.add("bytes of a pod", float64(len(r.pods().Encoded)), plain)
 		count := max(1, size/versionsPerPod/len(r.pods().Encoded)/putsPerTransaction) * putsPerTransaction
 		r.add(fmt.Sprintf("pods, with %d versions on average", versionsPerPod), float64(count), plain)

@@ -6,13 +6,13 @@ package main
 import (
 	"context"
 	"flag"
-	"fmt"
 	"log"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -20,12 +20,14 @@ import (
 )
 
 var (
-	scale       = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
-	gigabytes   = flag.Float64("gigabytes", 30, "size of the store in the part pods")
-	fillTime    = flag.Duration("fill", 10*time.Minute, "how long the part rolling may add pods to the store of each program")
-	quorateLoad = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
-	etcdLoad    = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
-	budget      = flag.Duration("budget", 90*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
+	runs         = flag.Int("runs", 3, "how often each program does the work of a table, unless that is one of gigabytes")
+	scale        = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
+	budget       = flag.Duration("budget", 40*time.Minute, "time for all parts; one that exceeds its share prints the rows that it has")
+	gigabytes    = flag.Float64("gigabytes", 10, "size of the store in the part pods")
+	rollingNodes = flag.Int("nodes", 5000, "size of the store in the part rolling, in Kubernetes nodes")
+	fillTime     = flag.Duration("fill", 10*time.Minute, "how long the part rolling may add pods to the store of each program")
+	quorateLoad  = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
+	etcdLoad     = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
 )
 
 type part struct {
@@ -35,20 +37,46 @@ type part struct {
 	minutes float64
 }
 
-func allParts() []part {
+// defaultParts make docs/performance.md.
+func defaultParts() []part {
+	repeats := float64(*runs)
+	return []part{
+		{"kubernetes", kubernetes, 2.3 * repeats},
+		{"largest", largestLoad, 2.4 * repeats},
+		{"calls", calls, 1.2 * repeats},
+		{"others", others, 2 * repeats},
+		// Large stores come last, because the machine is unsteady for minutes after it has freed their files and memory.
+		{"keys", keys, 2},
+	}
+}
+
+// optionalParts run only if they are named, and only once.
+func optionalParts() []part {
 	return []part{
 		{"costs", costs, 4},
-		{"kubernetes", kubernetes, 2.5},
-		{"largest", largestLoad, 4},
-		{"calls", calls, 1.5},
-		{"others", others, 2.5},
-		{"replicas", readReplicas, 2},
-		// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
-		{"rolling", rolling, 13 + fillTime.Minutes() + min(7, fillTime.Minutes())},
-		{"keys", keys, 2},
+		{"replicas", readReplicas, 2.5},
+		{"rolling", rolling, 3 + float64(*rollingNodes)/4000},
 		{"many-keys", manyKeys, 2},
-		{"pods", largeStore, 0.5 + *gigabytes/2},
+		{"pods", largeStore, 0.5 + *gigabytes/2.5},
 	}
+}
+
+// chosenParts ends the program if the command line is wrong.
+func chosenParts() (chosen []part) {
+	var names []string
+	for _, p := range slices.Concat(defaultParts(), optionalParts()) {
+		names = append(names, "["+p.name+"]")
+		if slices.Contains(flag.Args(), p.name) {
+			chosen = append(chosen, p)
+		}
+	}
+	if len(chosen) < flag.NArg() || *runs < 1 || os.Getenv("QUORATE_BIN") == "" {
+		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] ", strings.Join(names, " "))
+	}
+	if len(chosen) == 0 {
+		return defaultParts()
+	}
+	return chosen
 }
 
 // These are the measured programs, and Quorate under the name that offers its tools.
@@ -60,14 +88,7 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	// The part costs runs only if it is named, because it needs root and valgrind.
-	chosen := slices.DeleteFunc(allParts(), func(p part) bool {
-		return !slices.Contains(flag.Args(), p.name) && (flag.NArg() > 0 || p.name == "costs")
-	})
-	if len(chosen) < flag.NArg() || os.Getenv("QUORATE_BIN") == "" {
-		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] " +
-			"[costs] [kubernetes] [largest] [calls] [others] [replicas] [rolling] [keys] [pods]")
-	}
+	chosen := chosenParts()
 
 	// The load shares the processors with the members, so it trades memory for fewer collections.
 	debug.SetGCPercent(400)
@@ -129,12 +150,4 @@ func scaled(count int) int { return max(1, int(float64(count)**scale)) }
 // seconds shrinks a duration by -scale.
 func seconds(count float64) time.Duration {
 	return time.Duration(max(0.3, count**scale) * float64(time.Second))
-}
-
-// grouped writes a count with commas between thousands.
-func grouped(count int) string {
-	if count < 1000 {
-		return fmt.Sprint(count)
-	}
-	return fmt.Sprintf("%s,%03d", grouped(count/1000), count%1000)
 }

@@ -66,9 +66,7 @@ func floods(r *run) {
 		{"1,000 watchers of 8 writers", "watch --watchers=1000 --connections=4"},
 	} {
 		// Each flood gets a fresh member and ends with it, so that no backlog reaches the next one.
-		inner := &run{ctx: r.ctx, subject: r.subject}
-		inner.do(func(r *run) { besideFlood(r, flood.name, flood.work) })
-		r.figures, r.failed = append(r.figures, inner.figures...), r.failed || inner.failed
+		r.apart(func(r *run) { besideFlood(r, flood.name, flood.work) })
 	}
 }
 

@@ -32,9 +32,10 @@ const (
 
 func readReplicas(ctx context.Context) {
 	watching := fmt.Sprintf("%s watchers of %d prefixes, %d puts/s at the leader of three voters", grouped(scaled(watcherCount)), watchedPrefixes, watchedPutRate)
-	table(ctx, watching, placesOfWatchers, quorate, etcd)
+	singleTable(ctx, watching, watchersAtVoters, quorate, etcd)
+	singleTable(ctx, "The same with two replicas", watchersAtReplicas, quorate)
 	losing := fmt.Sprintf("Three voters hang, and three replicas take over: %s MB of random values, with a backup", grouped(scaled(siteKeys)*siteValueBytes/1e6))
-	table(ctx, losing, lostSite, quorate)
+	singleTable(ctx, losing, lostSite, quorate)
 }
 
 // addReplicas returns replicas that serve. They are not among the cluster's Members.
@@ -49,19 +50,17 @@ func (r *run) addReplicas(c *harness.Cluster, count int, flags ...string) (added
 	return added
 }
 
-func placesOfWatchers(r *run) {
-	var flags []string
-	if r.subject == quorate {
-		flags = append(flags, joinsByItself)
-	}
-	c := r.start(3, flags...)
+func watchersAtVoters(r *run) {
+	c := r.start(3)
 	putsBesideWatchers(r, "no watchers", c, nil, nil)
 	putsBesideWatchers(r, "watchers at the voters", c, nil, c.Members)
-	if r.subject == quorate {
-		added := r.addReplicas(c, 2)
-		putsBesideWatchers(r, "two replicas, no watchers", c, added, nil)
-		putsBesideWatchers(r, "watchers at two replicas", c, added, added)
-	}
+}
+
+func watchersAtReplicas(r *run) {
+	c := r.start(3, joinsByItself)
+	added := r.addReplicas(c, 2)
+	putsBesideWatchers(r, "no watchers", c, added, nil)
+	putsBesideWatchers(r, "watchers at the replicas", c, added, added)
 }
 
 // A watcher counts its events, which must come with rising revisions.

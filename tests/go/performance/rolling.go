@@ -22,7 +22,7 @@ import (
 const catchUpLimit = 8 * time.Minute
 
 // The store of 100,000 nodes has a million pods, and ten million versions before a compaction.
-const rollingNodes, versionsPerNode = 100_000, 100
+const versionsPerNode = 100
 
 func downtime() time.Duration { return seconds(5) }
 
@@ -32,7 +32,7 @@ func rolling(ctx context.Context) {
 	}
 	fill := time.Duration(*scale * float64(*fillTime))
 	title := fmt.Sprintf("Restarts with %s of downtime and a replacement, at half of the largest load", downtime())
-	table(ctx, title, func(r *run) { restartAndReplace(r, fill) }, quorate, etcd)
+	singleTable(ctx, title, func(r *run) { restartAndReplace(r, fill) }, quorate, etcd)
 }
 
 type rollout struct {
@@ -61,7 +61,7 @@ func restartAndReplace(r *run, fill time.Duration) {
 
 	// This step also leaves a store that was compacted under writes, as any store in production is.
 	o.balance(c.Members)
-	before := o.step(c.Members, rate, stepLength())
+	before := o.step(c.Members, rate, stepLength(), 1)
 	r.addMillis("before: write, p99", before.writes.quantile(0.99))
 	r.add("before: failed calls", float64(before.failed()), plain)
 
@@ -95,7 +95,7 @@ func (o *rollout) fillFor(length time.Duration) {
 
 	stored, inTime := 0, lasting(length)
 	took := timed(func() {
-		for o.nodes == 0 || o.nodes < scaled(rollingNodes) && inTime(0) && o.freeDisk() > freeMin && stored < storedMax && o.hasMemory() {
+		for o.nodes == 0 || o.nodes < scaled(*rollingNodes) && inTime(0) && o.freeDisk() > freeMin && stored < storedMax && o.hasMemory() {
 			o.addNodes(scaled(500))
 			if status, err := members[0].Status(); err == nil {
 				stored = int(status.DbSizeInUse)

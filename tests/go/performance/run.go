@@ -1,6 +1,7 @@
 package main
 
-// A run owns the members, clients and directories of one column of a table. It takes the place of a test for the harness.
+// A run owns the members, clients and directories of one subject, for one repetition of a table's work. It takes the place of a
+// test for the harness.
 
 import (
 	"bytes"
@@ -31,6 +32,7 @@ type run struct {
 	subject
 	ctx      context.Context
 	figures  []figure
+	remarks  []string
 	cleanups []func()
 	failed   bool
 }
@@ -49,6 +51,13 @@ func (r *run) do(work func(*run)) {
 	for _, cleanup := range slices.Backward(r.cleanups) {
 		cleanup()
 	}
+}
+
+// apart runs work whose members and clients end with it, and takes over its figures.
+func (r *run) apart(work func(*run)) {
+	inner := &run{ctx: r.ctx, subject: r.subject}
+	inner.do(work)
+	r.figures, r.failed = append(r.figures, inner.figures...), r.failed || inner.failed
 }
 
 func (r *run) Helper()                           {}
