@@ -32,7 +32,7 @@ func calls(ctx context.Context) {
 func idle(r *run, members []*harness.Server) {
 	r.sleep(seconds(1))
 	r.add("no calls: CPU of all members", r.during(members, func() { r.sleep(seconds(3)) }).percent(), ofACore)
-	r.addBytes("no calls: memory of a member", largest(members, (*harness.Server).Memory))
+	r.addMemory("memory of an empty member", memoryOf(members...))
 }
 
 func requests(r *run, members []*harness.Server) {

@@ -31,13 +31,13 @@ func storeKeys(r *run, count int) *harness.Server {
 	c := r.start(1)
 	member := c.Members[0]
 	r.fill(member, count, smallPuts(count))
-	r.addBytes("memory after the writes", member.Memory())
+	r.addMemory("memory after the writes", memoryOf(member))
 
 	// The kill follows the writes at once, so that the member has a log to replay.
 	r.restart(c, syscall.SIGKILL)
 	r.awaitCompression(member)
 	r.restart(c, syscall.SIGTERM)
-	r.addBytes("memory after the restart", member.Memory())
+	r.addMemory("memory after the restart", memoryOf(member))
 	r.addBytes("disk", diskUsed(member.DataDir))
 	return member
 }
@@ -60,8 +60,8 @@ func ranges(r *run, member *harness.Server, count int) {
 	r.addMillis("count of all keys: median", median(5, clientv3.WithCountOnly()))
 	r.addMillis("first page of 500: median", median(5, clientv3.WithLimit(500)))
 	r.addMillis("later page of 500, after a write: median", laterPages(r, client))
-	extra := r.extraMemory(member, func() { r.addSeconds("list of all keys", median(1)) })
-	r.addBytes("list of all keys: additional memory", extra)
+	extra := extraMemory(member, func() { r.addSeconds("list of all keys", median(1)) })
+	r.addMemory("additional memory for that list", extra)
 }
 
 // laterPages continues a list at the revision of its first page, while the store moves on.

@@ -30,7 +30,8 @@ func (r *run) kubeCluster(nodes int) (*kubeLoad, []*harness.Server) {
 
 func steadyLoad(r *run, nodes int, length time.Duration) {
 	k, members := r.kubeCluster(nodes)
-	s := k.step(members, writesPerNode*float64(nodes), length, 2)
+	var s step
+	peak := peakMemory(members, func() { s = k.step(members, writesPerNode*float64(nodes), length, 2) })
 
 	r.add("CPU of all members", s.percent(), ofACore)
 	r.addBytes("disk used by a member", largest(members, func(m *harness.Server) int { return diskUsed(m.DataDir) }))
@@ -38,7 +39,7 @@ func steadyLoad(r *run, nodes int, length time.Duration) {
 		r.addBytes("written to the device, as the device counts", s.deviceBytes)
 	}
 	r.addBytes("page cache dirtied by all members (`write_bytes`)", s.dirtiedBytes)
-	r.addBytes("peak memory of a member", largest(members, (*harness.Server).MemoryPeak))
+	r.addMemory("peak memory of a member", peak)
 	r.addMillis("write: p99", s.writes.quantile(0.99))
 	r.addMillis("watch delay: p99", s.delays.quantile(0.99))
 	r.addMillis("consistent read: p99", s.reads.quantile(0.99))

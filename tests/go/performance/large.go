@@ -27,18 +27,20 @@ func largeStore(ctx context.Context) {
 		c := r.start(1, fmt.Sprint("--quota-backend-bytes=", 2*size+1<<30))
 		member := c.Members[0]
 
-		r.addSeconds("time to fill", timed(func() { r.fill(member, count*versionsPerPod, podHistory(r.pods(), count)) }))
+		peak := peakMemory(c.Members, func() {
+			r.addSeconds("time to fill", timed(func() { r.fill(member, count*versionsPerPod, podHistory(r.pods(), count)) }))
+		})
 		status, err := member.Status()
 		r.must(err)
 		r.addBytes("stored, as the quota counts", int(status.DbSizeInUse))
 		r.addSeconds("further time until the disk stops shrinking", shrinking(r, member, func() {}))
 		r.addBytes("`member/store` on disk", storeOnDisk(member))
-		r.addBytes("memory after the writes", member.Memory())
-		r.addBytes("peak memory during the writes", member.MemoryPeak())
+		r.addMemory("memory after the writes", memoryOf(member))
+		r.addMemory("peak memory during the writes", peak)
 
 		r.restart(c, syscall.SIGKILL)
 		r.restart(c, syscall.SIGTERM)
-		r.addBytes("memory after the restart", member.Memory())
+		r.addMemory("memory after the restart", memoryOf(member))
 		snapshot(r, member)
 		compaction(r, member, count)
 	}, quorate)
@@ -76,11 +78,11 @@ func shrinking(r *run, member *harness.Server, work func()) time.Duration {
 func snapshot(r *run, member *harness.Server) {
 	client := r.clients(1, member)[0]
 	var size int64
-	extra := r.extraMemory(member, func() {
+	extra := extraMemory(member, func() {
 		r.addSeconds("snapshot, streamed and discarded", timed(func() { size = saveSnapshot(r, client, io.Discard) }))
 	})
 	r.addBytes("snapshot: size", int(size))
-	r.addBytes("snapshot: additional memory", extra)
+	r.addMemory("additional memory for the snapshot", extra)
 }
 
 func saveSnapshot(r *run, client *clientv3.Client, to io.Writer) int64 {
@@ -116,7 +118,7 @@ func compaction(r *run, member *harness.Server, count int) {
 
 	r.addSeconds("compaction of all history, until the disk stops shrinking", took)
 	r.addBytes("`member/store` on disk after the compaction", storeOnDisk(member))
-	r.addBytes("memory after the compaction", member.Memory())
+	r.addMemory("memory after the compaction", memoryOf(member))
 	r.addMillis("200 writes/s before the compaction: p99", writes.quantileBetween(0.99, time.Time{}, began))
 	r.addMillis("200 writes/s during the compaction: p99", writes.quantileBetween(0.99, began, began.Add(took)))
 	r.add("failed writes", float64(failed.Load()), plain)

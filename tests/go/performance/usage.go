@@ -1,6 +1,6 @@
 package main
 
-// These functions read what members use: processor time, memory and disk.
+// These functions read what members use: processor time and disk.
 
 import (
 	"cmp"
@@ -100,15 +100,6 @@ func (r *run) deviceWrites() int {
 	sectors, err := strconv.Atoi(strings.Fields(string(text))[sectorsWrittenAt])
 	r.must(err)
 	return sectors * sectorSize
-}
-
-// extraMemory returns how far the member's resident memory rises while the work runs.
-func (r *run) extraMemory(member *harness.Server, work func()) int {
-	const resetPeak = "5"
-	r.must(os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", member.PID()), []byte(resetPeak), 0))
-	before := member.Memory()
-	work()
-	return max(0, member.MemoryPeak()-before)
 }
 
 func largest(members []*harness.Server, of func(*harness.Server) int) (most int) {
