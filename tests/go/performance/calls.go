@@ -58,6 +58,11 @@ func requests(r *run, members []*harness.Server) {
 	measure("transaction that writes, 64 callers", manyCallers, seconds(3), func(caller, _ int) error {
 		return guardedWrite(r.ctx, clients[caller%manyClients], fmt.Sprint("/guarded/", caller), &revisions[caller])
 	})
+
+	lease, err := clients[0].Grant(r.ctx, 3600)
+	r.must(err)
+	stream := r.keepAliveStream(clients[0])
+	measure("keep-alive, one caller", 1, seconds(1), func(int, int) error { return renew(stream, lease.ID) })
 }
 
 func leases(r *run, members []*harness.Server) {

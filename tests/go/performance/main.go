@@ -23,6 +23,7 @@ var (
 	runs         = flag.Int("runs", 3, "how often each program does the work of a table, unless that is one of gigabytes")
 	scale        = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
 	budget       = flag.Duration("budget", 40*time.Minute, "time for all parts; one that exceeds its share prints the rows that it has")
+	chartPath    = flag.String("chart", "", "file for the chart of the part workloads (default docs/pictures/cpu-share.svg, and none with -scale)")
 	gigabytes    = flag.Float64("gigabytes", 10, "size of the store in the part pods")
 	rollingNodes = flag.Int("nodes", 5000, "size of the store in the part rolling, in Kubernetes nodes")
 	fillTime     = flag.Duration("fill", 10*time.Minute, "how long the part rolling may add pods to the store of each program")
@@ -41,6 +42,7 @@ type part struct {
 func defaultParts() []part {
 	repeats := float64(*runs)
 	return []part{
+		{"workloads", workloads, 2.4 * repeats},
 		{"kubernetes", kubernetes, 2.3 * repeats},
 		{"largest", largestLoad, 2.4 * repeats},
 		{"calls", calls, 1.2 * repeats},
@@ -79,10 +81,10 @@ func chosenParts() (chosen []part) {
 	return chosen
 }
 
-// These are the measured programs, and Quorate under the name that offers its tools.
+// These are the measured programs, and Quorate under the names that offer its tools.
 var (
 	quorate, etcd, oldEtcd subject
-	tools                  string
+	tools, etcdutl         string
 )
 
 func main() {
@@ -134,14 +136,23 @@ func findPrograms(r *run) {
 
 	// Quorate chooses its program by the name that it is called by.
 	directory := r.TempDir()
-	quorate, tools = subject{"Quorate", directory + "/etcd"}, directory+"/quorate"
-	r.must(os.Symlink(binary, quorate.binary))
-	r.must(os.Symlink(binary, tools))
+	quorate, tools, etcdutl = subject{"Quorate", directory + "/etcd"}, directory+"/quorate", directory+"/etcdutl"
+	for _, link := range []string{quorate.binary, tools, etcdutl} {
+		r.must(os.Symlink(binary, link))
+	}
 
 	etcd, oldEtcd = subject{"etcd", programs.Peer}, subject{"etcd 3.4", os.Getenv("OLD_ETCD")}
 	if oldEtcd.binary == "" {
 		oldEtcd.binary = filepath.Join(repository(), "target/test-bin/etcd-old")
 	}
+}
+
+// utility returns the subject's etcdutl.
+func (r *run) utility() string {
+	if r.subject == quorate {
+		return etcdutl
+	}
+	return harness.Programs(r).PeerUtility
 }
 
 // scaled shrinks a count by -scale.

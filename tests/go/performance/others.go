@@ -98,12 +98,24 @@ func awaitUpload(r *run, member *harness.Server) {
 	r.output("sh", "-c", script, tools, member.ClientURL)
 }
 
+// restoreTarget returns a member that has yet to start, and the flags that restore into its data directory.
+func (r *run) restoreTarget() (*harness.Server, []string) {
+	member := harness.NewServer(r, r.binary, "restored")
+	r.configure(member)
+	return member, []string{"--data-dir=" + member.DataDir, "--name=restored", "--initial-cluster=restored=" + member.PeerURL,
+		"--initial-advertise-peer-urls=" + member.PeerURL}
+}
+
+func (r *run) saveSnapshotAs(client *clientv3.Client, path string) {
+	file, err := os.Create(path)
+	r.must(err)
+	saveSnapshot(r, client, file)
+	r.must(file.Close())
+}
+
 func restore(r *run) {
 	count, place := scaled(200_000), r.TempDir()
-	restored := harness.NewServer(r, r.binary, "restored")
-	r.configure(restored)
-	target := []string{"--data-dir=" + restored.DataDir, "--name=restored", "--initial-cluster=restored=" + restored.PeerURL,
-		"--initial-advertise-peer-urls=" + restored.PeerURL}
+	restored, target := r.restoreTarget()
 
 	var line []string
 	if r.subject == quorate {
@@ -115,11 +127,8 @@ func restore(r *run) {
 	} else {
 		member := r.start(1).Members[0]
 		r.fill(member, count, smallPuts(count))
-		file, err := os.Create(place + "/snapshot")
-		r.must(err)
-		saveSnapshot(r, r.clients(1, member)[0], file)
-		r.must(file.Close())
-		line = []string{harness.Programs(r).PeerUtility, "snapshot", "restore", file.Name()}
+		r.saveSnapshotAs(r.clients(1, member)[0], place+"/snapshot")
+		line = []string{r.utility(), "snapshot", "restore", place + "/snapshot"}
 	}
 
 	took := timed(func() { r.output(append(line, target...)...) })

@@ -127,14 +127,17 @@ func (r *run) configure(member *harness.Server, flags ...string) {
 
 // clients returns official clients, each with a connection to every given member.
 func (r *run) clients(count int, members ...*harness.Server) (all []*clientv3.Client) {
-	config := clientv3.Config{Context: r.ctx, Logger: zap.NewNop(), TLS: members[0].TLS, Endpoints: clientURLs(members)}
 	for range count {
-		client, err := clientv3.New(config)
+		client, err := clientv3.New(r.clientConfig(members...))
 		r.must(err)
 		r.Cleanup(func() { client.Close() })
 		all = append(all, client)
 	}
 	return all
+}
+
+func (r *run) clientConfig(members ...*harness.Server) clientv3.Config {
+	return clientv3.Config{Context: r.ctx, Logger: zap.NewNop(), TLS: members[0].TLS, Endpoints: clientURLs(members)}
 }
 
 func clientURLs(members []*harness.Server) (urls []string) {

@@ -48,6 +48,13 @@ func (r *run) cpu(pid int) time.Duration {
 	return time.Duration(now.Nano())
 }
 
+// childrenCPU returns the time of all programs that this one has started and that have ended.
+func (r *run) childrenCPU() time.Duration {
+	var used syscall.Rusage
+	r.must(syscall.Getrusage(syscall.RUSAGE_CHILDREN, &used))
+	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
+}
+
 // usage is summed over members. generatorCPU is the time of this program.
 type usage struct {
 	cpu, generatorCPU, elapsed time.Duration
