@@ -25,6 +25,7 @@ func (r *run) kubeCluster(nodes int) (*kubeLoad, []*harness.Server) {
 	k := r.kubeLoad(members)
 	k.addNodes(nodes)
 	r.awaitCompression(members...)
+	r.settle()
 	return k, members
 }
 

@@ -1,6 +1,6 @@
 package main
 
-// The head of the output names the machine and the programs.
+// The head of the output names the machine and the programs. Latencies are measured only when the machine is steady.
 
 import (
 	"fmt"
@@ -48,4 +48,25 @@ func syncTime(r *run) time.Duration {
 		times.add(began)
 	}
 	return times.quantile(0.5)
+}
+
+// settle waits until the disk has not stalled for a while. About two seconds after files were deleted, a virtual machine may hold up every
+// sync of any process, by 200 ms for 400 MB. So the end of one member would decide the p99 of the next.
+func (r *run) settle() {
+	const stall = 20 * time.Millisecond
+	file, err := os.Create(r.TempDir() + "/sync")
+	r.must(err)
+	defer file.Close()
+
+	for steadySince, patient := time.Now(), lasting(seconds(10)); time.Since(steadySince) < seconds(2.5); r.sleep(10 * time.Millisecond) {
+		if !patient(0) {
+			r.Logf("%s: the disk keeps stalling", r.title)
+			return
+		}
+		_, err := file.WriteAt([]byte{1}, 0)
+		r.must(err)
+		if timed(func() { r.must(syscall.Fdatasync(int(file.Fd()))) }) > stall {
+			steadySince = time.Now()
+		}
+	}
 }

@@ -75,6 +75,7 @@ func besideFlood(r *run, name, work string) {
 	if strings.HasPrefix(work, "range") {
 		r.fill(members[0], 33_000, smallPuts(33_000))
 	}
+	r.settle()
 	if work != "" {
 		// The flood's generator gets idle time only, as if it ran on another machine.
 		pid, output := r.launch(append([]string{"chrt", "--idle", "0"}, benchLine(members, time.Minute, work)...)...)
@@ -87,7 +88,7 @@ func besideFlood(r *run, name, work string) {
 	}
 
 	const modest = " --clients=4 --connections=1 --rate=200 --key-prefix=modest/"
-	gets, puts := r.bench(members, seconds(3), "range"+modest), r.bench(members, seconds(3), "put"+modest)
+	gets, puts := r.bench(members, seconds(4), "range"+modest), r.bench(members, seconds(4), "put"+modest)
 	r.add(name+": get", gets().Latency.P99, millis)
 	r.add(name+": put", puts().Latency.P99, millis)
 }
@@ -131,6 +132,7 @@ func restore(r *run) {
 		line = []string{r.utility(), "snapshot", "restore", place + "/snapshot"}
 	}
 
+	r.settle()
 	took := timed(func() { r.output(append(line, target...)...) })
 	r.addSeconds(grouped(count)+" keys into a data directory", took)
 	r.addSeconds("the same, and the first start until it is healthy", took+timed(func() {
