@@ -1,4 +1,4 @@
-// Command performance measures Quorate beside etcd and prints the tables of docs/performance.md. It judges nothing.
+// Command performance measures Quorate beside etcd and makes the tables and the chart of docs/performance.md. It judges nothing.
 //
 // QUORATE_BIN, PEER_BIN, PEER_UTL, OLD_ETCD and LAST_RELEASE name the programs. Members listen on loopback, and their data lies below TMPDIR.
 package main
@@ -42,11 +42,11 @@ type part struct {
 func defaultParts() []part {
 	repeats := float64(*runs)
 	return []part{
-		{"workloads", workloads, 2.4 * repeats},
-		{"kubernetes", kubernetes, 2.3 * repeats},
+		{"workloads", workloads, 2.2 * repeats},
+		{"kubernetes", kubernetes, 2.5 * repeats},
 		{"largest", largestLoad, 2.4 * repeats},
 		{"calls", calls, 1.2 * repeats},
-		{"others", others, 2 * repeats},
+		{"others", others, 2.2 * repeats},
 		// Large stores come last, because the machine is unsteady for minutes after it has freed their files and memory.
 		{"keys", keys, 2},
 	}

@@ -121,7 +121,7 @@ func (w *workload) smallValues() {
 	for group := range 20 {
 		groups = append(groups, fmt.Sprintf("%sgroup-%03d/", smallPrefix, group))
 	}
-	w.replay("watch 0.1 % of small keys from the past, 20 at once", keys, 1, groups...)
+	w.replay("20 narrow watchers of small keys, from the past", keys, 1, groups...)
 	w.hash("HashKV of " + all)
 
 	w.writes("delete "+all+", and compact", 1, 1, func(int) error {
