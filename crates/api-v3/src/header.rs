@@ -43,11 +43,11 @@ pub(crate) fn put_header(out: &mut Vec<u8>, header: &ResponseHeader) {
     message::encode(HEADER, header, out);
 }
 
-/// Returns a buffer that holds the gRPC frame head and the response header, and has room for exactly `rest_bytes` more.
-/// The caller must append that many bytes.
-pub(crate) fn begin_framed(header: &ResponseHeader, rest_bytes: usize) -> Vec<u8> {
+/// Returns a buffer that holds the gRPC frame head and the response header, and has room for `rest_bytes` and
+/// `spare_bytes` more. The caller must append exactly `rest_bytes`.
+pub(crate) fn begin_framed(header: &ResponseHeader, rest_bytes: usize, spare_bytes: usize) -> Vec<u8> {
     let length = header_bytes(header) + rest_bytes;
-    let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + length);
+    let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + length + spare_bytes);
     put_frame_head(&mut out, length);
     put_header(&mut out, header);
     out
@@ -55,7 +55,7 @@ pub(crate) fn begin_framed(header: &ResponseHeader, rest_bytes: usize) -> Vec<u8
 
 /// Returns a framed response that contains only the header.
 pub(crate) fn header_only(header: &ResponseHeader) -> Bytes {
-    Bytes::from(begin_framed(header, 0))
+    Bytes::from(begin_framed(header, 0, 0))
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl Sending {
         }
 
         let (events, mut repair) = (&mut self.batches[0].events, RepairWait::default());
-        out.reserve_exact(self.missing_bytes.min(CHUNK_BYTES));
+        out.reserve_exact(self.missing_bytes.min(CHUNK_BYTES + LargeEvents::PUT_BYTES_MAX));
         while self.missing_bytes > 0 && out.len() < CHUNK_BYTES {
             let before = out.len();
             match events.put_next(&mut out) {

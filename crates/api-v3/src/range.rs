@@ -22,6 +22,7 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::apply::reply::ReplyFields;
 use quorate_store::error::Error;
 use quorate_store::reader::{RangeItems, RangeReply};
+use quorate_store::storage::revlog::RECORD_HEAD_BYTES_MAX;
 
 /// A reply with at most this many bytes of records is built in one buffer.
 const BUFFERED_BYTES_MAX: u64 = 256 << 10;
@@ -123,6 +124,11 @@ impl<R: Records> Unsent<R> {
         Self { bytes: records.encoded_bytes(), _held: connection.charge_response(records.held_bytes()), records }
     }
 
+    /// Returns the spare capacity that a buffer needs while records are read into it.
+    fn spare_bytes(&self) -> usize {
+        if self.bytes == 0 { 0 } else { RECORD_HEAD_BYTES_MAX }
+    }
+
     /// Returns the size of the next chunk, judging by the average size of the records that are left.
     fn chunk_bytes(&self) -> usize {
         let chunks = self.records.reading_work().div_ceil(CHUNK_WORK).max(1);
@@ -198,7 +204,7 @@ pub(super) async fn write_reply(
         return Ok(Reply::Stream(with_watchdog(chunks, move || files.pins_deleted_files())));
     }
 
-    let mut out = begin_framed(header, fields.bytes as usize);
+    let mut out = begin_framed(header, fields.bytes as usize, fields.spare_bytes());
     while fields.bytes > 0 {
         fields.take_awaiting_repair(&mut out, usize::MAX).await?;
     }
@@ -253,7 +259,7 @@ fn encode_range_response<R: Records>(
         return Ok(Reply::Stream(stream_in_chunks(header, records, tail, total, connection)));
     }
 
-    let mut out = begin_framed(header, records.bytes as usize + tail.bytes());
+    let mut out = begin_framed(header, records.bytes as usize + tail.bytes(), records.spare_bytes());
     records.take(&mut out, usize::MAX)?;
     if records.bytes > 0 {
         return Err(size_mismatch());
@@ -295,7 +301,8 @@ fn stream_in_chunks<R: Records>(
         scheduler::acquire_slot(&connection).await;
 
         let chunk_bytes = records.chunk_bytes();
-        out.reserve(chunk_bytes);
+        // The last record reaches beyond `chunk_bytes`, and a buffer that grows for it would be copied.
+        out.reserve((2 * chunk_bytes).min(records.bytes as usize) + records.spare_bytes());
         let bytes_max = out.len() + chunk_bytes;
         records.take_awaiting_repair(&mut out, bytes_max).await?;
         scheduler::record_work(out.len() as u64);

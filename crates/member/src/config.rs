@@ -57,6 +57,8 @@ pub struct MemberConfig {
     pub digest_interval: Duration,
     /// The rate at which records are read to find corrupt ones. 0 turns that off.
     pub scrub_bytes_per_second: u64,
+    /// `--quorate-compression`.
+    pub compression: bool,
     /// The history that automatic compaction keeps, if it is on.
     pub auto_compaction: Option<AutoCompaction>,
     /// The time between two checks whether a downgrade is complete. Zero turns them off.

@@ -25,6 +25,8 @@ pub struct OperationsSettings {
     pub features: Features,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`. With `None`, the history is kept until a client compacts it.
     pub auto_compaction: Option<AutoCompaction>,
+    /// `--quorate-compression`.
+    pub compression: bool,
     /// `--warning-apply-duration`.
     pub warning_apply_duration: Duration,
     /// `--warning-unary-request-duration`.
@@ -97,6 +99,7 @@ pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<O
         socket_reuse_port: flags.boolean("socket-reuse-port"),
         snapshot_catchup_entries: flags.unsigned("snapshot-catchup-entries"),
         bootstrap_defrag_megabytes: flags.unsigned("bootstrap-defrag-threshold-megabytes"),
+        compression: flags.boolean("quorate-compression"),
         downgrade_check: flags.duration("downgrade-check-time"),
         reports_next_release: flags.text("quorate-etcd-version") == "3.8",
     })

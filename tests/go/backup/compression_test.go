@@ -13,10 +13,10 @@ import (
 	. "quorate/tests/harness"
 )
 
-// text returns a value of 500 KB that shrinks to less than a tenth.
-func text(number int) string {
+// text returns a value with lines of 50 bytes, which shrinks to less than a tenth.
+func text(number, lines int) string {
 	var value strings.Builder
-	for line := range 10_000 {
+	for line := range lines {
 		fmt.Fprintf(&value, "line %05d of value %05d, which is not any other\n", line, number)
 	}
 	return value.String()
@@ -42,30 +42,44 @@ func TestAFolderOfAnEarlierReleaseIsCompressedAndStaysWhole(t *testing.T) {
 func folderIsCompressed(t *testing.T, earlier string) {
 	p := newPlace(t)
 	s := Single(t, earlier)
+	var values []string
+	fillSegment := func(lines int) {
+		for range 350_000 / lines {
+			values = append(values, text(len(values), lines))
+			PutKey(t, s, fmt.Sprintf("key/%03d", len(values)-1), values[len(values)-1])
+		}
+	}
+	const pending = "\nquorate_store_compression_pending_segments "
+	awaitCompression := func() {
+		Eventually(t, ReadyLimit, "the compression", func() error {
+			_, metrics := Page(t, s.ClientURL+"/metrics")
+			if bytes := sealedBytes(t, s); bytes > 6<<20 || !strings.Contains(metrics, pending+"0\n") {
+				return Wanted("%d bytes", bytes)
+			}
+			return nil
+		})
+	}
 	hash := func() uint32 {
 		c, ctx := Connect(t, s)
 		reply, err := c.HashKV(ctx, s.ClientURL, 36)
 		Must(t, err)
 		return reply.Hash
 	}
-	for number := range 35 {
-		PutKey(t, s, fmt.Sprintf("key/%02d", number), text(number))
+
+	// Releases up to 0.6.0 compress long values too, in several frames each.
+	if _, metrics := Page(t, s.ClientURL+"/metrics"); strings.Contains(metrics, pending) {
+		fillSegment(10_000)
+		awaitCompression()
+	} else {
+		fillSegment(1_000)
 	}
 	before := hash()
 
 	// The upgrade compresses the full segment if the earlier release has not, and the further puts fill another one.
 	s.Install(Programs(t).Server)
 	restart(s)
-	for number := 35; number < 68; number++ {
-		PutKey(t, s, fmt.Sprintf("key/%02d", number), text(number))
-	}
-	Eventually(t, ReadyLimit, "the compression of two segments", func() error {
-		_, metrics := Page(t, s.ClientURL+"/metrics")
-		if bytes := sealedBytes(t, s); bytes > 6<<20 || !strings.Contains(metrics, "\nquorate_store_compression_pending_segments 0\n") {
-			return Wanted("%d bytes", bytes)
-		}
-		return nil
-	})
+	fillSegment(1_000)
+	awaitCompression()
 
 	s.CloseConn()
 	s.Kill()
@@ -76,14 +90,14 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	c, ctx := Connect(t, s)
 	reply, err := c.Get(ctx, "key/", clientv3.WithPrefix())
 	Must(t, err)
-	for number := range 68 {
-		if string(reply.Kvs[number].Value) != text(number) {
+	for number, value := range values {
+		if string(reply.Kvs[number].Value) != value {
 			t.Fatalf("value %d has changed", number)
 		}
 	}
 
 	p.start(s)
-	p.expect(RunTool(t, "", p.quorate, "ctl", "get", "key/03", "--print-value-only", "--backup", p.path), 0, text(3))
+	p.expect(RunTool(t, "", p.quorate, "ctl", "get", "key/003", "--print-value-only", "--backup", p.path), 0, values[3])
 	Stop(s)
 	p.expect(RunTool(t, "", p.quorate, "utl", "check", s.DataDir), 0, "")
 }

@@ -62,9 +62,9 @@ func startApplications(s *site) *applications {
 		}
 	})
 
-	// Only full files, of up to 16 MiB, are compressed.
-	for number := range 40 {
-		s.await("a large write", func() error { return a.put(fmt.Sprint("app/ballast/", number), strings.Repeat("pod spec ", 100_000)) })
+	// Only full files, of up to 16 MiB, are compressed, and in them only values of up to 64 KiB.
+	for number := range 570 {
+		s.await("a large write", func() error { return a.put(fmt.Sprint("app/ballast/", number), strings.Repeat("pod spec ", 7_000)) })
 	}
 
 	ttl := fmt.Sprint("--ttl=", sessionSeconds)

@@ -82,6 +82,7 @@ impl RunningMember {
             is_superseded,
         } = storage;
         recovered.hard_state.term = recovered.hard_state.term.max(BOOTSTRAP_TERM);
+        store.set_compression(config.compression);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
 

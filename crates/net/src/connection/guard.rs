@@ -472,6 +472,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         }
         let taken = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
         guard.is_mid_burst = !guard.outbound.is_between_frames();
+        let gathered = guard.outgoing.len();
+        if gathered + taken.len() > FRAME_BYTES_MAX {
+            // More frames usually follow a full one, and a buffer that grows in steps is copied at each of them.
+            guard.outgoing.reserve(GATHERED_BYTES_MAX + FRAME_BYTES_MAX - gathered);
+        }
         guard.outgoing.extend_from_slice(taken);
         guard.record_written(taken);
         Poll::Ready(Ok(taken.len()))

@@ -41,6 +41,7 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
         initial_check: config.integrity.initial_check,
         digest_interval: config.integrity.digest_interval,
         scrub_bytes_per_second: config.integrity.scrub_bytes_per_second,
+        compression: config.operations.compression,
         auto_compaction: config.operations.auto_compaction,
         downgrade_check: config.operations.downgrade_check,
     }

@@ -5,7 +5,7 @@
 //! without decoding them, and HashKV returns the same hash as etcd. Fields are written in the order of their numbers,
 //! and fields that are zero or empty are left out.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::encode_varint;
 pub(crate) use prost::encoding::encoded_len_varint as varint_length;
 
@@ -74,26 +74,31 @@ fn deleted_length(key: &[u8], main: i64) -> usize {
 /// Encodes an `mvccpb.Event`. A put event contains the stored key-value. A delete event contains only the key and the
 /// revision given in `deletion`.
 pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[u8]>) -> Bytes {
-    let mut out = BytesMut::with_capacity(key_value.len() + previous.map_or(0, <[u8]>::len) + 32);
+    let mut out = Vec::with_capacity(event_length(key_value, deletion, previous.map(<[u8]>::len)));
+    put_event(&mut out, key_value, deletion, previous);
+    out.into()
+}
+
+/// Appends what [`event`] encodes.
+pub(crate) fn put_event(out: &mut Vec<u8>, key_value: &[u8], deletion: Option<i64>, previous: Option<&[u8]>) {
     if let Some(main) = deletion {
         let key = key_of(key_value);
         // `type = DELETE`, followed by the tag of `kv`.
         out.put_slice(&[0x08, 0x01, 0x12]);
-        put_varint(&mut out, deleted_length(key, main) as u64);
-        put_bytes(&mut out, TAG_KEY, key);
-        put_int(&mut out, 0x18, main);
+        put_varint(out, deleted_length(key, main) as u64);
+        put_bytes(out, TAG_KEY, key);
+        put_int(out, 0x18, main);
     } else {
         out.put_u8(0x12);
-        put_varint(&mut out, key_value.len() as u64);
+        put_varint(out, key_value.len() as u64);
         out.put_slice(key_value);
     }
 
     if let Some(previous) = previous {
         out.put_u8(0x1a);
-        put_varint(&mut out, previous.len() as u64);
+        put_varint(out, previous.len() as u64);
         out.put_slice(previous);
     }
-    out.freeze()
 }
 
 #[cfg(test)]

@@ -89,6 +89,20 @@ impl KeyUnion {
         })
     }
 
+    /// Returns whether the union contains every key of another one.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other.spans.iter().all(|(start, end)| {
+            let reaches_end =
+                |last: &Option<Bytes>| end.as_ref().map_or(last.is_none(), |end| reaches(last.as_ref(), end));
+            self.end_around(start).is_some_and(reaches_end)
+        })
+    }
+
+    /// Returns the number of separate spans, which decides the size of the union.
+    pub(crate) fn span_count(&self) -> usize {
+        self.spans.len()
+    }
+
     /// Returns whether the union contains all of these keys. The cost grows with the number of spans that contain them,
     /// not with the number of keys.
     pub(crate) fn covers_all(&self, keys: &BTreeSet<Bytes>) -> bool {
@@ -156,6 +170,21 @@ mod tests {
                 keys.insert(&range.start);
                 assert!(union.contains_any(&keys), "seed {seed}");
             }
+        }
+    }
+
+    #[test]
+    fn includes_another_union_if_adding_that_changes_nothing() {
+        for seed in 0..1_000 {
+            let random = &mut SeededRandom::new(seed);
+            let [union, other] = [4, 2].map(|count| {
+                let end =
+                    |random: &mut SeededRandom| if random.one_in(5) { Bytes::from_static(&[0]) } else { text(random) };
+                KeyUnion::from_iter((0..count).map(|_| KeyRange::new(text(random), end(random))))
+            });
+            let mut both = union.clone();
+            both.join(other.clone());
+            assert_eq!(union.includes(&other), both == union, "seed {seed}");
         }
     }
 

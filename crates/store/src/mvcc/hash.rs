@@ -40,7 +40,7 @@ const ATTEMPTS_MAX: usize = 8;
 /// The reason for computing a hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A client or another member has asked for the hash. It may suspect damage, so every record is read from disk.
+    /// A client or another member has asked for the hash. It may suspect damage, so every file is read from disk.
     Request,
     /// A compaction saves the hash before it removes history. To be faster, it uses the checksums that compressed files
     /// store for their records.
@@ -96,7 +96,7 @@ impl Search {
 impl HashJob {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, purpose: Purpose) -> Self {
-        let checksums = if purpose == Purpose::Compaction { Checksums::Listed } else { Checksums::Computed };
+        let checksums = if purpose == Purpose::Compaction { Checksums::Listed } else { Checksums::Verified };
 
         // Which compacted records are hashed depends on whether the store was empty at `revision`. Finding that out
         // takes a search, except in these cases:

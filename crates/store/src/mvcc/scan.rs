@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::kv::encode::TAG_RANGE_KVS;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::tie_order;
-use crate::mvcc::state::{Core, State, decode_key_value};
+use crate::mvcc::state::{Core, State, decode_key_value, key_work};
 use crate::storage::key_index::Version;
 use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
@@ -403,6 +403,13 @@ impl<'a> Reading<'a> {
         Ok(state)
     }
 
+    /// Gives up at once if visiting all of `rest` is certain to take too long, because the work so far is lost then.
+    fn ensure_short(&self, state: &State, rest: &KeyRange, gathered: &Gathered) -> Result<(), Stop> {
+        let is_long =
+            self.work_max < u64::MAX && gathered.work + state.index.count_live(rest) * key_work(&[]) > self.work_max;
+        if is_long { Err(Stop::Long) } else { Ok(()) }
+    }
+
     /// Counts the keys of a range. At an older revision it must visit them, or those since an earlier page.
     fn count(&self, mut state: Locked<'a>, keys: &KeyRange, gathered: &mut Gathered) -> Result<i64, Stop> {
         if self.revision == state.revision {
@@ -420,6 +427,7 @@ impl<'a> Reading<'a> {
             ControlFlow::Continue(())
         }) {
             walked.start = start;
+            self.ensure_short(&state, &walked, gathered)?;
             state = self.next_turn(state, gathered)?;
         }
         Ok(count)
@@ -456,6 +464,9 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
             count = Some(state.count(&plan.keys, revision));
         }
         keys.start = start;
+        if plan.gather_max == 0 {
+            reading.ensure_short(&state, &keys, &gathered)?;
+        }
         state = reading.next_turn(state, &gathered)?;
     }
 

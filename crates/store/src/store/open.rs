@@ -133,6 +133,7 @@ impl Store {
             compaction: Compaction::resume(compact_revision),
             saving: IndexSaving::found(covered),
             unfinished: None,
+            compresses: true,
         };
 
         let auth = store.core.auth.read().clone();

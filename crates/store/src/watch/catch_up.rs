@@ -15,7 +15,7 @@
 //! events below that revision have been queued or sent.
 
 use super::event::EventRecord;
-use super::history::{self, HistoryError};
+use super::history::{self, HistoryError, Wanted};
 use super::history_cache::HistoryCache;
 use super::interests::Address;
 use super::outbox::{End, OfferResult, Stream};
@@ -46,6 +46,7 @@ struct Near {
     ticket: u64,
     from: i64,
     range: KeyRange,
+    prev_kv: bool,
 }
 
 impl Near {
@@ -66,14 +67,16 @@ struct SharedReader<'a> {
 pub(super) struct SharedScan {
     /// The next revision that the scan reads.
     at: i64,
+    /// What the watchers need that have joined this scan.
+    wanted: Wanted,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
     error_action: Option<ErrorAction>,
 }
 
 /// The next action of the shared scan.
 enum Step {
-    /// Read the revisions from `from` to `to`, inclusive.
-    Read { from: i64, to: i64 },
+    /// Read the `wanted` changes from revision `from` to `to`, inclusive.
+    Read { wanted: Wanted, from: i64, to: i64 },
     /// Read nothing now, but call `Registry::plan_scan_step` again: watchers are still joining or leaving the shared scan.
     Wait,
     /// Do nothing, because no watcher needs the shared scan.
@@ -224,7 +227,9 @@ impl WatchHub {
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
         let mut together: BTreeMap<Address, SharedReader<'_>> =
             together.map(|near| (near.address, SharedReader { near, queued: 0 })).collect();
-        let part = match cache.read(&self.core, from, to) {
+        let mut wanted = Wanted::default();
+        together.values().for_each(|sharer| wanted.add(&sharer.near.range, sharer.near.prev_kv));
+        let part = match cache.read(&self.core, wanted, from, to) {
             Ok(part) => part,
             Err(error) => {
                 let together: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
@@ -277,7 +282,7 @@ impl WatchHub {
             for SharedReader { near, queued } in
                 together.values().filter(|sharer| is_end || sharer.near.from < part.next)
             {
-                registry.leave_near(near, part.next, queued * DENSE_RATIO >= part.events().len());
+                registry.leave_near(near, part.next, queued * DENSE_RATIO >= part.records());
             }
         });
     }
@@ -298,13 +303,14 @@ impl WatchHub {
     /// events. Returns whether there may be more to do.
     fn work_far(&self, cache: &mut HistoryCache, woken: &mut Vec<Wake>) -> bool {
         let is_corrupt = || !self.core.health.is_sound();
-        let (from, to) = match self.with_deferred_wakes(woken, |registry| registry.plan_scan_step(is_corrupt())) {
-            Step::Read { from, to } => (from, to),
+        let (wanted, from, to) = match self.with_deferred_wakes(woken, |registry| registry.plan_scan_step(is_corrupt()))
+        {
+            Step::Read { wanted, from, to } => (wanted, from, to),
             Step::Wait => return true,
             Step::Idle => return false,
         };
 
-        match cache.read(&self.core, from, to) {
+        match cache.read(&self.core, wanted, from, to) {
             Ok(part) => {
                 for events in lock_batches(part.events()) {
                     self.with_deferred_wakes(woken, |registry| {
@@ -347,7 +353,8 @@ impl Registry {
             let range = &watcher.spec.range;
             let is_single = |range: &KeyRange| matches!(range.end, RangeEnd::Single);
             if next.first().is_none_or(|first| is_single(&first.range) == is_single(range)) {
-                next.push(Near { address, ticket, from: watcher.first, range: range.clone() });
+                let (from, prev_kv) = (watcher.first, watcher.spec.prev_kv);
+                next.push(Near { address, ticket, from, range: range.clone(), prev_kv });
             }
         }
         next
@@ -440,7 +447,7 @@ impl Registry {
                 self.join(address);
                 return Step::Wait;
             }
-            self.shared_scan.at = from;
+            self.shared_scan = SharedScan { at: from, ..SharedScan::default() };
         }
 
         let at = self.shared_scan.at;
@@ -460,9 +467,12 @@ impl Registry {
         }
         for (from, address) in joining.into_iter().take(BATCH) {
             self.set_stage(address, Stage::Scanning);
+            if let Some(spec) = self.watcher(address).map(|watcher| watcher.spec.clone()) {
+                self.shared_scan.wanted.add(&spec.range, spec.prev_kv);
+            }
             debug_assert!(from >= at, "a watcher joins the scan before the scan has passed its first revision");
         }
-        if at <= to { Step::Read { from: at, to } } else { Step::Wait }
+        if at <= to { Step::Read { wanted: self.shared_scan.wanted.clone(), from: at, to } } else { Step::Wait }
     }
 
     /// Queues an event for all watchers on the shared scan that watch its key.

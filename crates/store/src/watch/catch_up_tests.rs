@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, CommandBatch};
+use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,6 +65,15 @@ impl World {
         let command = |operation| Command { id: 0, operation: Some(operation), ..Command::default() };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
         self.store.apply_commands(self.index, 1, batch.encode_to_vec().into(), &|_| false).unwrap();
+    }
+
+    fn compress(&mut self) {
+        self.apply(vec![Operation::FeatureLevelSet(FeatureLevelSet { level: 3, timeline: 0 })]);
+        self.store.checkpoint().unwrap();
+        while let Some(task) = self.store.begin_compression(None) {
+            self.store.end_compression(task.run()).unwrap();
+        }
+        assert!(self.store.log.saved_bytes() > 0);
     }
 
     fn happened(&mut self, changes: Vec<(Bytes, bool)>) {
@@ -240,6 +249,9 @@ fn each_watcher_gets_its_events_once_and_in_order() {
         println!("seed {seed}");
         let mut random = SeededRandom::new(seed);
         let mut world = World::new(&mut random);
+        if seed % 4 < 2 {
+            world.compress();
+        }
         let hub = world.store.reader().watch_hub().clone();
         let history_reader = (seed % 2 == 0).then(|| hub.keep(Arc::new(|| {})));
         let mut clients: Vec<Client> = (0..4).map(|_| Client::new(&hub, &mut random)).collect();

@@ -22,7 +22,7 @@ pub(crate) struct EventRecord {
     /// Whether the key was deleted.
     pub(crate) deletion: bool,
     key_value: Bytes,
-    /// Size of the key's previous record, or 0 if there is none.
+    /// Size of the key's previous record, or 0 if there is none. It may also be 0 if no watcher of the event wants that record.
     pub(super) previous_bytes: u32,
     /// The sub revision of a change whose record was corrupt. `key_value` then holds only the key, so that only the watchers
     /// of this key have to wait or end.
@@ -119,7 +119,7 @@ impl EventRecord {
     }
 
     /// Finds the previous record, and returns the files that hold it. As long as the caller keeps them, no compaction
-    /// changes [`Self::pinned_length`] or [`Self::encode_pinned`].
+    /// changes [`Self::pinned_length`] or [`Self::put_pinned`].
     pub(super) fn pin_previous(&self, core: &Core) -> Option<Arc<SegmentSet>> {
         let mut pinned = self.pinned.lock();
         if let Some(view) = pinned.as_ref().and_then(|(view, _)| view.upgrade()) {
@@ -139,12 +139,13 @@ impl EventRecord {
         encode::event_length(&self.key_value, self.deletion.then_some(self.main), before)
     }
 
-    /// Encodes the event without keeping the result.
-    pub(super) fn encode_pinned(&self, previous: bool) -> Result<Bytes, DiskError> {
+    /// Appends the encoded event to `out`, without keeping a copy.
+    pub(super) fn put_pinned(&self, previous: bool, out: &mut Vec<u8>) -> Result<(), DiskError> {
         let pinned = self.pinned.lock().clone().filter(|_| previous);
         let before = pinned.and_then(|(view, location)| Some(view.upgrade()?.read(location))).transpose()?;
         let before = before.as_ref().map(|record| &record.key_value[..]);
-        Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before))
+        encode::put_event(out, &self.key_value, self.deletion.then_some(self.main), before);
+        Ok(())
     }
 
     fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {

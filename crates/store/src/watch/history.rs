@@ -1,15 +1,18 @@
 //! Reads history for watchers that are behind, in chunks that are bounded in records and bytes.
 //!
 //! For a watcher of a single key, the key index names the records to read. For watchers of ranges, a part of the
-//! revision log is scanned once for all watchers that need it. A chunk always consists of whole revisions.
+//! revision log is scanned once for all watchers that need it, and only their keys become events. A chunk always consists
+//! of whole revisions.
 
 use super::event::{EventRecord, OVERHEAD_BYTES};
 use super::steps::step;
 use crate::error::DiskError;
 use crate::kv::encode::{TAG_KEY, key_of, put_bytes};
+use crate::kv::range::{KeyRange, RangeEnd};
+use crate::kv::union::KeyUnion;
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Version;
-use crate::storage::revlog::{Found, SegmentSet};
+use crate::storage::revlog::{Found, Scanned, SegmentSet};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
@@ -18,12 +21,41 @@ use std::sync::atomic::Ordering::Acquire;
 /// revision.
 pub(super) const RECORDS_MAX: usize = 4_096;
 
+/// If the watchers of one scan have more separate ranges than this, it reads all keys. That bounds the cost of copying and
+/// comparing [`Wanted`].
+const SPANS_MAX: usize = 256;
+
+/// What the watchers of one scan need together.
+#[derive(Clone, Default)]
+pub(super) struct Wanted {
+    /// Contains at least the keys of all watchers.
+    keys: KeyUnion,
+    /// Whether any of them gets previous values. The size of each one costs a search of the key index.
+    previous: bool,
+}
+
+impl Wanted {
+    pub(super) fn add(&mut self, range: &KeyRange, previous: bool) {
+        self.previous |= previous;
+        self.keys.add(range.clone());
+        if self.keys.span_count() > SPANS_MAX {
+            self.keys.add(KeyRange { start: Bytes::new(), end: RangeEnd::Open });
+        }
+    }
+
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        self.keys.includes(&other.keys) && (self.previous || !other.previous)
+    }
+}
+
 /// The result of one bounded read of past changes. It consists of whole revisions.
 pub(super) struct Chunk {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
     /// The revision at which the next read must start. `events` holds all requested changes up to `next - 1`.
     pub(super) next: i64,
+    /// The number of changes of other keys that the read has passed.
+    pub(super) skipped: usize,
 }
 
 /// The reason why a chunk of history cannot be read.
@@ -63,7 +95,7 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
             event.unread_sub = unread_sub;
             events.push(Arc::new(event));
         }
-        Ok(Chunk { events, next })
+        Ok(Chunk { events, next, skipped: 0 })
     })
 }
 
@@ -90,12 +122,18 @@ fn versions_for_chunk(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
     (taken, to + 1)
 }
 
-/// Reads the changes of all keys from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
-/// `RECORDS_MAX` records, it completes the current revision and stops.
-pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
+/// Reads the `wanted` changes from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
+/// `RECORDS_MAX` records of any keys, it completes the current revision and stops.
+pub(super) fn of_ranges(
+    core: &Core,
+    wanted: &Wanted,
+    from: i64,
+    to: i64,
+    bytes_max: usize,
+) -> Result<Chunk, HistoryError> {
     trusted(core, from, || {
         let view = core.state.read().view.clone();
-        let chunk = scan(core, &view, from, to, bytes_max)?;
+        let chunk = scan(core, &view, wanted, from, to, bytes_max)?;
 
         // A compaction to a revision after `from` may have removed records during the scan.
         check(core, from)?;
@@ -113,33 +151,46 @@ pub(super) fn check(core: &Core, from: i64) -> Result<(), HistoryError> {
     if from < compact_revision { Err(HistoryError::Compacted(compact_revision)) } else { Ok(()) }
 }
 
-fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
-    let (mut events, mut bytes, mut last) = (Vec::new(), 0, from);
-    let mut records = view.scan(from);
-    while let Some(Found { record, damage }) = records.next_found().map_err(HistoryError::Corrupt)? {
+fn scan(
+    core: &Core,
+    view: &Arc<SegmentSet>,
+    wanted: &Wanted,
+    from: i64,
+    to: i64,
+    bytes_max: usize,
+) -> Result<Chunk, HistoryError> {
+    let mut chunk = Chunk { events: Vec::new(), next: to + 1, skipped: 0 };
+    let (mut records, mut bytes, mut last) = (view.scan(from), 0, from);
+    while let Some(scanned) = records.next_scanned(Some(&wanted.keys)).map_err(HistoryError::Corrupt)? {
         step();
-        let main = record.revision.main;
-        if main > to {
+        let (main, read_bytes) = match &scanned {
+            Scanned::Found(Found { record, .. }) => (record.revision.main, record.key_value.len()),
+            &Scanned::Skipped { main, read_bytes } => (main, read_bytes),
+        };
+        let is_full = chunk.events.len() + chunk.skipped >= RECORDS_MAX || bytes >= bytes_max;
+        if main > to || (is_full && main != last) {
+            chunk.next = chunk.next.min(main);
             break;
-        }
-        if (events.len() >= RECORDS_MAX || bytes >= bytes_max) && main != last {
-            return Ok(Chunk { events, next: main });
         }
 
         last = main;
-        bytes += record.key_value.len();
-
-        // The record's bytes are a slice of a large read buffer. Copy them, so that a queued event does not keep the
-        // whole buffer in memory.
-        let key_value = Bytes::copy_from_slice(&record.key_value);
-        let previous_bytes = core.state.read().previous_bytes(key_of(&key_value), main);
-        let mut event = EventRecord::new(main, record.deletion, key_value, previous_bytes);
-        if damage.is_some() && !record.deletion {
-            event.unread_sub = Some(record.revision.sub as u32);
+        bytes += read_bytes;
+        match scanned {
+            Scanned::Found(found) => chunk.events.push(Arc::new(event_of(core, found, wanted))),
+            Scanned::Skipped { .. } => chunk.skipped += 1,
         }
-        events.push(Arc::new(event));
     }
-    Ok(Chunk { events, next: to + 1 })
+    Ok(chunk)
+}
+
+fn event_of(core: &Core, Found { record, damage }: Found, wanted: &Wanted) -> EventRecord {
+    let (key, main) = (key_of(&record.key_value), record.revision.main);
+    let previous_bytes = if wanted.previous { core.state.read().previous_bytes(key, main) } else { 0 };
+    let mut event = EventRecord::new(main, record.deletion, record.key_value, previous_bytes);
+    if damage.is_some() && !record.deletion {
+        event.unread_sub = Some(record.revision.sub as u32);
+    }
+    event
 }
 
 /// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine

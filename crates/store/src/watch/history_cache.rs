@@ -7,7 +7,7 @@
 //! The cache is bounded. It is cleared by a snapshot, by a compaction, and when no watcher needs history any more.
 
 use super::event::EventRecord;
-use super::history::{self, Chunk, HistoryError};
+use super::history::{self, Chunk, HistoryError, Wanted};
 use crate::mvcc::state::{Core, Source};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -43,12 +43,20 @@ impl ChunkSlice {
     pub(super) fn events(&self) -> &[Arc<EventRecord>] {
         &self.chunk.events[self.events.clone()]
     }
+
+    /// Returns about how many changes of any keys these revisions have.
+    pub(super) fn records(&self) -> usize {
+        let Chunk { events, skipped, .. } = &*self.chunk;
+        self.events.len() + (skipped * self.events.len()).checked_div(events.len()).unwrap_or(*skipped)
+    }
 }
 
 /// A chunk in the cache.
 struct Cached {
     /// First revision that the chunk covers.
     first: i64,
+    /// What the chunk was read for.
+    wanted: Wanted,
     chunk: Arc<Chunk>,
     /// The memory of the chunk once its events are encoded.
     bytes: usize,
@@ -122,11 +130,13 @@ impl HistoryCache {
         Ok(chunk)
     }
 
-    /// Returns the changes from revision `from` to `to`, inclusive. The result may end earlier, because one read of the
-    /// log is limited in size. `ChunkSlice::next` tells where to continue.
-    pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<ChunkSlice, HistoryError> {
+    /// Returns at least the `wanted` changes from revision `from` to `to`, inclusive. The result may end earlier, because
+    /// one read of the log is limited in size. `ChunkSlice::next` tells where to continue.
+    pub(super) fn read(&mut self, core: &Core, wanted: Wanted, from: i64, to: i64) -> Result<ChunkSlice, HistoryError> {
         let newest = self.forget_outdated(core);
-        let position = self.chunks.iter().position(|cached| cached.first <= from && from < cached.chunk.next);
+        let covers =
+            |cached: &Cached| (cached.first..cached.chunk.next).contains(&from) && cached.wanted.includes(&wanted);
+        let position = self.chunks.iter().position(covers);
         let chunk = match position.and_then(|position| self.chunks.remove(position)) {
             Some(cached) => {
                 let chunk = cached.chunk.clone();
@@ -135,12 +145,12 @@ impl HistoryCache {
                 chunk
             }
             None => {
-                let chunk = Arc::new(history::of_all(core, from, to, CHUNK_BYTES)?);
+                let chunk = Arc::new(history::of_ranges(core, &wanted, from, to, CHUNK_BYTES)?);
                 // Just after a snapshot, `to` may lie beyond the store. Such a chunk would hide the changes that come next.
                 if chunk.next <= newest + 1 {
                     let bytes =
                         chunk.events.iter().map(|event| size_of::<EventRecord>() + event.encoded_memory()).sum();
-                    self.chunks.push_back(Cached { first: from, chunk: chunk.clone(), bytes });
+                    self.chunks.push_back(Cached { first: from, wanted, chunk: chunk.clone(), bytes });
                     self.trim(CHUNKS_IN_USE);
                 }
                 chunk

@@ -16,6 +16,7 @@ use crate::storage::revlog::SegmentSet;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
 
@@ -79,6 +80,9 @@ impl MemoryUse {
 }
 
 impl LargeEvents {
+    /// The most bytes that one call of [`Self::put_next`] appends: a part of an event, with a tag and a length.
+    pub const PUT_BYTES_MAX: usize = WHOLE_BYTES_MAX + 11;
+
     pub(super) fn new(
         hub: &WatchHub,
         Address { stream, watch_id }: Address,
@@ -142,11 +146,12 @@ impl LargeEvents {
         self.views.extend(view.filter(|view| !self.views.iter().any(|known| Arc::ptr_eq(known, view))));
 
         // A message that has begun cannot report an error. So once damage is known, the values are read beforehand.
-        let mut work = LOOKUP_WORK;
+        let (mut work, length) = (LOOKUP_WORK, event.pinned_length(self.with_previous));
         if !core.health.is_sound() {
-            work += READ_WORK + event.encode_pinned(self.with_previous)?.len() as u64;
+            event.put_pinned(self.with_previous, &mut Vec::new())?;
+            work += READ_WORK + length as u64;
         }
-        self.unsent_bytes += field_length(event.pinned_length(self.with_previous));
+        self.unsent_bytes += field_length(length);
         self.measured += 1;
         Ok(work)
     }
@@ -177,33 +182,50 @@ impl LargeEvents {
     pub fn put_next(&mut self, out: &mut Vec<u8>) -> Result<u64, Error> {
         let event = &self.events[self.next];
         let length = event.pinned_length(self.with_previous);
-        let cached = (length > WHOLE_BYTES_MAX).then(|| self.cache.lock().get(event, length)).flatten();
-        let work = if cached.is_some() { WHOLE_BYTES_MAX as u64 } else { READ_WORK + length as u64 };
-        let encoded = cached.map_or_else(|| self.encode(event, length), Ok)?;
-
-        let before = out.len();
+        let (before, end) = (out.len(), length.min(self.offset + WHOLE_BYTES_MAX));
         if self.offset == 0 {
             out.push(TAG_EVENTS);
             put_varint(out, length as u64);
         }
-        let end = length.min(self.offset + WHOLE_BYTES_MAX);
-        out.extend_from_slice(&encoded[self.offset..end]);
+
+        let work = if length > WHOLE_BYTES_MAX {
+            self.put_part(event, length, self.offset..end, out)
+        } else {
+            self.put_whole(event, length, out)
+        };
+        let work = work.inspect_err(|_| out.truncate(before))?;
 
         self.unsent_bytes -= out.len() - before;
         (self.next, self.offset) = if end == length { (self.next + 1, 0) } else { (self.next, end) };
         Ok(work)
     }
 
-    fn encode(&self, event: &Arc<EventRecord>, length: usize) -> Result<Bytes, Error> {
-        let encoded =
-            event.encode_pinned(self.with_previous).map_err(|error| self.hub.core.report_corruption(&error))?;
-        if encoded.len() != length {
-            return Err(Error::Corrupt);
+    /// Appends an event that must have `length` bytes, and returns the work that it took.
+    fn put_whole(&self, event: &EventRecord, length: usize, out: &mut Vec<u8>) -> Result<u64, Error> {
+        let before = out.len();
+        event.put_pinned(self.with_previous, out).map_err(|error| self.hub.core.report_corruption(&error))?;
+        if out.len() - before == length { Ok(READ_WORK + length as u64) } else { Err(Error::Corrupt) }
+    }
+
+    /// Works like [`Self::put_whole`] for a part of a large event, which waits in the cache for its other parts.
+    fn put_part(
+        &self,
+        event: &Arc<EventRecord>,
+        length: usize,
+        part: Range<usize>,
+        out: &mut Vec<u8>,
+    ) -> Result<u64, Error> {
+        let cached = self.cache.lock().get(event, length);
+        if let Some(encoded) = cached {
+            out.extend_from_slice(&encoded[part]);
+            return Ok(WHOLE_BYTES_MAX as u64);
         }
-        if length > WHOLE_BYTES_MAX {
-            self.cache.lock().insert(event, encoded.clone());
-        }
-        Ok(encoded)
+
+        let mut encoded = Vec::with_capacity(length);
+        let work = self.put_whole(event, length, &mut encoded)?;
+        out.extend_from_slice(&encoded[part]);
+        self.cache.lock().insert(event, encoded.into());
+        Ok(work)
     }
 
     /// Returns whether the record at which [`Self::put_next`] failed may still be repaired.

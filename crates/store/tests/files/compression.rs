@@ -23,8 +23,8 @@ fn puts(count: u64, mut value: impl FnMut() -> Vec<u8>) -> Vec<Operation> {
 
 #[test]
 fn files_shrink_and_answers_and_sizes_stay() {
-    // The longest values take several frames, and some take a segment of their own.
-    for (changes, value_bytes_max) in [(600, 3_000), (30, 400_000)] {
+    // The longest values take a segment of their own, and some are too long to be compressed.
+    for (changes, value_bytes_max) in [(600, 3_000), (100, 70_000)] {
         let log = history(1, changes, value_bytes_max);
         let (member, plain) = (compressed_with(&log, SEGMENT_BYTES), Member::with(&log, SEGMENT_BYTES));
         assert!(member.disk.total_bytes() * 2 < plain.disk.total_bytes(), "{}", member.disk.total_bytes());
@@ -58,9 +58,9 @@ fn values_that_resemble_only_each_other_shrink_by_the_dictionary() {
 }
 
 #[test]
-fn values_that_do_not_shrink_cause_no_write() {
+fn values_that_are_random_or_short_or_long_cause_no_write() {
     let mut random = SeededRandom::new(1);
-    for log in [puts(200, || noise(&mut random, 2_000)), puts(2_000, || vec![0; 200])] {
+    for log in [puts(200, || noise(&mut random, 2_000)), puts(2_000, || vec![0; 200]), puts(9, || vec![0; 70_000])] {
         let mut member = Member::with(&log, SEGMENT_BYTES);
         let before = member.disk.total_bytes();
         while let Some(task) = member.store.begin_compression(None) {
@@ -83,6 +83,29 @@ fn compression_waits_for_the_feature_level_and_then_takes_older_segments() {
     member.follow(&log).unwrap();
     member.compress().unwrap();
     assert!(member.compressed().len() > 3);
+}
+
+#[test]
+fn compression_can_be_turned_off_and_its_files_stay_readable() {
+    let log = history(1, 600, 3_000);
+    let mut member = compressed_with(&log[..300], SEGMENT_BYTES);
+    let before = member.compressed();
+
+    member.store.set_compression(false);
+    member.follow(&log).unwrap();
+    member.maintain().unwrap();
+    member.compress().unwrap();
+    assert_eq!((member.compressed(), member.store.reader().stats().pending_compressions), (before, 0));
+    assert!(!member.store.awaits_checkpoint());
+    member.assert_same(&Member::with(&log, SEGMENT_BYTES), "half compressed");
+}
+
+#[test]
+fn long_values_are_read_from_a_compressed_file_that_holds_them_plain() {
+    let mut random = SeededRandom::new(1);
+    let mut lengths = [3_000; 30].into_iter().chain([300_000]).cycle();
+    let log = puts(300, || text(&mut random, lengths.next().unwrap()));
+    compressed_with(&log, 1 << 20).copy().unwrap().assert_same(&Member::with(&log, 1 << 20), "mixed");
 }
 
 /// Returns a store that has written 40 keys ten times each, at the revisions 2 to 401.

@@ -1,5 +1,6 @@
 //! Compressed segments and the index file change no answer, whatever crashes and whatever is damaged.
 
+mod bytes_read;
 mod clean_up;
 mod compression;
 mod damage;

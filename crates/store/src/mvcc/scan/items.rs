@@ -1,6 +1,6 @@
 //! The key-values of a reply, which stay on disk until they are sent.
 
-use crate::error::Error;
+use crate::error::{DiskError, Error};
 use crate::kv::encode::{put_varint, varint_length};
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::{Core, READ_WORK, State, decode_key_value};
@@ -74,6 +74,34 @@ enum Part {
     Stored(Arc<SegmentSet>, Vec<Location>),
     /// Encoded key-values, each prefixed with its length as a varint.
     Ready(Vec<u8>),
+}
+
+/// One encoded key-value.
+#[derive(Clone, Copy)]
+enum Item<'a> {
+    Stored(&'a SegmentSet, Location),
+    Ready(&'a [u8]),
+}
+
+impl Item<'_> {
+    fn read(self) -> Result<Bytes, DiskError> {
+        match self {
+            Self::Stored(set, location) => Ok(set.read(location)?.key_value),
+            Self::Ready(key_value) => Ok(Bytes::copy_from_slice(key_value)),
+        }
+    }
+
+    fn append(self, tag: u8, out: &mut Vec<u8>) -> Result<(), DiskError> {
+        match self {
+            Self::Stored(set, location) => set.read_as_field(location, tag, out)?,
+            Self::Ready(key_value) => {
+                out.push(tag);
+                put_varint(out, key_value.len() as u64);
+                out.extend_from_slice(key_value);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl RangeItems {
@@ -163,46 +191,38 @@ impl RangeItems {
         READ_WORK * self.parts.iter().enumerate().skip(self.next.part).map(unread).sum::<usize>() as u64
     }
 
-    fn next_item(&mut self) -> Option<Result<Bytes, Error>> {
-        loop {
+    /// Moves to the next item, and passes it to `take`. If that fails, the item stays the next one, so that the caller can retry
+    /// after its record is repaired.
+    fn next_item<T>(&mut self, take: impl FnOnce(Item<'_>) -> Result<T, DiskError>) -> Option<Result<T, Error>> {
+        let (item, step) = loop {
             let Cursor { part, place } = self.next;
-            let mut step = 1;
-            let found = match self.parts.get(part)? {
-                Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
-                    Ok(record) => Ok(record.key_value),
-                    Err(error) => Err(self.core.report_corruption(&error)),
-                }),
-                Part::Ready(ready) if place == ready.len() => None,
-                Part::Ready(ready) => {
+            match self.parts.get(part)? {
+                Part::Stored(set, locations) if place < locations.len() => {
+                    break (Item::Stored(set, locations[place]), 1);
+                }
+                Part::Ready(ready) if place < ready.len() => {
                     let mut rest = &ready[place..];
                     let length = decode_varint(&mut rest).expect("`push_ready` wrote it") as usize;
-                    step = varint_length(length as u64) + length;
-                    Some(Ok(Bytes::copy_from_slice(&rest[..length])))
+                    break (Item::Ready(&rest[..length]), varint_length(length as u64) + length);
                 }
-            };
-
-            match found {
-                Some(Ok(_)) => {
-                    self.next.place += step;
-                    self.left -= 1;
-                    return found;
-                }
-                // Do not advance, so that the caller can retry after the record is repaired.
-                Some(Err(_)) => return found,
-                None => {}
+                Part::Stored(..) | Part::Ready(_) => self.next = Cursor { part: part + 1, place: 0 },
             }
-            self.next = Cursor { part: part + 1, place: 0 };
+        };
+
+        let taken = take(item).map_err(|error| self.core.report_corruption(&error));
+        if taken.is_ok() {
+            self.next.place += step;
+            self.left -= 1;
         }
+        Some(taken)
     }
 
     /// Appends the next items to `out` as protobuf fields, until `out` holds at least `bytes_max` bytes or the items
     /// end. Returns whether more items remain.
     pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
-        while let Some(item) = self.next_item() {
-            let item = item?;
-            out.push(self.tag);
-            put_varint(out, item.len() as u64);
-            out.extend_from_slice(&item);
+        let tag = self.tag;
+        while let Some(appended) = self.next_item(|item| item.append(tag, out)) {
+            appended?;
             if out.len() >= bytes_max {
                 break;
             }
@@ -228,7 +248,7 @@ impl RangeItems {
     /// Reads and decodes all remaining items, for responses that are built in memory.
     pub fn decode(mut self) -> Result<Vec<KeyValue>, Error> {
         let mut decoded = Vec::with_capacity(self.count);
-        while let Some(item) = self.next_item() {
+        while let Some(item) = self.next_item(|item| item.read()) {
             decoded.push(decode_key_value(item?)?);
         }
         Ok(decoded)

@@ -103,8 +103,9 @@ impl Blocks {
             let kept = (block_end - self.position) as usize;
             self.block.copy_within((self.position - self.block_start) as usize.., 0);
             self.block_start = self.position;
-            let wanted = count.max(left.min(self.block_bytes as u64)) as usize;
-            self.segment.read_after(kept, block_end, wanted - kept, &mut self.block)?;
+            let end = self.position + count.max(left.min(self.block_bytes as u64));
+            let end = self.segment.compressed().map_or(end, |file| file.end_of_frame_around(end).min(self.end));
+            self.segment.read_after(kept, block_end, (end - block_end) as usize, &mut self.block)?;
         }
         Ok((self.position - self.block_start) as usize)
     }

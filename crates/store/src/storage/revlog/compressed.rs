@@ -17,12 +17,16 @@ use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
 use super::unreadable::{lost, read_unless_lost};
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{DiskFile, read_exact_at};
+use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use zstd_safe::DCtx;
+
+/// The bytes that are read at a time for the checksum of a whole file.
+const CHUNK_BYTES: usize = 128 << 10;
 
 thread_local! {
     /// The decompressor's working memory, which takes longer to allocate than a small value takes to read.
@@ -40,12 +44,19 @@ pub(super) struct CompressedFile {
     directory: OnceLock<Directory>,
     /// Whether the latest attempt to read the directory found both copies corrupt. Reads then fail at once.
     is_lost: AtomicBool,
+    /// The CRC-32C that the file had when this process found all of its records intact.
+    intact_checksum: Mutex<Option<u32>>,
 }
 
 impl CompressedFile {
     pub(super) fn new(file: Arc<dyn DiskFile>, directory: Directory) -> Self {
         let (segment_bytes, file_bytes) = (directory.segment_bytes, directory.file_bytes());
-        Self { file, segment_bytes, file_bytes, directory: OnceLock::from(directory), is_lost: false.into() }
+        Self { directory: OnceLock::from(directory), ..Self::unread(file, segment_bytes, file_bytes) }
+    }
+
+    fn unread(file: Arc<dyn DiskFile>, segment_bytes: u32, file_bytes: u64) -> Self {
+        let (directory, is_lost, intact_checksum) = Default::default();
+        Self { file, segment_bytes, file_bytes, directory, is_lost, intact_checksum }
     }
 
     /// Opens a file and reads its directory. Returns `None` if neither copy of the directory is intact.
@@ -64,13 +75,7 @@ impl CompressedFile {
             Directory::announced_bytes(&head) == u32_at(&tail, 0)
                 && Directory::announced_segment_bytes(&head) == segment_bytes
         });
-        Ok(is_complete.then(|| Self {
-            file,
-            segment_bytes,
-            file_bytes,
-            directory: OnceLock::new(),
-            is_lost: false.into(),
-        }))
+        Ok(is_complete.then(|| Self::unread(file, segment_bytes, file_bytes)))
     }
 
     /// Returns the directory, and reads it first if necessary. A read that merely failed is repeated by the next call.
@@ -102,6 +107,28 @@ impl CompressedFile {
     /// Reads bytes of the file without decompressing them.
     pub(super) fn read_stored(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         read_exact_at(&*self.file, offset, length)
+    }
+
+    /// Reads the whole file without decompressing it, and returns its CRC-32C.
+    pub(super) fn read_stored_checksum(&self) -> io::Result<u32> {
+        (0..self.file_bytes).step_by(CHUNK_BYTES).try_fold(0, |checksum, offset| {
+            let length = (self.file_bytes - offset).min(CHUNK_BYTES as u64) as usize;
+            Ok(crc32c::crc32c_append(checksum, &self.read_stored(offset, length)?))
+        })
+    }
+
+    pub(super) fn intact_checksum(&self) -> Option<u32> {
+        *self.intact_checksum.lock()
+    }
+
+    pub(super) fn set_intact_checksum(&self, checksum: u32) {
+        *self.intact_checksum.lock() = Some(checksum);
+    }
+
+    /// Returns the end of the frame that `offset` lies inside, or else `offset`. A read that ends there decompresses nothing in vain.
+    pub(super) fn end_of_frame_around(&self, offset: u64) -> u64 {
+        let frame = self.directory().ok().and_then(|directory| directory.frame_around(offset.try_into().ok()?));
+        frame.map_or(offset, |frame| frame.end.into())
     }
 
     /// Writes the CRC-32C of each record's payload.
@@ -149,14 +176,20 @@ impl CompressedFile {
         let end = start + target.len() as u32;
         let directory = self.directory()?;
         let position = directory.position(start);
-        // Where the file was cut off, the bytes stay zeros.
+        let Directory { frames, dictionary, .. } = directory;
+        let following = &frames[frames.partition_point(|frame| frame.end <= start)..];
+
+        // Where the file was cut off, the bytes are zeros.
+        if following.first().is_none_or(|frame| frame.end > end) {
+            let length = self.file.read_at(target, position)?;
+            target[length..].fill(0);
+            return Ok(());
+        }
         let mut stored = vec![0; (directory.position(end) - position) as usize];
         self.file.read_at(&mut stored, position)?;
 
-        let Directory { frames, dictionary, .. } = directory;
         let stored_start = directory.stored_offset(start);
         let (mut read, mut filled) = (0, 0);
-        let following = &frames[frames.partition_point(|frame| frame.end <= start)..];
         for frame in following.iter().take_while(|frame| frame.end <= end) {
             let place = (frame.start - start) as usize..(frame.end - start) as usize;
             let compressed = read + place.start - filled..(frame.stored_end - stored_start) as usize;
@@ -202,12 +235,9 @@ impl DiskFile for CompressedFile {
         let buffer = &mut buffer[..(end - start) as usize];
 
         // Widen the range to whole frames. The range of a record needs no widening, and so no copy.
-        let frames = &self.directory()?.frames;
-        let around = |offset: u32| {
-            frames.get(frames.partition_point(|frame| frame.end <= offset)).filter(|frame| frame.start < offset)
-        };
-        let (first, last) =
-            (around(start).map_or(start, |frame| frame.start), around(end).map_or(end, |frame| frame.end));
+        let directory = self.directory()?;
+        let first = directory.frame_around(start).map_or(start, |frame| frame.start);
+        let last = directory.frame_around(end).map_or(end, |frame| frame.end);
         if (first, last) == (start, end) {
             self.read_whole_frames(buffer, start)?;
         } else {

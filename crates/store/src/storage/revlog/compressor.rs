@@ -8,7 +8,7 @@
 
 use super::blocks::Blocks;
 use super::compressed::CompressedFile;
-use super::directory::{Directory, FRAME_BYTES_MAX, Frame};
+use super::directory::{Directory, Frame};
 use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::read_footer;
@@ -18,10 +18,12 @@ use crate::error::DiskError;
 use crate::storage::disk::{Disk, DiskFile, has_free_space};
 use std::io;
 use std::sync::Arc;
-use zstd_safe::{CCtx, CDict, CompressionLevel, compress_bound};
+use zstd_safe::{CCtx, CParameter, CompressionLevel, DictAttachPref, compress_bound};
 
 /// Shorter values stay as they are. Each frame costs about a microsecond and twenty bytes, whatever its size.
 const VALUE_BYTES_MIN: usize = 384;
+/// Longer values stay as they are too. The dictionary hardly helps them, so decompression would be most of the cost of a read.
+const VALUE_BYTES_MAX: usize = 64 << 10;
 /// A segment or a value is compressed only if that saves at least one in this many of its bytes.
 const SAVED_PART: usize = 8;
 const LEVEL: CompressionLevel = 1;
@@ -103,9 +105,11 @@ impl Compression {
         copy.write_checksums(&checksums).map_err(io)?;
         copy.write_ends(segment.id()).map_err(io)?;
 
+        let stored_checksum = copy.read_stored_checksum().map_err(io)?;
         if !self.reads_back(&copy, writer.checksum).map_err(io)? {
             return Err(io(io::Error::other("the compressed copy does not read back as it was written")));
         }
+        copy.set_intact_checksum(stored_checksum);
         Ok(Some(copy))
     }
 
@@ -128,7 +132,7 @@ impl Compression {
         for &Sample { location, share_bytes } in samples {
             let payload = self.segment.read_record(location)?.key_value;
             let value = &payload[value_range(&payload)];
-            if value.len() < VALUE_BYTES_MIN {
+            if !has_compressed_size(value) {
                 continue;
             }
 
@@ -148,13 +152,19 @@ impl Compression {
 
     /// Returns whether the copy has both directories, and reads as the bytes whose CRC-32C is `checksum`.
     fn reads_back(&self, copy: &CompressedFile, checksum: u32) -> io::Result<bool> {
-        let (mut chunk, mut found) = (vec![0; CHUNK_BYTES], 0);
-        for offset in (0..copy.segment_bytes()).step_by(CHUNK_BYTES) {
-            let length = copy.read_at(&mut chunk, offset)?;
+        let (mut chunk, mut offset, mut found) = (vec![0; CHUNK_BYTES + VALUE_BYTES_MAX], 0, 0);
+        while offset < copy.segment_bytes() {
+            let end = copy.end_of_frame_around(offset + CHUNK_BYTES as u64);
+            let length = copy.read_at(&mut chunk[..(end - offset) as usize], offset)?;
             found = crc32c::crc32c_append(found, &chunk[..length]);
+            offset = end;
         }
         Ok(found == checksum && copy.wrong_ends(self.segment.id())?.is_empty())
     }
+}
+
+fn has_compressed_size(value: &[u8]) -> bool {
+    (VALUE_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len())
 }
 
 fn saves_enough(bytes: usize, stored_bytes: usize) -> bool {
@@ -187,7 +197,7 @@ impl Survey {
             if location.key_value_bytes() < VALUE_BYTES_MIN {
                 continue;
             }
-            survey.frames_max += location.key_value_bytes().div_ceil(FRAME_BYTES_MAX);
+            survey.frames_max += 1;
             let points = points_before(cursor.offset()) - points_before(location.offset);
             if points > 0 {
                 survey.samples.push(Sample { location, share_bytes: points * spacing });
@@ -202,7 +212,6 @@ struct Writer {
     file: Arc<dyn DiskFile>,
     directory: Directory,
     context: CCtx<'static>,
-    prepared: CDict<'static>,
     frame: Vec<u8>,
     /// Stored bytes that are not written yet. They follow the first `written` ones.
     buffer: Vec<u8>,
@@ -214,12 +223,19 @@ struct Writer {
 
 impl Writer {
     fn new(file: Arc<dyn DiskFile>, directory: Directory) -> Self {
+        // By default zstd copies the dictionary's tables for each value above 8 KiB, which takes a third of the time.
+        let mut context = CCtx::create();
+        for parameter in [CParameter::CompressionLevel(LEVEL), CParameter::ForceAttachDict(DictAttachPref::ForceAttach)]
+        {
+            context.set_parameter(parameter).expect("the parameter is within its bounds");
+        }
+        context.load_dictionary(&directory.dictionary).expect("any bytes are a dictionary");
+
         Self {
             file,
-            prepared: CDict::create(&directory.dictionary, LEVEL),
             directory,
-            context: CCtx::create(),
-            frame: Vec::with_capacity(compress_bound(FRAME_BYTES_MAX)),
+            context,
+            frame: Vec::with_capacity(compress_bound(VALUE_BYTES_MAX)),
             buffer: Vec::new(),
             written: 0,
             taken: 0,
@@ -242,14 +258,14 @@ impl Writer {
     fn store_payload(&mut self, payload: &[u8]) {
         let value = value_range(payload);
         self.store(&payload[..value.start]);
-        payload[value.clone()].chunks(FRAME_BYTES_MAX).for_each(|part| self.store_compressed(part));
+        self.store_compressed(&payload[value.clone()]);
         self.store(&payload[value.end..]);
     }
 
     /// Stores the next bytes of the segment as a frame if they shrink enough, and otherwise as they are.
     fn store_compressed(&mut self, bytes: &[u8]) {
-        let shrinks = bytes.len() >= VALUE_BYTES_MIN
-            && self.context.compress_using_cdict(&mut self.frame, bytes, &self.prepared).is_ok()
+        let shrinks = has_compressed_size(bytes)
+            && self.context.compress2(&mut self.frame, bytes).is_ok()
             && saves_enough(bytes.len(), self.frame.len());
         if !shrinks {
             return self.store(bytes);

@@ -17,7 +17,7 @@ const MAGIC: [u8; 4] = *b"QDIR";
 pub(super) const HEAD_BYTES: usize = 28;
 const ENTRY_BYTES: usize = 12;
 /// The most bytes of a segment in one frame. A read of a few bytes must decompress the whole frame.
-pub(super) const FRAME_BYTES_MAX: usize = 128 << 10;
+const FRAME_BYTES_MAX: usize = 128 << 10;
 
 /// A compressed range of the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +61,11 @@ impl Directory {
     /// Returns the position in the file of the segment's byte at `offset`, which must not lie inside a frame.
     pub(super) fn position(&self, offset: u32) -> u64 {
         u64::from(HEADER_BYTES) + u64::from(self.encoded_bytes) + u64::from(self.stored_offset(offset))
+    }
+
+    /// Returns the frame that `offset` lies inside. Its first byte does not count.
+    pub(super) fn frame_around(&self, offset: u32) -> Option<&Frame> {
+        self.frames.get(self.frames.partition_point(|frame| frame.end <= offset)).filter(|frame| frame.start < offset)
     }
 
     /// Returns where the file has the checksums of the payloads, including the checksum of that list.

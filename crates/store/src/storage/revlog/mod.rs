@@ -43,7 +43,7 @@ mod tests;
 pub use compressor::{Compressed, Compression};
 pub use free_space::LowDiskSpace;
 pub use log::{RevLog, RevLogConfig};
-pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
+pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_HEAD_BYTES_MAX, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
 pub use syncing::Syncing;
 pub use view::SegmentSet;
@@ -56,7 +56,7 @@ pub(crate) use header::{COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode
 pub(crate) use load::{Opening, listing};
 pub(crate) use payloads::{Checksums, Payload, Payloads};
 pub(crate) use record::{Reader, decode, key_fields, value_range};
-pub(crate) use records::Found;
+pub(crate) use records::{Found, Scanned};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{CorruptRecord, Salvaged, salvage};
 pub(crate) use scan::{

@@ -1,13 +1,13 @@
 //! Yields the checksum of each record's payload in revision order, which is all that HashKV needs of a value.
 //!
-//! Every compaction hashes the whole history. Decompressing all values for that would take a minute for a store of tens
-//! of gigabytes, so a compressed file lists these checksums, and its footer has everything else.
+//! Decompressing all values would be most of the cost of a hash, so a compressed file lists these checksums, and its footer
+//! has everything else.
 
 use super::blocks::Blocks;
 use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::read_footer;
-use super::segment::Segment;
+use super::segment::{Segment, StoredChecksum};
 use crate::error::DiskError;
 use crate::kv::encode::key_of;
 use crate::kv::revision::Revision;
@@ -19,8 +19,8 @@ use std::vec::IntoIter;
 /// Where the checksums of compressed values come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checksums {
-    /// Every value is read, so damage is found.
-    Computed,
+    /// Every byte is read, so damage is found. The list is used only if the file is unchanged since its values were verified.
+    Verified,
     /// The list in the file is used if it is intact.
     Listed,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Payloads {
 }
 
 enum Source {
-    Records(Blocks),
+    Records { blocks: Blocks, stored: Option<StoredChecksum> },
     List { footer: Footer, cursor: FooterCursor, checksums: IntoIter<u32> },
 }
 
@@ -69,16 +69,22 @@ impl Iterator for Payloads {
                 return Some(payload);
             }
             let (segment, end) = self.segments.pop_front()?;
-            let list = if self.checksums == Checksums::Listed { Source::list_of(&segment) } else { None };
-            self.current = Some((
-                segment.id(),
-                list.unwrap_or_else(|| Source::Records(Blocks::new(segment, HEADER_BYTES, end.into()))),
-            ));
+            self.current = Some((segment.id(), Source::of(segment, end, self.checksums)));
         }
     }
 }
 
 impl Source {
+    fn of(segment: Arc<Segment>, end: u32, checksums: Checksums) -> Self {
+        // Of a segment that has grown since the iteration began only a part is read, which proves nothing about the file.
+        let stored = (checksums == Checksums::Verified).then(|| segment.read_stored_checksum()).flatten();
+        let stored = stored.filter(|_| end == segment.records_end());
+        let is_trusted = checksums == Checksums::Listed || stored.as_ref().is_some_and(StoredChecksum::proves_intact);
+
+        let list = if is_trusted { Self::list_of(&segment) } else { None };
+        list.unwrap_or_else(|| Self::Records { blocks: Blocks::new(segment, HEADER_BYTES, end.into()), stored })
+    }
+
     /// Returns `None` unless the segment is compressed, and its list and footer are intact.
     fn list_of(segment: &Segment) -> Option<Self> {
         let checksums = segment.compressed()?.read_checksums()?;
@@ -88,16 +94,26 @@ impl Source {
 
     fn next(&mut self, segment: u32) -> Option<Result<Payload, DiskError>> {
         match self {
-            Self::Records(blocks) => Some(blocks.next()?.map(|record| Payload {
-                revision: record.parts.revision,
-                deletion: record.parts.deletion,
-                key: Bytes::copy_from_slice(key_of(record.payload())),
-                checksum: crc32c::crc32c(record.payload()),
-                length: record.payload().len(),
-                segment,
-                offset: record.offset,
-                read_bytes: record.bytes.len(),
-            })),
+            Self::Records { blocks, stored } => match blocks.next() {
+                Some(Ok(record)) => Some(Ok(Payload {
+                    revision: record.parts.revision,
+                    deletion: record.parts.deletion,
+                    key: Bytes::copy_from_slice(key_of(record.payload())),
+                    checksum: crc32c::crc32c(record.payload()),
+                    length: record.payload().len(),
+                    segment,
+                    offset: record.offset,
+                    read_bytes: record.bytes.len(),
+                })),
+                Some(Err(error)) => {
+                    *stored = None;
+                    Some(Err(error))
+                }
+                None => {
+                    stored.take().inspect(StoredChecksum::confirm);
+                    None
+                }
+            },
             Self::List { footer, cursor, checksums } => {
                 let (entry, checksum) = (cursor.next(&footer.entries)?, checksums.next()?);
                 Some(Ok(Payload {

@@ -25,6 +25,8 @@ const FLAG_AUTHOR: u8 = 2;
 /// Maximum length of an encoded author. With its one-byte length prefix, an author takes at most 255 bytes, so that
 /// size fits in the `u8` [`Location::author_bytes`].
 pub const AUTHOR_BYTES_MAX: usize = 254;
+/// Maximum number of bytes in a record before its payload.
+pub const RECORD_HEAD_BYTES_MAX: usize = RECORD_OVERHEAD + 1 + AUTHOR_BYTES_MAX;
 /// Maximum length of a record. It keeps offsets within a segment below 2^32, with room for the segment's header.
 const RECORD_BYTES_MAX: usize = (u32::MAX - 1024) as usize;
 

@@ -5,7 +5,7 @@
 //! because a sealed segment never changes, and neither does the listed part of the active segment.
 //!
 //! A corrupt record hides no other: from there on, the records of its segment are read one by one, at the places that the
-//! footer gives.
+//! footer gives. A scan for some keys reads a compressed segment in that way too, so that it decompresses only their values.
 
 use super::blocks::Blocks;
 use super::dead::DeadRecords;
@@ -15,12 +15,14 @@ use super::load::{listing, read_footer};
 use super::record::Record;
 use super::segment::Segment;
 use crate::error::DiskError;
-use crate::kv::encode::{TAG_KEY, put_bytes};
+use crate::kv::encode::{TAG_KEY, key_of, put_bytes};
 use crate::kv::revision::Revision;
+use crate::kv::union::KeyUnion;
 use bytes::Bytes;
 use quorate_proto::quoratepb::SegmentRef;
 use std::collections::VecDeque;
 use std::iter::Peekable;
+use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
@@ -44,8 +46,9 @@ struct Part {
     /// Whether the iteration includes records that have died since it began. A substitute footer may lack those records.
     is_point_in_time: bool,
     dead: Peekable<IntoIter<u32>>,
-    /// Replaces `blocks` once that has reached a corrupt record.
+    /// Replaces `blocks` once that has reached a corrupt record, or to skip compressed values.
     listed: Option<Listed>,
+    is_begun: bool,
 }
 
 /// A cursor over the footer's entries for the records at `offsets`.
@@ -55,11 +58,27 @@ struct Listed {
     offsets: Range<u64>,
 }
 
+impl Listed {
+    fn new(footer: Footer, offsets: Range<u64>) -> Self {
+        Self { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets }
+    }
+}
+
 /// A change in the log.
 pub(crate) struct Found {
     /// If the record is corrupt, this has no author, and its key-value holds only the key.
     pub(crate) record: Record,
     pub(crate) damage: Option<DiskError>,
+}
+
+/// The next change in a scan for some keys.
+pub(crate) enum Scanned {
+    Found(Found),
+    /// The change is of another key. It is at revision `main`, and `read_bytes` of its record had to be read.
+    Skipped {
+        main: i64,
+        read_bytes: usize,
+    },
 }
 
 impl Part {
@@ -72,29 +91,41 @@ impl Part {
             is_point_in_time: false,
             dead: dead.into_iter().peekable(),
             listed: None,
+            is_begun: false,
         }
     }
 
-    /// Returns the next change from revision `from` on that is not dead.
-    fn next(&mut self, from: i64) -> Result<Option<Found>, DiskError> {
+    /// Returns the next change from revision `from` on that is not dead. Without `keys`, none is skipped.
+    fn next(&mut self, from: i64, keys: Option<&KeyUnion>) -> Result<Option<Scanned>, DiskError> {
+        if !mem::replace(&mut self.is_begun, true) && keys.is_some() && self.segment.is_compressed() {
+            // Without a footer the records are read in order, which reports any error that matters.
+            let footer = read_footer(&self.segment).ok().flatten();
+            self.listed = footer.map(|footer| Listed::new(footer, self.blocks.rest()));
+        }
+
         while self.listed.is_none() {
             let offsets = self.blocks.rest();
             match self.blocks.next() {
                 None => return Ok(None),
                 Some(Ok(read)) if is_dead(&mut self.dead, read.offset) || read.parts.revision.main < from => {}
-                Some(Ok(read)) => return Ok(Some(Found { record: read.parts.to_record(read.bytes), damage: None })),
+                Some(Ok(read)) if keys.is_some_and(|keys| !keys.contains(key_of(read.payload()))) => {
+                    return Ok(Some(Scanned::Skipped { main: read.parts.revision.main, read_bytes: read.bytes.len() }));
+                }
+                Some(Ok(read)) => {
+                    return Ok(Some(Scanned::Found(Found { record: read.parts.to_record(read.bytes), damage: None })));
+                }
                 Some(Err(error @ DiskError::Corrupt { .. })) => {
                     let is_lacking = self.is_point_in_time && self.segment.condition().substitute_footer().is_some();
                     let footer = listing(&self.segment)?.filter(|_| !is_lacking).ok_or(error)?;
-                    self.listed = Some(Listed { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets });
+                    self.listed = Some(Listed::new(footer, offsets));
                 }
                 Some(Err(error)) => return Err(error),
             }
         }
-        Ok(self.next_listed(from))
+        Ok(self.next_listed(from, keys))
     }
 
-    fn next_listed(&mut self, from: i64) -> Option<Found> {
+    fn next_listed(&mut self, from: i64, keys: Option<&KeyUnion>) -> Option<Scanned> {
         let Listed { footer, cursor, offsets } = self.listed.as_mut()?;
         loop {
             let entry = cursor.next(&footer.entries)?;
@@ -102,8 +133,11 @@ impl Part {
             if !is_asked || entry.is_filler() || is_dead(&mut self.dead, entry.offset) {
                 continue;
             }
+            if keys.is_some_and(|keys| !keys.contains(entry.fields.key)) {
+                return Some(Scanned::Skipped { main: entry.revision.main, read_bytes: 0 });
+            }
 
-            return Some(match self.segment.read_record(entry.location(self.segment.id())) {
+            return Some(Scanned::Found(match self.segment.read_record(entry.location(self.segment.id())) {
                 Ok(record) => Found { record, damage: None },
                 Err(error) => {
                     let (revision, deletion, mut key) = (entry.revision, entry.deletion, Vec::new());
@@ -113,7 +147,7 @@ impl Part {
                         damage: Some(error),
                     }
                 }
-            });
+            }));
         }
     }
 }
@@ -198,8 +232,16 @@ impl Records {
 
     /// Returns the next change, even if its record is corrupt. Fails if it is unknown which change comes next.
     pub(crate) fn next_found(&mut self) -> Result<Option<Found>, DiskError> {
+        Ok(self.next_scanned(None)?.map(|scanned| match scanned {
+            Scanned::Found(found) => found,
+            Scanned::Skipped { .. } => unreachable!("a scan for all keys skips none"),
+        }))
+    }
+
+    /// Works like [`Self::next_found`], but copies and decompresses only the records of `keys`, if that is given.
+    pub(crate) fn next_scanned(&mut self, keys: Option<&KeyUnion>) -> Result<Option<Scanned>, DiskError> {
         while let Some(part) = self.parts.front_mut() {
-            match part.next(self.from)? {
+            match part.next(self.from, keys)? {
                 None => drop(self.parts.pop_front()),
                 found => return Ok(found),
             }

@@ -5,7 +5,7 @@ use super::contents::{Contents, OTHER_RECORDS};
 use super::header::HEADER_BYTES;
 use super::load::{Summary, read_footer, rebuild_footer};
 use super::record::{FRAME_BYTES, decode, framed_length};
-use super::segment::Segment;
+use super::segment::{Segment, StoredChecksum};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use bytes::Bytes;
@@ -75,10 +75,15 @@ pub(crate) fn copy_records(
 /// member.
 pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<(), DiskError> {
     let end = if reference.sealed { segment.records_end().into() } else { reference.length };
-    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
-    while let Some(record) = blocks.next() {
-        record?;
+    let stored = if reference.sealed { segment.read_stored_checksum() } else { None };
+    if !stored.as_ref().is_some_and(StoredChecksum::proves_intact) {
+        let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
+        while let Some(record) = blocks.next() {
+            record?;
+        }
+        stored.inspect(StoredChecksum::confirm);
     }
+
     if reference.sealed && read_footer(segment)?.is_none() {
         return Err(segment.corrupt(end, "a footer that is broken"));
     }

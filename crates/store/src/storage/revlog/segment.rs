@@ -8,7 +8,7 @@
 mod checks;
 mod stored;
 
-pub(crate) use stored::StoredFile;
+pub(crate) use stored::{StoredChecksum, StoredFile};
 
 use super::compressed::CompressedFile;
 use super::condition::Condition;
@@ -17,7 +17,7 @@ use super::footer::{Footer, FooterBuilder};
 use super::header::{
     COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode_header, encode_header_of, is_intact_header,
 };
-use super::record::{Location, Record, decode};
+use super::record::{Location, Parts, Record, decode};
 use super::span::Span;
 use super::unreadable::{is_bad_block, read_unless_lost};
 use crate::error::DiskError;
@@ -456,11 +456,19 @@ impl Segment {
 
     /// Reads and verifies the record at a location that the log has returned.
     pub(crate) fn read_record(&self, location: Location) -> Result<Record, DiskError> {
-        let bytes = self.read(location.offset.into(), location.length as usize)?;
-        let parts = decode(&bytes).map_err(|what| self.corrupt(location.offset.into(), what))?;
+        let mut bytes = Vec::new();
+        let parts = self.read_record_appending(location, &mut bytes)?;
         let mut key_value = Bytes::from(bytes);
         let author = key_value.split_to(parts.payload.start).slice(parts.author());
         Ok(Record { revision: parts.revision, deletion: parts.deletion, key_value, author })
+    }
+
+    /// Reads and verifies like [`Self::read_record`], but appends the record to `bytes`. After an error, `bytes` is as it was.
+    pub(super) fn read_record_appending(&self, location: Location, bytes: &mut Vec<u8>) -> Result<Parts, DiskError> {
+        let (start, offset) = (bytes.len(), location.offset.into());
+        self.read_appending(offset, location.length as usize, bytes)
+            .and_then(|()| decode(&bytes[start..]).map_err(|what| self.corrupt(offset, what)))
+            .inspect_err(|_| bytes.truncate(start))
     }
 
     /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.

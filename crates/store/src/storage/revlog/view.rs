@@ -8,6 +8,8 @@ use super::record::{Location, Record};
 use super::records::Records;
 use super::segment::{Segment, segment_path};
 use crate::error::DiskError;
+use bytes::BufMut;
+use prost::encoding::encode_varint;
 use quorate_proto::quoratepb::SegmentRef;
 use std::sync::Arc;
 
@@ -42,14 +44,32 @@ impl SegmentSet {
 
     /// Reads and verifies one record.
     pub fn read(&self, location: Location) -> Result<Record, DiskError> {
-        match self.segment(location.segment) {
-            Some(segment) => segment.read_record(location),
-            None => Err(DiskError::corrupt(
+        self.segment_at(location)?.read_record(location)
+    }
+
+    /// Reads and verifies one record, and appends its key-value to `out` as the protobuf field `tag`. The record is read
+    /// straight into `out`, which needs [`super::RECORD_HEAD_BYTES_MAX`] bytes of spare capacity for that, or grows.
+    pub(crate) fn read_as_field(&self, location: Location, tag: u8, out: &mut Vec<u8>) -> Result<(), DiskError> {
+        let start = out.len();
+        let payload = self.segment_at(location)?.read_record_appending(location, out)?.payload;
+
+        // The field's tag and length are shorter than the head of any record.
+        let mut head = &mut out[start..start + payload.start];
+        head.put_u8(tag);
+        encode_varint(payload.len() as u64, &mut head);
+        let (unused, payload_start) = (head.len(), start + payload.start);
+        out.drain(payload_start - unused..payload_start);
+        Ok(())
+    }
+
+    fn segment_at(&self, location: Location) -> Result<&Arc<Segment>, DiskError> {
+        self.segment(location.segment).ok_or_else(|| {
+            DiskError::corrupt(
                 segment_path(&self.directory, location.segment),
                 location.offset.into(),
                 "a record is looked for in a segment that is not in this view",
-            )),
-        }
+            )
+        })
     }
 
     /// Returns the records from main revision `from` on, in order. Records that are appended after this call are not

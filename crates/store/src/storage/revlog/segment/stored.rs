@@ -1,4 +1,4 @@
-//! Reads the file of a compressed segment as it is stored, so that a snapshot can send it without decompressing it.
+//! Reads the file of a compressed segment as it is stored, so that it can be sent or verified without decompressing it.
 
 use super::Segment;
 use crate::error::DiskError;
@@ -23,7 +23,36 @@ impl StoredFile {
     }
 }
 
+/// The checksum that the file of a compressed segment has now. If the file has not changed since all of its records were
+/// verified, they are still intact. Reading it for that costs a small part of decompressing it.
+pub(crate) struct StoredChecksum {
+    stored: StoredFile,
+    checksum: u32,
+}
+
+impl StoredChecksum {
+    pub(crate) fn proves_intact(&self) -> bool {
+        let StoredFile { segment, file } = &self.stored;
+        file.intact_checksum() == Some(self.checksum) && !segment.condition.is_foreign()
+    }
+
+    /// Notes that the caller has verified all records since the checksum was read. A patch may have hidden damage from it.
+    pub(crate) fn confirm(&self) {
+        let StoredFile { segment, file } = &self.stored;
+        if !segment.condition.is_patched() {
+            file.set_intact_checksum(self.checksum);
+        }
+    }
+}
+
 impl Segment {
+    /// Reads the whole file. Returns `None` if it is not compressed, or cannot be read.
+    pub(crate) fn read_stored_checksum(self: &Arc<Self>) -> Option<StoredChecksum> {
+        let file = self.compressed()?;
+        let checksum = file.read_stored_checksum().ok()?;
+        Some(StoredChecksum { stored: StoredFile { segment: self.clone(), file }, checksum })
+    }
+
     pub(crate) fn is_compressed(&self) -> bool {
         self.compressed().is_some()
     }

@@ -1,0 +1,134 @@
+//! A request reads, and so decompresses, only what it needs. The tests count the bytes that the disk delivers.
+
+use crate::member::{Member, RAISE, compact, noise, put, text};
+use prost::Message;
+use quorate_proto::mvccpb::Event;
+use quorate_proto::quoratepb::RecordsRequest;
+use quorate_store::error::Error;
+use quorate_store::kv::range::KeyRange;
+use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
+use quorate_testing::SeededRandom;
+use std::iter;
+use std::sync::Arc;
+
+const SEGMENT_BYTES: u32 = 1 << 20;
+
+/// Returns a store in which `key/000` to `key/699` are compressed. A later key has sealed their last segment.
+fn compressed() -> Member {
+    let mut random = SeededRandom::new(1);
+    let puts = (0..700).map(|number| put(format!("key/{number:03}"), text(&mut random, 10_000), 0));
+    let later = [put("later", vec![0; SEGMENT_BYTES as usize], 0), put("last", "", 0)];
+    let mut member = Member::with(&iter::once(RAISE).chain(puts).chain(later).collect::<Vec<_>>(), SEGMENT_BYTES);
+    member.compress().unwrap();
+    member
+}
+
+fn bytes_read<T>(member: &Member, work: impl FnOnce() -> T) -> (T, u64) {
+    let before = member.disk.bytes_read();
+    (work(), member.disk.bytes_read() - before)
+}
+
+fn compressed_bytes(member: &Member) -> u64 {
+    member.compressed().iter().map(|path| member.disk.contents(path).unwrap().len() as u64).sum()
+}
+
+/// Returns the keys of all events that a watcher of the prefix gets from the first revision on.
+fn watched_keys(member: &Member, prefix: &str) -> Vec<String> {
+    let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
+    let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
+    let range = KeyRange::of_prefix(prefix.as_bytes());
+    let (no_put, no_delete, prev_kv, progress_notify) = Default::default();
+    let spec = WatchSpec { watch_id: 0, range, start_revision: 1, no_put, no_delete, prev_kv, progress_notify };
+    stream.create(spec).unwrap();
+
+    let deliveries = iter::repeat_with(|| stream.next(1 << 20)).take_while(|some| !some.is_empty()).flatten();
+    let events = deliveries.flat_map(|delivery| match delivery {
+        Delivery::Events { events, .. } => events,
+        other => panic!("{other:?}"),
+    });
+    events.map(|event| String::from_utf8(Event::decode(event).unwrap().kv.unwrap().key.into()).unwrap()).collect()
+}
+
+fn keys(numbers: std::ops::Range<u32>) -> Vec<String> {
+    numbers.map(|number| format!("key/{number:03}")).collect()
+}
+
+#[test]
+fn a_watcher_from_the_past_reads_only_its_own_compressed_values() {
+    let member = compressed();
+    let (none, for_none) = bytes_read(&member, || watched_keys(&member, "absent/"));
+    let (some, for_some) = bytes_read(&member, || watched_keys(&member, "key/12"));
+    let (all, for_all) = bytes_read(&member, || watched_keys(&member, "key/"));
+    assert_eq!([none, some, all], [keys(0..0), keys(120..130), keys(0..700)]);
+
+    // The later key is stored plain, so every watcher reads it.
+    let (files, plain) = (compressed_bytes(&member), u64::from(SEGMENT_BYTES));
+    assert!(for_none < plain + files / 10, "{for_none} bytes for files of {files}");
+    assert!(for_some < for_none + files / 30, "{for_some} bytes for files of {files}");
+    assert!(for_all < for_none + files * 11 / 10, "{for_all} bytes for files of {files}");
+}
+
+#[test]
+fn a_watcher_from_the_past_needs_no_footer() {
+    let member = compressed();
+    for path in member.compressed() {
+        let trailer = member.disk.contents(&path).unwrap().windows(4).rposition(|bytes| bytes == b"QIDX").unwrap();
+        member.disk.flip_bit(&path, trailer - 30, 0);
+    }
+    assert_eq!(watched_keys(&member, "key/12"), keys(120..130));
+}
+
+#[test]
+fn a_hash_decompresses_a_file_only_until_it_has_been_verified() {
+    let member = compressed();
+    let (restarted, files) = (member.copy().unwrap(), compressed_bytes(&member));
+    let hash = |member: &Member| bytes_read(member, || member.store.reader().hash_kv(0).unwrap());
+
+    // A file is read once for its checksum, and once more if it is decompressed.
+    let [(hash, known), (first_hash, first), (second_hash, second)] = [&member, &restarted, &restarted].map(hash);
+    assert_eq!([first_hash, second_hash], [hash; 2]);
+    assert!(known > files && known == second, "{known} and {second} bytes for files of {files}");
+    assert!((files * 9 / 10..files * 11 / 10).contains(&(first - second)), "{first} bytes, then {second}");
+}
+
+#[test]
+fn a_hash_finds_damage_in_a_file_that_was_verified() {
+    let (member, lender) = (compressed(), compressed());
+    let (reader, path) = (member.store.reader(), &member.compressed()[1]);
+    let sound = reader.hash_kv(0).unwrap();
+
+    member.disk.flip_bit(path, member.disk.contents(path).unwrap().len() / 2, 0);
+    assert_eq!([reader.hash_kv(0), reader.hash_kv(0)], [Err(Error::Corrupt), Err(Error::Corrupt)]);
+
+    reader.repair().examine();
+    let request = RecordsRequest { records: reader.repair().wanted() };
+    reader.repair().repair_records(lender.store.reader().repair().serve_records(&request));
+    assert_eq!(reader.hash_kv(0), Ok(sound));
+}
+
+#[test]
+fn a_snapshot_of_verified_files_decompresses_none() {
+    let member = compressed();
+    let send = |member: &Member| {
+        let mut source = member.store.snapshot().source().unwrap();
+        bytes_read(member, || while source.next().unwrap().is_some() {}).1
+    };
+
+    let (known, unknown) = (send(&member), send(&member.copy().unwrap()));
+    assert!(unknown > known + compressed_bytes(&member) * 9 / 10, "{known} and {unknown} bytes");
+}
+
+#[test]
+fn a_compaction_does_not_read_much_history_of_few_keys() {
+    let mut random = SeededRandom::new(1);
+    let mut member = Member::with(&[RAISE], SEGMENT_BYTES);
+    for number in 0..80 {
+        member.apply(put(format!("key/{}", number % 2), noise(&mut random, 256 << 10), 0)).unwrap();
+    }
+    member.maintain().unwrap();
+
+    let before = member.disk.bytes_read();
+    member.apply(compact(81)).unwrap();
+    member.maintain().unwrap();
+    assert!(member.disk.bytes_read() - before < 2 << 20, "{} bytes", member.disk.bytes_read() - before);
+}
