@@ -18,6 +18,7 @@ mod election;
 mod flow_control;
 mod log;
 mod membership;
+mod snapshot_requests;
 
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
 use acks::LatestAck;
@@ -34,10 +35,10 @@ use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage};
 use quorate_store::meta::members::Membership;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
+use raft::{RawNode, ReadOnlyOption, StateRole};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
@@ -140,6 +141,8 @@ pub(crate) struct RaftAdapter {
     election: Election,
     /// The followers that were sent an empty append since the last tick, to find out about a loss.
     checked_for_loss: BTreeSet<u64>,
+    /// The members that have just received a snapshot, with the ticks for which their requests for one are still ignored.
+    just_delivered: BTreeMap<u64, usize>,
     latest_ack: LatestAck,
     /// A counter that `step` appends to the id of each read-index request from a follower, to make the id unique.
     reads_forwarded: u64,
@@ -198,6 +201,7 @@ impl RaftAdapter {
                 start.hard_state.term,
             ),
             checked_for_loss: BTreeSet::new(),
+            just_delivered: BTreeMap::new(),
             latest_ack: LatestAck::default(),
             reads_forwarded: 0,
             id: start.id,
@@ -332,11 +336,6 @@ impl RaftAdapter {
 
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
         self.raw.report_unreachable(peer);
-    }
-
-    pub(crate) fn report_snapshot(&mut self, to: u64, delivered: bool) {
-        let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.raw.report_snapshot(to, status);
     }
 
     /// Tells Raft that the log writes of the [`ReadyBatch`] with this `number`, and of all earlier ones, are durable.
@@ -522,6 +521,11 @@ impl RaftAdapter {
         let mut voters: Vec<u64> = prs.conf().voters().ids().iter().filter(|&id| id != self.id).collect();
         voters.sort_unstable();
         voters
+    }
+
+    /// Returns whether a member can count toward a quorum.
+    pub(crate) fn has_vote(&self, id: u64) -> bool {
+        self.raw.raft.prs().conf().voters().contains(id)
     }
 
     /// Returns the last index that `peer` is known to have (Raft's match index), or `None` if `peer` is not a member.

@@ -105,6 +105,7 @@ impl RaftAdapter {
     /// Advances Raft's clock by one tick. If `yields` is set, this member does not start a campaign on this tick.
     pub(crate) fn tick(&mut self, yields: bool) {
         self.checked_for_loss.clear();
+        self.tick_snapshot_requests();
         if self.is_leader() || (!yields && self.may_campaign()) {
             // Replace Raft's random election timeout with ours, so that simulated runs are reproducible. Raft draws a
             // new timeout from an unseeded generator whenever the term or the role changes. It reads the timeout only

@@ -34,6 +34,11 @@ impl RaftAdapter {
 
     /// Passes a message to Raft, and keeps the bound for its sender.
     pub(super) fn step_within_window(&mut self, message: Message) {
+        if self.is_met_request(&message) {
+            return;
+        }
+        self.end_request_on_ack(&message);
+
         let raft = &mut self.raw.raft;
         let (from, term) = (message.from, raft.term);
         let is_reply = raft.state == raft::StateRole::Leader && message.term == term;

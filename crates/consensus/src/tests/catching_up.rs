@@ -1,9 +1,10 @@
 //! A follower that is behind: the bytes that are sent to it, and the log that is kept for it.
 
-use super::cluster::{Cluster, Packet, put};
+use super::cluster::{Cluster, ModelStore, Packet, change, config, member, put};
 use crate::api::{Input, NodeConfig};
 use crate::wire::is_append;
 use prost::Message as _;
+use quorate_proto::quoratepb::member_change::Action;
 use std::collections::VecDeque;
 
 const MIB: usize = 1 << 20;
@@ -128,4 +129,70 @@ fn the_log_waits_for_a_voter_within_its_bounds_of_time_and_bytes() {
             "{absence_ms_max} ms, {catch_up_bytes_max} bytes"
         );
     }
+}
+
+/// Lets member 4 join, and returns how many snapshots it is sent. While the first one travels, the member requests one again.
+/// `end` gets that request and the snapshot, and decides in which order the leader learns of them.
+fn snapshots_of_a_join(end: impl FnOnce(&mut Cluster, Packet, Packet)) -> usize {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(1, Input::Propose(vec![change(1, Action::Add, member(4, true), false)]));
+    cluster.settle();
+    cluster.add(config(4), ModelStore::default());
+
+    let mut snapshots = Vec::new();
+    let mut run = |cluster: &mut Cluster, ticks: usize| {
+        for _ in 0..ticks {
+            cluster.input(1, Input::Tick);
+            while cluster.build_one(1) || !cluster.wire.is_empty() {
+                match (!cluster.wire.is_empty()).then(|| cluster.wire.remove(0)) {
+                    Some((_, _, snapshot @ Packet::Snapshot(..))) => snapshots.push(snapshot),
+                    Some((from, to, packet)) => cluster.hand_over(from, to, packet),
+                    None => {}
+                }
+                for id in cluster.running() {
+                    while cluster.persist_one(id) | cluster.apply_one(id) | cluster.install_one(id) {}
+                }
+            }
+        }
+        snapshots.clone()
+    };
+    let snapshot = run(&mut cluster, 4).remove(0);
+
+    cluster.input(1, Input::Tick);
+    let heartbeat = cluster.wire.iter().position(|(_, to, _)| *to == 4).unwrap();
+    cluster.deliver(heartbeat);
+    let request = cluster.wire.iter().position(|(from, ..)| *from == 4).unwrap();
+    let (_, _, request) = cluster.wire.remove(request);
+
+    end(&mut cluster, request, snapshot);
+    cluster.input(1, Input::Propose(vec![put(2, 10)]));
+    run(&mut cluster, 12).len()
+}
+
+#[test]
+fn a_request_that_crosses_the_delivered_snapshot_causes_no_second_one() {
+    let snapshots = snapshots_of_a_join(|cluster, request, snapshot| {
+        cluster.hand_over(1, 4, snapshot);
+        cluster.hand_over(4, 1, request);
+    });
+    assert_eq!(snapshots, 1);
+}
+
+#[test]
+fn an_ack_that_overtakes_the_end_of_the_transfer_causes_no_second_snapshot() {
+    let snapshots = snapshots_of_a_join(|cluster, request, snapshot| {
+        let Packet::Snapshot(message, store) = snapshot else { unreachable!() };
+        cluster.hand_over(4, 1, request);
+        cluster.member(4).arrived = Some(*store);
+        cluster.input(4, Input::SnapshotArrived { message });
+    });
+    assert_eq!(snapshots, 1);
+}
+
+#[test]
+fn a_member_that_has_lost_the_delivered_snapshot_gets_another() {
+    let snapshots =
+        snapshots_of_a_join(|cluster, _, _| cluster.input(1, Input::SnapshotSent { to: 4, delivered: true }));
+    assert_eq!(snapshots, 2);
 }
