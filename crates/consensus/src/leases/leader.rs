@@ -241,16 +241,25 @@ impl LeaseLeader {
         }
     }
 
-    /// Returns the messages that are due, each with its receiver.
-    pub(crate) fn messages(&mut self, now_ms: u64, tick: u64, is_tick: bool, clocks: &LeaseClocks) -> Vec<(u64, Kind)> {
+    /// Returns the messages that are due, each with its receiver. No reply waits for a member without a vote, so that gets its
+    /// deadlines only at a tick.
+    pub(crate) fn messages(
+        &mut self,
+        now_ms: u64,
+        tick: u64,
+        is_tick: bool,
+        clocks: &LeaseClocks,
+        has_vote: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, Kind)> {
         match &mut self.phase {
             Phase::Elected => Vec::new(),
             Phase::Recovering(recovery) => {
                 recovery.requests(self.term, tick).map(|(to, request)| (to, Kind::DeadlinesRequest(request))).collect()
             }
             Phase::Serving => {
-                let awaited = self.unconfirmed.back().map_or(0, |newest| newest.sequence);
+                let newest = self.unconfirmed.back().map(|newest| newest.sequence);
                 let updates = self.streams.iter_mut().filter_map(|(&to, stream)| {
+                    let awaited = newest.filter(|_| has_vote(to)).unwrap_or(0);
                     Some((to, Kind::LeaseUpdate(stream.next(now_ms, self.term, clocks, awaited, is_tick)?)))
                 });
                 updates.collect()

@@ -187,7 +187,8 @@ impl Leases {
     fn serve(&mut self, core: &mut NodeCore, now_ms: u64) {
         let Self { leader: Some(leader), clocks, is_tick, .. } = self else { return };
         leader.serve(now_ms, core.raft.commit(), core.config.reads_max, clocks);
-        let messages = leader.messages(now_ms, core.ticks, std::mem::take(is_tick), clocks);
+        let messages =
+            leader.messages(now_ms, core.ticks, std::mem::take(is_tick), clocks, |id| core.raft.has_vote(id));
         let confirmed = leader.take_confirmed(is_quorum_with(&core.raft, core.config.id));
 
         for (to, kind) in messages {

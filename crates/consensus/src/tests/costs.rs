@@ -1,7 +1,8 @@
 //! Counts the messages, syncs and turns that calls cost. A count that rises needs a reason in its commit.
 
-use super::cluster::{Cluster, put};
+use super::cluster::{Cluster, grant, put};
 use crate::api::Input;
+use quorate_proto::quoratepb::LeaseRequest;
 use quorate_store::meta::feature_level::FeatureLevel;
 
 /// The messages between members, their writes to the log, and their batches for the store.
@@ -54,6 +55,19 @@ fn writes_that_arrive_during_a_batch_share_the_next_one() {
     let mut cluster = quiet(&[1, 2, 3], &[]);
     assert_eq!(cost(&mut cluster, 1, puts(64)), Cost { messages: 10, syncs: 6, applies: 6 });
     assert!(cluster.members.values().all(|member| member.store.ids.len() == 64));
+}
+
+#[test]
+fn a_renewal_costs_no_message_to_a_learner() {
+    for learners in [&[][..], &[4, 5]] {
+        let mut cluster = quiet(&[1, 2, 3], learners);
+        cluster.input(1, Input::Propose(vec![grant(1, 7, 60)]));
+        (0..2).for_each(|_| cluster.tick_all());
+
+        let renewal = Input::LeaseRequests(vec![LeaseRequest { ticket: 1, id: 7, renews: true }]);
+        assert_eq!(cost(&mut cluster, 1, [renewal]), Cost { messages: 4, syncs: 0, applies: 0 });
+        assert_eq!(cluster.member(1).lease_replies[&1], Some(60_000));
+    }
 }
 
 #[test]
