@@ -273,6 +273,7 @@ async fn receive_and_save(
         Deduplication::Nothing | Deduplication::Runs => Bytes::new(),
         Deduplication::Segments => timeout(CHUNK_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?,
     };
+    let outdated = config.snapshots.note_offer(message.term);
     let Some(receiving) = config.snapshots.begin_receiving() else {
         return Err(SnapshotError::Protocol("another snapshot is arriving"));
     };
@@ -306,6 +307,8 @@ async fn receive_and_save(
     };
     let written = tokio::select! {
         written = transfer => written?,
+        // A former leader that hangs, or runs an older release, does not end its transfer.
+        () = outdated => return Err(SnapshotError::Protocol("a later leader offers its snapshot")),
         Err(error) = send_keepalives(&mut outgoing, &progress), if deduplication != Deduplication::Nothing => return Err(error.into()),
     };
 

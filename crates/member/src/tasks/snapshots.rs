@@ -5,11 +5,14 @@ use parking_lot::Mutex;
 use quorate_store::storage::persist::Received;
 use quorate_store::store::BuiltSnapshot;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Holds at most one outgoing and one incoming snapshot.
 #[derive(Default)]
 pub struct SnapshotSlots {
     state: Mutex<State>,
+    /// The highest term in which a leader has offered a snapshot.
+    offered_term: watch::Sender<u64>,
 }
 
 #[derive(Default)]
@@ -52,6 +55,14 @@ impl SnapshotSlots {
     /// its files are closed.
     pub(crate) fn take_built(&self, index: u64) -> Option<Arc<BuiltSnapshot>> {
         self.state.lock().built.take_if(|built| built.checkpoint.applied_index == index)
+    }
+
+    /// Notes that a snapshot of `term` is offered. The returned future ends once a later leader has offered one, after which Raft
+    /// would discard this one. A snapshot that replaces a corrupt store has the term 0, and is never outdated.
+    pub fn note_offer(&self, term: u64) -> impl Future<Output = ()> + use<> {
+        self.offered_term.send_modify(|offered| *offered = term.max(*offered));
+        let mut offered = self.offered_term.subscribe();
+        async move { drop(offered.wait_for(|offered| (1..*offered).contains(&term)).await) }
     }
 
     /// Claims the right to receive a snapshot. Returns `None` while another snapshot is arriving or waits to be
@@ -98,6 +109,14 @@ mod tests {
     use quorate_store::storage::revlog::RevLogConfig;
     use quorate_store::store::{Bootstrap, Store, StoreConfig};
     use quorate_testing::MemoryDisk;
+
+    #[test]
+    fn only_the_offer_of_a_later_leader_outdates_a_snapshot() {
+        let slots = SnapshotSlots::default();
+        let offers = [0, 4, 5, 5, 3, 0].map(|term| slots.note_offer(term));
+        let outdated = offers.map(|offer| futures::FutureExt::now_or_never(offer).is_some());
+        assert_eq!(outdated, [false, true, false, false, true, false]);
+    }
 
     #[test]
     fn the_files_of_a_snapshot_are_deleted_only_after_it_is_discarded() {
