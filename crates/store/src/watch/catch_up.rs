@@ -15,7 +15,7 @@
 //! events below that revision have been queued or sent.
 
 use super::event::EventRecord;
-use super::history::{self, HistoryError, Wanted};
+use super::history::{self, DENSE_RATIO, HistoryError, Wanted};
 use super::history_cache::HistoryCache;
 use super::interests::Address;
 use super::outbox::{End, OfferResult, Stream};
@@ -33,11 +33,6 @@ const KEYS_BYTES: usize = 1 << 20;
 /// Limit on the events from history that the hub delivers to range watchers before it releases its lock. The hub
 /// exceeds the limit only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// The threshold for a *dense* watcher: one that matched at least 1 in this many records in its last read of history.
-///
-/// A watcher that is far behind usually waits for a shared scan of the log (`SharedScan`). A dense watcher gets its own
-/// reads instead. That wastes little work, because the watcher needs many of the records.
-const DENSE_RATIO: usize = 16;
 
 /// A copy of the state of a watcher at `Stage::Near`. The hub uses the copy while it reads the watcher's history,
 /// because it does not hold the registry's lock during the read.

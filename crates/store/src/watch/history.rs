@@ -25,6 +25,12 @@ pub(super) const RECORDS_MAX: usize = 4_096;
 /// comparing [`Wanted`].
 const SPANS_MAX: usize = 256;
 
+/// The threshold for a *dense* watcher: one that matched at least 1 in this many records in its last read of history.
+///
+/// A watcher that is far behind usually waits for a shared scan of the log. A dense watcher gets its own reads instead.
+/// That wastes little work, because the watcher needs many of the records.
+pub(super) const DENSE_RATIO: usize = 16;
+
 /// What the watchers of one scan need together.
 #[derive(Clone, Default)]
 pub(super) struct Wanted {
@@ -39,8 +45,16 @@ impl Wanted {
         self.previous |= previous;
         self.keys.add(range.clone());
         if self.keys.span_count() > SPANS_MAX {
-            self.keys.add(KeyRange { start: Bytes::new(), end: RangeEnd::Open });
+            self.add_all_keys(previous);
         }
+    }
+
+    pub(super) fn add_all_keys(&mut self, previous: bool) {
+        self.add(&KeyRange { start: Bytes::new(), end: RangeEnd::Open }, previous);
+    }
+
+    pub(super) fn has_previous(&self) -> bool {
+        self.previous
     }
 
     pub(super) fn includes(&self, other: &Self) -> bool {

@@ -2,12 +2,12 @@
 //!
 //! A stream's queue takes only a part of a chunk at a time, so a watcher comes back for the same chunk several times.
 //! And after a restart, many watchers want the same history, but their clients consume it at different speeds. With the
-//! cache, these events are still read and encoded only once.
+//! cache, these events are still read and encoded only once, or twice if the watchers want different keys.
 //!
 //! The cache is bounded. It is cleared by a snapshot, by a compaction, and when no watcher needs history any more.
 
 use super::event::EventRecord;
-use super::history::{self, Chunk, HistoryError, Wanted};
+use super::history::{self, Chunk, DENSE_RATIO, HistoryError, Wanted};
 use crate::mvcc::state::{Core, Source};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -60,6 +60,17 @@ struct Cached {
     chunk: Arc<Chunk>,
     /// The memory of the chunk once its events are encoded.
     bytes: usize,
+}
+
+impl Cached {
+    fn has_revision(&self, revision: i64) -> bool {
+        (self.first..self.chunk.next).contains(&revision)
+    }
+
+    fn is_dense(&self) -> bool {
+        let Chunk { events, skipped, .. } = &*self.chunk;
+        events.len() * DENSE_RATIO >= events.len() + skipped
+    }
 }
 
 /// An LRU cache of the results of recent reads from the revision log.
@@ -132,10 +143,15 @@ impl HistoryCache {
 
     /// Returns at least the `wanted` changes from revision `from` to `to`, inclusive. The result may end earlier, because
     /// one read of the log is limited in size. `ChunkSlice::next` tells where to continue.
-    pub(super) fn read(&mut self, core: &Core, wanted: Wanted, from: i64, to: i64) -> Result<ChunkSlice, HistoryError> {
+    pub(super) fn read(
+        &mut self,
+        core: &Core,
+        mut wanted: Wanted,
+        from: i64,
+        to: i64,
+    ) -> Result<ChunkSlice, HistoryError> {
         let newest = self.forget_outdated(core);
-        let covers =
-            |cached: &Cached| (cached.first..cached.chunk.next).contains(&from) && cached.wanted.includes(&wanted);
+        let covers = |cached: &Cached| cached.has_revision(from) && cached.wanted.includes(&wanted);
         let position = self.chunks.iter().position(covers);
         let chunk = match position.and_then(|position| self.chunks.remove(position)) {
             Some(cached) => {
@@ -145,6 +161,11 @@ impl HistoryCache {
                 chunk
             }
             None => {
+                // Dense watchers of different keys would each read these revisions, so the second read serves all of them.
+                for other in self.chunks.iter().filter(|cached| cached.has_revision(from) && cached.is_dense()) {
+                    wanted.add_all_keys(other.wanted.has_previous());
+                }
+
                 let chunk = Arc::new(history::of_ranges(core, &wanted, from, to, CHUNK_BYTES)?);
                 // Just after a snapshot, `to` may lie beyond the store. Such a chunk would hide the changes that come next.
                 if chunk.next <= newest + 1 {

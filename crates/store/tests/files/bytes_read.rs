@@ -6,7 +6,7 @@ use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::RecordsRequest;
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
-use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
+use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use quorate_testing::SeededRandom;
 use std::iter;
 use std::sync::Arc;
@@ -32,21 +32,28 @@ fn compressed_bytes(member: &Member) -> u64 {
     member.compressed().iter().map(|path| member.disk.contents(path).unwrap().len() as u64).sum()
 }
 
-/// Returns the keys of all events that a watcher of the prefix gets from the first revision on.
-fn watched_keys(member: &Member, prefix: &str) -> Vec<String> {
+/// Starts a watcher at the first revision.
+fn watch(member: &Member, range: KeyRange) -> WatchStream {
     let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
     let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
-    let range = KeyRange::of_prefix(prefix.as_bytes());
     let (no_put, no_delete, prev_kv, progress_notify) = Default::default();
     let spec = WatchSpec { watch_id: 0, range, start_revision: 1, no_put, no_delete, prev_kv, progress_notify };
     stream.create(spec).unwrap();
+    stream
+}
 
+/// Returns the keys of all events that the stream still gets.
+fn take_keys(stream: &WatchStream) -> Vec<String> {
     let deliveries = iter::repeat_with(|| stream.next(1 << 20)).take_while(|some| !some.is_empty()).flatten();
     let events = deliveries.flat_map(|delivery| match delivery {
         Delivery::Events { events, .. } => events,
         other => panic!("{other:?}"),
     });
     events.map(|event| String::from_utf8(Event::decode(event).unwrap().kv.unwrap().key.into()).unwrap()).collect()
+}
+
+fn watched_keys(member: &Member, prefix: &str) -> Vec<String> {
+    take_keys(&watch(member, KeyRange::of_prefix(prefix.as_bytes())))
 }
 
 fn keys(numbers: std::ops::Range<u32>) -> Vec<String> {
@@ -66,6 +73,35 @@ fn a_watcher_from_the_past_reads_only_its_own_compressed_values() {
     assert!(for_none < plain + files / 10, "{for_none} bytes for files of {files}");
     assert!(for_some < for_none + files / 30, "{for_some} bytes for files of {files}");
     assert!(for_all < for_none + files * 11 / 10, "{for_all} bytes for files of {files}");
+}
+
+#[test]
+fn watchers_of_overlapping_ranges_share_their_reads() {
+    let member = compressed();
+    let (_, for_one) = bytes_read(&member, || watched_keys(&member, "key/"));
+
+    // The cache lasts while any watcher is behind, and this one never takes its events.
+    let _stalled = watch(&member, KeyRange::of_prefix(b"key/0"));
+    let ((), for_twenty) = bytes_read(&member, || {
+        for first in (0..400).step_by(20) {
+            let range = KeyRange::new(format!("key/{first:03}").into(), format!("key/{:03}", first + 300).into());
+            assert_eq!(take_keys(&watch(&member, range)), keys(first..first + 300));
+        }
+    });
+    assert!(for_twenty < 3 * for_one, "{for_twenty} bytes, and {for_one} for one watcher");
+}
+
+#[test]
+fn a_watcher_from_the_past_reads_small_compressed_records_about_once() {
+    let mut random = SeededRandom::new(1);
+    let puts =
+        (0..20_000).map(|number| put(format!("key/{number:05}"), text(&mut random, 60 + number % 8 / 7 * 900), 0));
+    let mut member = Member::with(&iter::once(RAISE).chain(puts).collect::<Vec<_>>(), 4 << 20);
+    member.compress().unwrap();
+    assert!(!member.compressed().is_empty());
+
+    let (keys, bytes) = bytes_read(&member, || watched_keys(&member, "key/"));
+    assert!(keys.len() == 20_000 && bytes < member.disk.total_bytes() * 11 / 10, "{bytes} bytes");
 }
 
 #[test]

@@ -5,7 +5,8 @@
 //! because a sealed segment never changes, and neither does the listed part of the active segment.
 //!
 //! A corrupt record hides no other: from there on, the records of its segment are read one by one, at the places that the
-//! footer gives. A scan for some keys reads a compressed segment in that way too, so that it decompresses only their values.
+//! footer gives. A scan for some keys reads a compressed segment of large records in that way too, so that it
+//! decompresses only their values.
 
 use super::blocks::Blocks;
 use super::dead::DeadRecords;
@@ -26,6 +27,9 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
+
+/// If a segment's records are smaller than this on average, its footer and a read for each record cost more than they save.
+const LISTED_RECORD_BYTES_MIN: u64 = 1 << 10;
 
 /// The revision, kind and size of a record, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +101,7 @@ impl Part {
 
     /// Returns the next change from revision `from` on that is not dead. Without `keys`, none is skipped.
     fn next(&mut self, from: i64, keys: Option<&KeyUnion>) -> Result<Option<Scanned>, DiskError> {
-        if !mem::replace(&mut self.is_begun, true) && keys.is_some() && self.segment.is_compressed() {
+        if !mem::replace(&mut self.is_begun, true) && keys.is_some() && is_worth_listing(&self.segment) {
             // Without a footer the records are read in order, which reports any error that matters.
             let footer = read_footer(&self.segment).ok().flatten();
             self.listed = footer.map(|footer| Listed::new(footer, self.blocks.rest()));
@@ -150,6 +154,10 @@ impl Part {
             }));
         }
     }
+}
+
+fn is_worth_listing(segment: &Segment) -> bool {
+    segment.is_compressed() && segment.record_bytes() >= segment.record_count() * LISTED_RECORD_BYTES_MIN
 }
 
 /// Returns whether `offset` is among the ascending offsets in `dead`, and drops those up to it.

@@ -292,6 +292,10 @@ impl Segment {
         self.state.read().span.last_main()
     }
 
+    pub(super) fn record_count(&self) -> u64 {
+        self.state.read().span.records()
+    }
+
     /// Returns the total bytes of all records.
     pub(crate) fn record_bytes(&self) -> u64 {
         u64::from(self.records_end() - HEADER_BYTES)

@@ -53,6 +53,11 @@ impl Span {
         Some(self.marks[..older].last().map_or(HEADER_BYTES, |mark| mark.offset))
     }
 
+    /// Returns the number of records.
+    pub(super) fn records(&self) -> u64 {
+        self.records
+    }
+
     /// Returns the main revision of the last record.
     pub(super) fn last_main(&self) -> i64 {
         self.last_main
