@@ -221,7 +221,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "compact-hash-check-time", Kind::Duration, "1m0s", Support::Served, "With --feature-gates=CompactHashCheck=true the longest interval of comparing the members' data."),
     flag(Section::Features, "quorate-digest-interval", Kind::Duration, "10s", Support::Served, "Interval at which the members compare digests of their data, while it changes; 0: never."),
     flag(Section::Features, "quorate-scrub-rate", Kind::Uint, "8", Support::Served, "Megabytes of stored data that are read and verified per second in the background, with long rests between passes; 0: none."),
-    flag(Section::Features, "quorate-compression", Kind::Bool, "true", Support::Served, "Whether this member compresses its data files. false saves CPU and needs more disk; files that are compressed stay so."),
+    flag(Section::Features, "quorate-compression", Kind::Bool, "true", Support::Served, "Whether this member compresses its data files. With false, it does so only on a nearly full disk, which saves CPU, and its files can grow at a compaction."),
     flag(Section::Features, "quorate-etcd-version", Kind::Choice(&["3.7", "3.8"]), "3.7", Support::Served, "The etcd release that this member reports. The cluster version follows the lowest member. For the output of etcdctl, set QUORATE_ETCD_VERSION instead."),
     flag(Section::Features, "quorate-sticky-nospace", Kind::Bool, "false", Support::Served, "Whether the NOSPACE alarm stays until an operator disarms it, as in etcd."),
     flag(Section::Features, "quorate-audit-log", Kind::Text, "", Support::Served, "Audit log file, with a line of JSON for each write, administrative call, login and refusal at this member; empty: no audit log."),

@@ -101,3 +101,23 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	Stop(s)
 	p.expect(RunTool(t, "", p.quorate, "utl", "check", s.DataDir), 0, "")
 }
+
+func TestCompressionCanBeTurnedOff(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd compresses nothing")
+	}
+	s := Single(t, Programs(t).Server, "--quorate-compression=false")
+	for number := range 350 {
+		PutKey(t, s, fmt.Sprint("key/", number), text(number, 1_000))
+	}
+	Eventually(t, ReadyLimit, "the decision about the full segment", func() error {
+		if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_store_compression_pending_segments 0\n") {
+			return Wanted("it waits")
+		}
+		return nil
+	})
+	if bytes := sealedBytes(t, s); bytes < 8<<20 {
+		t.Errorf("the full segment has %d bytes", bytes)
+	}
+}

@@ -71,18 +71,9 @@ impl RunningMember {
         metrics: Arc<Metrics>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
-        let Storage {
-            disk: files,
-            mut store,
-            wal,
-            mut recovered,
-            identity,
-            incarnation,
-            imported_leases,
-            is_superseded,
-        } = storage;
+        let Storage { disk: files, store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } =
+            storage;
         recovered.hard_state.term = recovered.hard_state.term.max(BOOTSTRAP_TERM);
-        store.set_compression(config.compression);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
 
@@ -259,6 +250,7 @@ impl Wiring<'_> {
             slow_apply: self.config.limits.slow_apply,
             checkpoints,
             compressions,
+            compresses: self.config.compression,
             entries_since_checkpoint: 0,
             is_checkpoint_wanted: false,
             compaction: None,

@@ -84,6 +84,8 @@ pub(crate) struct ApplyThread {
     pub checkpoints: Checkpoints,
     /// The queue of the thread that compresses segments.
     pub compressions: Sender<Compression>,
+    /// `--quorate-compression`.
+    pub compresses: bool,
     /// Entries applied since the last checkpoint.
     pub entries_since_checkpoint: u64,
     /// Whether the next checkpoint starts without waiting for more entries.
@@ -322,9 +324,11 @@ impl ApplyThread {
 
     /// Sends the next segment to the compress thread, if that thread is idle and a segment is ready for compression.
     fn begin_compression(&mut self) {
+        // The store spares nothing on a nearly full disk. Otherwise a compaction, which writes plain files, could fill it.
+        let spared = if self.compresses { self.forecast.revisions() } else { Some(0..i64::MAX) };
         if self.may_change_files()
             && !self.disk.is_busy()
-            && let Some(task) = self.apply_loop.store.begin_compression(self.forecast.revisions())
+            && let Some(task) = self.apply_loop.store.begin_compression(spared)
         {
             assert!(self.compressions.force_send(task).is_ok(), "the compress thread outlives the apply thread");
         }

@@ -57,14 +57,8 @@ impl Store {
         outcome
     }
 
-    /// Turns the compression of further segments on or off. Files that are compressed stay so.
-    pub fn set_compression(&mut self, compresses: bool) {
-        self.compresses = compresses;
-        self.count_sizes();
-    }
-
     fn may_compress(&self) -> bool {
-        self.compresses && FeatureLevel(self.core.feature_level.load(Relaxed)) >= FeatureLevel::V0_3
+        FeatureLevel(self.core.feature_level.load(Relaxed)) >= FeatureLevel::V0_3
     }
 
     /// Returns whether any background work must wait for the next checkpoint. Such work is deleting obsolete files,

@@ -99,8 +99,6 @@ pub struct Store {
     /// The size of the saved key index on disk, in bytes, as of the latest checkpoint.
     index_file_bytes: u64,
     unfinished: Option<Unfinished>,
-    /// Whether this member compresses its segments, once the feature level allows that.
-    compresses: bool,
 }
 
 impl Store {

@@ -133,7 +133,6 @@ impl Store {
             compaction: Compaction::resume(compact_revision),
             saving: IndexSaving::found(covered),
             unfinished: None,
-            compresses: true,
         };
 
         let auth = store.core.auth.read().clone();

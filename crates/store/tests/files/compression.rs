@@ -86,18 +86,12 @@ fn compression_waits_for_the_feature_level_and_then_takes_older_segments() {
 }
 
 #[test]
-fn compression_can_be_turned_off_and_its_files_stay_readable() {
-    let log = history(1, 600, 3_000);
-    let mut member = compressed_with(&log[..300], SEGMENT_BYTES);
-    let before = member.compressed();
-
-    member.store.set_compression(false);
-    member.follow(&log).unwrap();
-    member.maintain().unwrap();
-    member.compress().unwrap();
-    assert_eq!((member.compressed(), member.store.reader().stats().pending_compressions), (before, 0));
-    assert!(!member.store.awaits_checkpoint());
-    member.assert_same(&Member::with(&log, SEGMENT_BYTES), "half compressed");
+fn nothing_is_spared_on_a_nearly_full_disk() {
+    for (free_bytes, is_spared) in [(100 * SEGMENT_BYTES, true), (3 * SEGMENT_BYTES, false)] {
+        let mut member = with_ten_versions();
+        member.disk.report_free_bytes(free_bytes.into());
+        assert_eq!(member.store.begin_compression(Some(0..i64::MAX)).is_none(), is_spared);
+    }
 }
 
 #[test]
