@@ -66,9 +66,10 @@ func folderIsCompressed(t *testing.T, earlier string) {
 		return reply.Hash
 	}
 
-	// Releases up to 0.6.0 compress long values too, in several frames each.
+	// Releases up to 0.6.0 compress long values too, in several frames each. Short values then seal the last of them.
 	if _, metrics := Page(t, s.ClientURL+"/metrics"); strings.Contains(metrics, pending) {
 		fillSegment(10_000)
+		fillSegment(1_000)
 		awaitCompression()
 	} else {
 		fillSegment(1_000)
