@@ -13,10 +13,13 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate/tests/harness"
 )
 
 // A corpus is far longer than a value, and values are cut from it.
@@ -122,7 +125,7 @@ func (w *workload) smallValues() {
 		groups = append(groups, fmt.Sprintf("%sgroup-%03d/", smallPrefix, group))
 	}
 	w.replay("20 narrow watchers of small keys, from the past", keys, 1, groups...)
-	w.hash("HashKV of " + all)
+	w.hash("HashKV of "+all, 3)
 
 	w.writes("delete "+all+", and compact", 1, 1, func(int) error {
 		reply, err := w.client.Delete(w.ctx, smallPrefix, clientv3.WithPrefix())
@@ -224,9 +227,36 @@ func (w *workload) replay(name string, keys keySet, rounds int, prefixes ...stri
 	})
 }
 
-func (w *workload) hash(name string) {
+// resume divides the keys below a prefix among watchers on one stream. Each starts at another revision, as after a lost connection.
+func (w *workload) resume(name, prefix string, watchers int) {
+	list, err := w.client.Get(w.ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	w.must(err)
+	parts := slices.Collect(slices.Chunk(list.Kvs, max(1, len(list.Kvs)/watchers)))
+
+	w.reads(name, len(parts), len(parts), func(i int) error {
+		part, from := parts[i], 1+int64(anyOf(int(list.Header.Revision), i))
+		wanted, seen := 0, 0
+		for _, pair := range part {
+			if pair.ModRevision >= from {
+				wanted++
+			}
+		}
+
+		ctx, cancel := context.WithCancel(w.ctx)
+		defer cancel()
+		end := clientv3.WithRange(string(part[len(part)-1].Key) + "\x00")
+		for reply := range w.client.Watch(ctx, string(part[0].Key), end, clientv3.WithRev(from), clientv3.WithCreatedNotify()) {
+			if seen += len(reply.Events); seen >= wanted {
+				break
+			}
+		}
+		return expect("events", seen, wanted)
+	})
+}
+
+func (w *workload) hash(name string, count int) {
 	maintenance := pb.NewMaintenanceClient(w.client.ActiveConnection())
-	w.reads(name, 1, 3, func(int) error {
+	w.reads(name, 1, count, func(int) error {
 		_, err := maintenance.HashKV(w.ctx, &pb.HashKVRequest{})
 		return err
 	})
@@ -249,11 +279,13 @@ func (w *workload) storedPods() {
 	// The pods of a deployment lie all over the history, and their names differ only after the last hyphen.
 	last := keys[len(keys)-1]
 	w.replay(fmt.Sprintf("watch %d of %s from the past", replicas, all), keys, 5, last[:strings.LastIndex(last, "-")])
-	w.hash("HashKV of " + all)
+	w.resume("100 watchers of pods resume at different revisions", podPrefix, 100)
+	w.hash("HashKV of "+all, 3)
 
 	snapshot := w.TempDir() + "/snapshot"
 	w.reading("save a snapshot of "+all+floorMark, 1, func() { w.saveSnapshotAs(w.client, snapshot) })
-	w.restoreAndStart("restore a snapshot of "+all+", and start", snapshot)
+	restored := w.restoreAndStart("restore a snapshot of "+all+", and start", snapshot)
+	w.hashAfterRestart("HashKV of "+all+", the first after a start", restored)
 
 	w.writes("delete "+all+" with their previous values", 1, 1, func(int) error {
 		reply, err := w.client.Delete(w.ctx, podPrefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
@@ -265,7 +297,7 @@ func (w *workload) storedPods() {
 }
 
 // restoreAndStart adds the CPU time of the subject's own etcdutl, and of the new member until it is at rest.
-func (w *workload) restoreAndStart(name, snapshot string) {
+func (w *workload) restoreAndStart(name, snapshot string) *harness.Server {
 	restored, target := w.restoreTarget()
 	before := w.childrenCPU()
 	w.output(append([]string{w.utility(), "snapshot", "restore", snapshot}, target...)...)
@@ -274,5 +306,18 @@ func (w *workload) restoreAndStart(name, snapshot string) {
 	restored.Start("", "new")
 	w.awaitHealth(restored)
 	w.add(name, usage{cpu: restoring + w.awaitRest(restored)}.microsPer(1), micros)
-	restored.Kill()
+	return restored
+}
+
+// hashAfterRestart measures a member that has not verified any of its compressed files yet, and then ends it.
+func (w *workload) hashAfterRestart(name string, member *harness.Server) {
+	member.Signal(syscall.SIGTERM)
+	member.AwaitExit(harness.ReadyLimit)
+	member.Start("", "new")
+	defer member.Kill()
+	w.awaitHealth(member)
+	w.awaitRest(member)
+
+	restarted := &workload{w.run, member, w.clients(1, member)[0]}
+	restarted.hash(name, 1)
 }
