@@ -3,9 +3,9 @@
 //! Each call of `WatchHub::work` does a bounded amount of work, in three phases:
 //!
 //! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
-//! - *Near*: watchers in the *near queue* get their next chunk of history, first come, first served. This queue holds
-//!   watchers that are only slightly behind, watchers that match many records, and watchers of single keys, whose
-//!   records are found through the key index.
+//! - *Near*: watchers in the *near queue* get their next chunk of history. This queue holds watchers that are only
+//!   slightly behind, watchers that match many records, and watchers of single keys, whose records are found through the
+//!   key index. The first one waits for those that are just behind it in the history, so that they go on together.
 //! - *Far*: all other watchers use the *shared scan* (`SharedScan`), a single scan of the log from the lowest requested
 //!   revision to the newest. A watcher joins the scan at its own start revision and has caught up when the scan ends.
 //!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
@@ -33,6 +33,8 @@ const KEYS_BYTES: usize = 1 << 20;
 /// Limit on the events from history that the hub delivers to range watchers before it releases its lock. The hub
 /// exceeds the limit only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
+/// One in this many reads for ranges serves the first watcher of the near queue, whoever else is just behind it in the history.
+const READS_PER_FAIR_READ: u64 = 16;
 
 /// A copy of the state of a watcher at `Stage::Near`. The hub uses the copy while it reads the watcher's history,
 /// because it does not hold the registry's lock during the read.
@@ -144,14 +146,21 @@ impl WatchHub {
     /// Reads history for the watchers that have waited longest at `Stage::Near`, and queues their events. Returns
     /// whether any watcher was waiting.
     fn work_near(&self, cache: &mut HistoryCache, woken: &mut Vec<Wake>) -> bool {
-        let (waiting, published) =
-            self.with_deferred_wakes(woken, |registry| (registry.next_near(), registry.published));
+        let (waiting, published, is_fair) = self.with_deferred_wakes(woken, |registry| {
+            registry.near_reads += 1;
+            (registry.next_near(), registry.published, registry.near_reads.is_multiple_of(READS_PER_FAIR_READ))
+        });
         match waiting.first() {
             None => return false,
             Some(first) if matches!(first.range.end, RangeEnd::Single) => {
                 self.read_keys(&waiting, published, cache, woken)
             }
-            Some(first) => self.read_together(&waiting, first.from, published, cache, woken),
+            Some(first) => {
+                // Watchers at scattered revisions would each read the whole history, and push each other's out of the cache.
+                let is_just_behind = |from: &i64| !is_fair && first.from - from < history::RECORDS_MAX as i64;
+                let from = waiting.iter().map(|near| near.from).filter(is_just_behind).fold(first.from, i64::min);
+                self.read_together(&waiting, from, published, cache, woken)
+            }
         }
         true
     }
@@ -214,7 +223,7 @@ impl WatchHub {
         chunk.events.iter().map(|event| event.bytes()).sum()
     }
 
-    /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that the first
+    /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that one
     /// watcher in `waiting` needs next. Any other watcher in `waiting` gets its events too, if the read covers the
     /// revision that it needs next.
     fn read_together(&self, waiting: &[Near], from: i64, to: i64, cache: &mut HistoryCache, woken: &mut Vec<Wake>) {
@@ -340,8 +349,18 @@ fn lock_batches(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<Event
 impl Registry {
     /// Returns a batch of the watchers that have waited longest at `Stage::Near`. The batch holds either only watchers
     /// of single keys or only watchers of ranges, because the two kinds are read in different ways. The first waiting
-    /// watcher decides the kind.
-    fn next_near(&self) -> Vec<Near> {
+    /// watcher decides the kind. A watcher whose stream's queue is full is parked instead, since it would take no event.
+    fn next_near(&mut self) -> Vec<Near> {
+        let is_full =
+            |address: &Address| self.streams.get(&address.stream).is_some_and(|stream| stream.history_capacity() == 0);
+        let full: Vec<Address> =
+            self.lists.near.iter().take(BATCH).map(|&(_, address)| address).filter(is_full).collect();
+        for address in full {
+            if let Some(Stage::Near { from, .. }) = self.stage_of(address) {
+                self.park(address, from);
+            }
+        }
+
         let mut next: Vec<Near> = Vec::new();
         for &(ticket, address) in self.lists.near.iter().take(BATCH) {
             let Some(watcher) = self.watcher(address) else { continue };

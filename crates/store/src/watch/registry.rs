@@ -88,6 +88,8 @@ pub(super) struct Registry {
     next_stream: u64,
     next_generation: u64,
     next_ticket: u64,
+    /// The number of turns that the near queue has had.
+    pub(super) near_reads: u64,
     pub(super) shared_scan: SharedScan,
     /// The callback that wakes the background thread that reads history for watchers that are behind. It is `None` if
     /// there is no such thread. Each stream then reads its own history.

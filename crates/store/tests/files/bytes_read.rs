@@ -34,12 +34,21 @@ fn compressed_bytes(member: &Member) -> u64 {
 
 /// Starts a watcher at the first revision.
 fn watch(member: &Member, range: KeyRange) -> WatchStream {
-    let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
-    let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
-    let (no_put, no_delete, prev_kv, progress_notify) = Default::default();
-    let spec = WatchSpec { watch_id: 0, range, start_revision: 1, no_put, no_delete, prev_kv, progress_notify };
-    stream.create(spec).unwrap();
+    let stream = open_stream(member);
+    create(&stream, range, 1);
     stream
+}
+
+fn open_stream(member: &Member) -> WatchStream {
+    let limits = StreamLimits { watchers_max: 100, queue_bytes_max: 1 << 20 };
+    member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}))
+}
+
+fn create(stream: &WatchStream, range: KeyRange, start_revision: i64) {
+    let (no_put, no_delete, prev_kv, progress_notify) = Default::default();
+    stream
+        .create(WatchSpec { watch_id: 0, range, start_revision, no_put, no_delete, prev_kv, progress_notify })
+        .unwrap();
 }
 
 /// Returns the keys of all events that the stream still gets.
@@ -89,6 +98,33 @@ fn watchers_of_overlapping_ranges_share_their_reads() {
         }
     });
     assert!(for_twenty < 3 * for_one, "{for_twenty} bytes, and {for_one} for one watcher");
+}
+
+/// The history is larger than the cache, and the client takes its events more slowly than they are read.
+#[test]
+fn watchers_that_resume_at_scattered_revisions_read_the_history_a_few_times_at_most() {
+    let puts = (0..4_000).map(|number| put(format!("key/{:02}/{number}", number % 50), vec![7; 10_000], 0));
+    let mut member = Member::with(&iter::once(RAISE).chain(puts).collect::<Vec<_>>(), SEGMENT_BYTES);
+    member.compress().unwrap();
+    let (_, for_one) = bytes_read(&member, || watched_keys(&member, "key/"));
+    let history = member.store.reader().watch_hub().keep(Arc::new(|| {}));
+
+    for (stream_count, times) in [(1, 3), (50, 6)] {
+        let streams = Vec::from_iter((0..stream_count).map(|_| open_stream(&member)));
+        for part in 0..50 {
+            let range = KeyRange::of_prefix(format!("key/{part:02}/").as_bytes());
+            create(&streams[part % stream_count], range, 2 + part as i64 * 37 % 50 * 50);
+        }
+
+        let take = || {
+            while history.work() {}
+            streams.iter().map(|stream| take_keys(stream).len()).sum::<usize>()
+        };
+        let (events, bytes) =
+            bytes_read(&member, || iter::repeat_with(take).take_while(|&some| some > 0).sum::<usize>());
+        assert_eq!(events, (31..=80).sum());
+        assert!(bytes < times * for_one, "{stream_count} streams: {bytes} bytes, and {for_one} for one watcher");
+    }
 }
 
 #[test]
