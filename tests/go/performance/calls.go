@@ -21,9 +21,10 @@ const (
 
 func calls(ctx context.Context) {
 	table(ctx, "Calls of the Go client: three members, values of 256 random bytes; 64 callers share 8 clients", func(r *run) {
-		members := r.start(3).Members
+		c := r.start(3)
+		members := c.Members
 		idle(r, members)
-		requests(r, members)
+		requests(r, members, c.Leader())
 		leases(r, members)
 	}, quorate, etcd)
 	table(ctx, "Loss of the leader: three members, a write every 10 ms", leaderLoss, quorate, etcd)
@@ -35,7 +36,7 @@ func idle(r *run, members []*harness.Server) {
 	r.addMemory("memory of an empty member", memoryOf(members...))
 }
 
-func requests(r *run, members []*harness.Server) {
+func requests(r *run, members []*harness.Server, leader *harness.Server) {
 	clients := r.clients(manyClients, members...)
 	measure := func(row string, callers int, length time.Duration, call func(caller, i int) error) (count int) {
 		used := r.during(members, func() { count = r.callers(callers, lasting(length), call) })
@@ -61,8 +62,9 @@ func requests(r *run, members []*harness.Server) {
 
 	lease, err := clients[0].Grant(r.ctx, 3600)
 	r.must(err)
-	stream := r.keepAliveStream(clients[0])
-	measure("keep-alive, one caller", 1, seconds(1), func(int, int) error { return renew(stream, lease.ID) })
+	// Only at the leader does etcd answer without asking another member.
+	stream := r.keepAliveStream(r.clients(1, leader)[0])
+	measure("keep-alive at the leader, one caller", 1, seconds(1), func(int, int) error { return renew(stream, lease.ID) })
 }
 
 func leases(r *run, members []*harness.Server) {
