@@ -64,7 +64,7 @@ struct SharedReader<'a> {
 pub(super) struct SharedScan {
     /// The next revision that the scan reads.
     at: i64,
-    /// What the watchers need that have joined this scan.
+    /// The keys and previous values that the watchers of this scan need.
     wanted: Wanted,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
     error_action: Option<ErrorAction>,

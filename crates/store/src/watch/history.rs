@@ -31,7 +31,7 @@ const SPANS_MAX: usize = 256;
 /// That wastes little work, because the watcher needs many of the records.
 pub(super) const DENSE_RATIO: usize = 16;
 
-/// What the watchers of one scan need together.
+/// The filter of one scan: the keys of its watchers, and whether any of them gets previous values.
 #[derive(Clone, Default)]
 pub(super) struct Wanted {
     /// Contains at least the keys of all watchers.

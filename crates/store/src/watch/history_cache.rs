@@ -55,7 +55,7 @@ impl ChunkSlice {
 struct Cached {
     /// First revision that the chunk covers.
     first: i64,
-    /// What the chunk was read for.
+    /// The filter with which the chunk was read. The chunk serves only watchers that this filter includes.
     wanted: Wanted,
     chunk: Arc<Chunk>,
     /// The memory of the chunk once its events are encoded.
