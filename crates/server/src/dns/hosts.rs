@@ -20,10 +20,10 @@ const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Runs until the process ends.
 pub(super) async fn run(state: Arc<DnsState>) {
-    tokio::join!(join_all((0..LOOKUPS_MAX).map(|_| look_up_new(&state))), look_up_known(&state));
+    tokio::join!(join_all((0..LOOKUPS_MAX).map(|_| resolve_new_hosts(&state))), refresh_known_hosts(&state));
 }
 
-async fn look_up_new(state: &DnsState) {
+async fn resolve_new_hosts(state: &DnsState) {
     loop {
         let changed = state.changed.notified();
         let new = state.zone.lock().hosts.take_new();
@@ -34,7 +34,7 @@ async fn look_up_new(state: &DnsState) {
     }
 }
 
-async fn look_up_known(state: &DnsState) {
+async fn refresh_known_hosts(state: &DnsState) {
     loop {
         sleep(ROUND_PAUSE).await;
         let hosts = state.zone.lock().hosts.all();
