@@ -7,8 +7,8 @@ use anyhow::{anyhow, bail, ensure};
 use futures::future::join_all;
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
-    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, TAKEOVER_PATH, VERSION_HEADER,
-    post,
+    APPLIED_HEADER, CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, TAKEOVER_PATH,
+    VERSION_HEADER, post,
 };
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
@@ -37,6 +37,8 @@ const CLUSTER_VERSION_MIN: MinorVersion = MinorVersion { major: 3, minor: 0 };
 pub(crate) struct Cluster {
     pub(crate) id: u64,
     pub(crate) members: Vec<Member>,
+    /// How new `members` is. etcd and releases before 0.7.0 do not tell.
+    applied_index: Option<u64>,
     /// Whether the answer came from Quorate.
     is_quorate: bool,
     /// The feature level that all members must support.
@@ -45,6 +47,22 @@ pub(crate) struct Cluster {
     contacted: BTreeSet<u64>,
     /// Whether any of the queried members has the data of a restore or an import.
     has_initial_data: bool,
+}
+
+impl Cluster {
+    /// Adds the answer of a further member. The newer member list wins, because a follower may not have applied `member add` yet.
+    fn merge(&mut self, mut other: Self) {
+        // A member of another cluster knows nothing of this one.
+        if other.id != self.id {
+            return;
+        }
+
+        if self.applied_index.zip(other.applied_index).is_some_and(|(own, others)| own < others) {
+            std::mem::swap(self, &mut other);
+        }
+        self.contacted.extend(other.contacted);
+        self.has_initial_data |= other.has_initial_data;
+    }
 }
 
 /// Returns the cluster that `--initial-cluster` names, and this member's id in it. An error has etcd's text and an explanation.
@@ -221,8 +239,7 @@ fn remote_urls(config: &ClusterSettings) -> Vec<String> {
     urls.into_iter().collect()
 }
 
-/// Queries the members one after another. The first response describes the cluster. Later responses have a shorter timeout, and
-/// only add to `contacted` and `has_initial_data`.
+/// Queries the members one after another. The first response names the cluster, and later ones have a shorter timeout.
 async fn query_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_logged: bool) -> Option<Cluster> {
     let mut first: Option<Cluster> = None;
     for url in urls {
@@ -231,11 +248,7 @@ async fn query_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, i
         let failure = match fetch(&address, "/members", dialer, timeout).await {
             Ok(fetched) => match (parse_members(&fetched), &mut first) {
                 (Some(cluster), Some(first)) => {
-                    // A member of another cluster knows nothing of this one.
-                    if cluster.id == first.id {
-                        first.contacted.extend(cluster.contacted);
-                        first.has_initial_data |= cluster.has_initial_data;
-                    }
+                    first.merge(cluster);
                     continue;
                 }
                 (Some(cluster), None) if !cluster.members.is_empty() => {
@@ -268,7 +281,9 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let has_initial_data = header(FINGERPRINT_HEADER)
         .and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok())
         .is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
-    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, contacted, has_initial_data })
+    let applied_index = header(APPLIED_HEADER).and_then(|text| text.parse().ok());
+    let is_quorate = header(VERSION_HEADER).is_some();
+    Some(Cluster { id, members, applied_index, is_quorate, level, contacted, has_initial_data })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {
@@ -402,6 +417,28 @@ mod tests {
         assert!(cluster.members[1].is_learner && cluster.members[1].name.is_empty() && !cluster.is_quorate);
         for garbage in ["", "{}", "[1]", r#"[{"id":-1}]"#, r#"[{"id":1,"peerURLs":[3]}]"#] {
             assert_eq!(parse_members(&fetched(garbage)), None, "{garbage}");
+        }
+    }
+
+    #[test]
+    fn only_a_list_of_the_same_cluster_that_is_known_to_be_newer_replaces_the_first() {
+        let answer = |id, member: u64, applied_index| Cluster {
+            id,
+            applied_index,
+            contacted: BTreeSet::from([member]),
+            ..parse_members(&fetched(&format!(r#"[{{"id":{member}}}]"#))).expect("a cluster")
+        };
+
+        for (first, second, cluster_id, listed, contacted) in [
+            (Some(8), Some(9), 7, 2, 2),
+            (Some(9), Some(8), 7, 1, 2),
+            (None, Some(9), 7, 1, 2),
+            (Some(8), None, 7, 1, 2),
+            (Some(8), Some(9), 6, 1, 1),
+        ] {
+            let mut cluster = answer(7, 1, first);
+            cluster.merge(answer(cluster_id, 2, second));
+            assert_eq!((cluster.members[0].id, cluster.contacted.len()), (listed, contacted), "{first:?} {second:?}");
         }
     }
 

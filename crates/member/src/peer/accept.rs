@@ -12,10 +12,10 @@ use super::stream::StreamReader;
 use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER,
-    FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
-    RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
-    TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
+    APPLIED_HEADER, CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER,
+    FINGERPRINT_HEADER, FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
+    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH,
+    STREAM_PATH, TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
@@ -169,7 +169,10 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/members") => {
             let heard: Vec<String> = transport.seen_members().iter().map(|id| format!("{id:x}")).collect();
-            with_header(json(members_json(reader)), SEEN_MEMBERS_HEADER, &heard.join(","))
+            // The index is read first, so that the list is at least that new.
+            let applied_index = reader.applied_index().to_string();
+            let response = with_header(json(members_json(reader)), APPLIED_HEADER, &applied_index);
+            with_header(response, SEEN_MEMBERS_HEADER, &heard.join(","))
         }
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster().version())),
         (_, "/members" | "/version") => method_not_allowed(),

@@ -70,6 +70,8 @@ pub const PROCESS_HEADER: &str = "x-process";
 /// Response header with the ids of the members that have connected to the responding process, in hex and separated by
 /// commas.
 pub const SEEN_MEMBERS_HEADER: &str = "x-heard";
+/// Response header with the index of an entry that the member list reflects, together with all earlier ones.
+pub const APPLIED_HEADER: &str = "x-quorate-applied";
 /// Header with the sender's peer URLs, separated by commas.
 pub const URLS_HEADER: &str = "x-peer-urls";
 /// Header of a snapshot request and its response. It announces support for skipping runs of records that the receiver
