@@ -2,7 +2,7 @@
 //! hang.
 
 use super::cluster::{Cluster, change, grant, member, put, revoke};
-use super::standstill::{Part, settle_without, ticks_without};
+use super::stalled_disks::{Part, settle_without, ticks_without};
 use crate::api::{Input, Refusal};
 use quorate_proto::quoratepb::LeaseRequest;
 use quorate_proto::quoratepb::member_change::Action;

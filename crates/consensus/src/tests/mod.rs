@@ -1,17 +1,17 @@
 //! Tests of whole nodes in a model cluster, where the test controls every message, write and tick.
 
 mod acks;
-mod catching_up;
+mod catch_up;
 mod cluster;
+mod corruption;
 mod costs;
-mod follower_reads;
-mod integrity;
 mod last_voter;
+mod learner_promotion;
 mod leases;
-mod rejoining;
+mod linearizable_reads;
 mod safety;
 mod scripts;
 mod sites;
-mod standstill;
+mod stalled_disks;
 mod units;
-mod v2_clock;
+mod v2_ttl;

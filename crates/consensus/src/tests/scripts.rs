@@ -65,15 +65,15 @@ scripts!(
     read_index,
     leases,
     snapshot,
-    fail_over,
-    transfer,
+    failover,
+    leader_transfer,
     membership,
-    replace,
+    member_replace,
     backlog,
-    stall,
-    records,
-    given_up,
-    alone,
+    stalled_disk,
+    record_repair,
+    canceled_calls,
+    last_voter,
 );
 
 fn run(cluster: &mut Cluster, line: &str) -> String {

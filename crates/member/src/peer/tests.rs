@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-mod reversed;
+mod reverse_connections;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const CLUSTER: u64 = 0xc;

@@ -1,9 +1,9 @@
 //! Compressed segments and the index file change no answer, whatever crashes and whatever is damaged.
 
 mod bytes_read;
-mod clean_up;
+mod compaction;
 mod compression;
-mod damage;
+mod corruption;
 mod index_file;
 mod member;
 mod slow_reads;

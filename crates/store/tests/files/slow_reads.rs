@@ -1,6 +1,6 @@
 //! A reader that waits for the disk holds up no write.
 
-use crate::damage::{next, watch};
+use crate::corruption::{next, watch};
 use crate::member::{Member, RAISE, put};
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};

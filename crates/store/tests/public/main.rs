@@ -1,13 +1,13 @@
 //! Tests the store through its public API. The modules share one program, so that it is compiled and linked once.
 
-mod answers;
 mod auth;
-mod catching_up;
-mod cost;
+mod catch_up;
+mod missing_leases;
 mod model;
 mod operator;
 mod record_repair;
+mod request_cost;
 mod smoke;
-mod unclaimed_keys;
+mod txn_responses;
 mod v2;
 mod watch;
