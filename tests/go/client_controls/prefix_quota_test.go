@@ -9,7 +9,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-func TestAPrefixHoldsNoMoreThanItsLimitThroughAnyMember(t *testing.T) {
+func TestAWriteBeyondAPrefixQuotaIsRefusedAtEveryMember(t *testing.T) {
 	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 3)
 	d := &desk{t: t, server: c.Members[0]}

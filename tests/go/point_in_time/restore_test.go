@@ -101,7 +101,7 @@ var uploader = regexp.MustCompile(`by member ([0-9a-f]+)`)
 
 // Three members write to S3 while the network delays, refuses, loses and cuts requests, while nobody is there for a time, and while
 // the member that uploads is killed. Then any moment can be restored, by ours and by real etcd.
-func TestAnyMomentComesBack(t *testing.T) {
+func TestAnyRevisionIsRestoredFromS3AfterFaults(t *testing.T) {
 	s := startStorage(t)
 	programs := Programs(t)
 	cluster := StartClusterOf(t, programs.Server, 3, func(member *Server) {

@@ -52,7 +52,7 @@ func TestClientsOfAllowedHosts(t *testing.T) {
 }
 
 // A revoked certificate is refused on every port for clients, also where gRPC and pages have one each (GHSA-3wh4-j44w-pg92).
-func TestARevokedClientWhereHTTPIsApart(t *testing.T) {
+func TestARevokedCertificateIsRefusedOnEveryClientPort(t *testing.T) {
 	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		good, revoked := authority.Issue("good", nil), authority.Issue("revoked", nil)
