@@ -196,3 +196,60 @@ fn a_member_that_has_lost_the_delivered_snapshot_gets_another() {
         snapshots_of_a_join(|cluster, _, _| cluster.input(1, Input::SnapshotSent { to: 4, delivered: true }));
     assert_eq!(snapshots, 2);
 }
+
+/// Entries that are written while a snapshot is in transit stay in the leader's log until the follower has them.
+/// Otherwise the follower would need another snapshot, and under steady load it would never catch up.
+#[test]
+fn a_follower_catches_up_under_load_with_one_snapshot() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 2_000);
+    cluster.elect(1);
+    cluster.cut = vec![(1, 3), (3, 1), (2, 3), (3, 2)];
+    let mut next_id = 0;
+    let mut write = |cluster: &mut Cluster, count: u64| {
+        for _ in 0..count {
+            next_id += 1;
+            cluster.input(1, Input::Propose(vec![put(next_id, 500)]));
+            cluster.settle();
+        }
+    };
+    write(&mut cluster, 20);
+    cluster.cut.clear();
+    let is_snapshot = |packet: &(u64, u64, Packet)| matches!(packet.2, Packet::Snapshot(..));
+    let mut on_its_way = None;
+    for _ in 0..20 {
+        cluster.now_ms += 100;
+        cluster.input(1, Input::Tick);
+        while let Some(position) = cluster.wire.iter().position(|packet| !is_snapshot(packet)) {
+            cluster.deliver(position);
+            cluster.build_one(1);
+        }
+        if let Some(position) = cluster.wire.iter().position(is_snapshot) {
+            on_its_way = Some(cluster.wire.remove(position));
+            break;
+        }
+    }
+    let (from, to, packet) = on_its_way.expect("3 lacks what the log has no more");
+    write(&mut cluster, 20);
+    // The snapshot stays in transit for a long time.
+    for _ in 0..25 {
+        cluster.tick_all();
+    }
+    cluster.notes.clear();
+    cluster.hand_over(from, to, packet);
+    // The follower has the snapshot, but the first appends to it are lost while writes continue.
+    cluster.cut = vec![(1, 3)];
+    cluster.settle();
+    cluster.tick_all();
+    write(&mut cluster, 5);
+    cluster.cut.clear();
+    for _ in 0..20 {
+        cluster.tick_all();
+    }
+    assert_eq!(cluster.member(3).store.ids.len(), 45);
+    assert!(!cluster.notes.iter().any(|note| note.contains("build a snapshot")), "{:#?}", cluster.notes);
+    // Once the follower has caught up, the leader truncates its log as usual.
+    write(&mut cluster, 20);
+    cluster.notes.clear();
+    cluster.checkpoint(1);
+    assert!(cluster.notes.iter().any(|note| note.starts_with("1: truncate the log")), "{:#?}", cluster.notes);
+}

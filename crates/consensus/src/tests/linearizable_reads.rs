@@ -1,7 +1,8 @@
-//! A leader that was replaced without knowing it must not confirm a follower's read.
+//! Neither a replaced leader nor a late message may confirm a read.
 
 use super::cluster::{Cluster, put};
 use crate::api::Input;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Elects a leader among `majority`, which includes member 3 and then commits a write. Member 1 hears nothing, and still leads its old term.
 fn replace_leader_unnoticed(cluster: &mut Cluster, majority: &[u64]) {
@@ -58,4 +59,28 @@ fn a_follower_that_has_voted_since_drops_the_old_leaders_reply() {
     assert_eq!(cluster.wire.len(), 1, "the old leader replies");
     cluster.deliver(0);
     assert!(cluster.member(2).reads_ready.is_empty());
+}
+
+/// A duplicate of a read-index request arrives late, and so does a heartbeat reply from the original round. That reply
+/// is older than a read that was queued before the duplicate, and must not confirm that read.
+#[test]
+fn a_copy_of_a_read_index_request_confirms_no_later_read() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    // At this level, a follower's read takes a round of heartbeats even with three voters.
+    cluster.restart_at(FeatureLevel::V0_3);
+    cluster.elect(1);
+    cluster.input(2, Input::Read { ticket: 1 });
+    let (_, _, request) = cluster.wire[0].clone();
+    while let Some(position) = cluster.wire.iter().position(|packet| packet.0 != 3) {
+        cluster.deliver(position);
+    }
+    let (_, _, late_reply) = cluster.wire.pop().expect("3 has answered the heartbeat");
+    assert_eq!(cluster.member(2).reads_ready, [1]);
+
+    cluster.input(1, Input::Read { ticket: 2 });
+    cluster.hand_over(2, 1, request);
+    cluster.hand_over(3, 1, late_reply);
+    assert_eq!(cluster.member(1).reads_ready, []);
+    cluster.settle();
+    assert_eq!(cluster.member(1).reads_ready, [2]);
 }

@@ -124,3 +124,23 @@ fn two_members_with_different_lost_blocks_repair_each_other() {
         member.copy().unwrap().assert_same(&sound, "repaired");
     }
 }
+
+#[test]
+fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
+    let [own, other] = ["own", "not"].map(|value| {
+        let log: Vec<Operation> = (100..400).map(|number| put(format!("key/{number}"), value, 0)).collect();
+        Member::with(&log, 4 << 10)
+    });
+    let path = "store/00000001/0000000000000001.seg";
+    own.disk.overwrite(path, &other.disk.contents(path).unwrap());
+
+    let (losses, pairs) = own.recover();
+    assert!(matches!(&losses.gaps[..], [gap] if gap.path == path), "{losses:?}");
+    assert!(pairs.iter().all(|pair| pair.value == "own"));
+
+    let restarted = own.copy().unwrap();
+    assert!(!restarted.scrub() && other.scrub());
+    assert_eq!(restarted.store.reader().repair().examine(), DamageReport::TooMany);
+    assert!(restarted.keys_at(0).is_err());
+    assert!(restarted.store.point_in_time().records().unwrap().any(|record| record.is_err()));
+}

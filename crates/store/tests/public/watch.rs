@@ -383,7 +383,7 @@ fn some_range(random: &mut SeededRandom) -> KeyRange {
     }
 }
 
-/// The rule, written down once more.
+/// Returns whether the range has the key, without the store's own code for that.
 fn belongs(range: &KeyRange, key: &[u8]) -> bool {
     match &range.end {
         RangeEnd::Single => *key == range.start[..],

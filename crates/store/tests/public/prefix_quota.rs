@@ -1,0 +1,93 @@
+//! Quotas on prefixes agree with a plain model, also after compactions and restarts.
+
+use crate::member::{Member, put};
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_proto::quoratepb::Limit;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::limit::{Kind, Scope};
+use quorate_store::error::Error;
+use quorate_store::meta::limits::LIMITS_MAX;
+use quorate_testing::SeededRandom;
+use std::collections::BTreeMap;
+
+fn limit(prefix: &str, kind: Kind, amount: u64) -> Limit {
+    Limit { scope: Scope::Prefix as i32, name: prefix.to_owned().into(), kind: kind as i32, amount, ..Limit::default() }
+}
+
+/// Returns the bytes and the number of the keys below `a/`.
+fn usage(sizes: &BTreeMap<Bytes, u64>) -> [u64; 2] {
+    let limited = sizes.iter().filter(|(key, _)| key.starts_with(b"a/"));
+    [limited.clone().map(|(_, bytes)| bytes).sum(), limited.count() as u64]
+}
+
+#[test]
+fn exactly_the_writes_that_grow_beyond_a_limit_are_refused() {
+    let (mut refused, mut shrunk_above) = (0, 0);
+    for seed in 0..20 {
+        let (mut random, mut member) = (SeededRandom::new(seed), Member::new());
+        let mut bounds = [u64::MAX; 2];
+        for step in 0..300 {
+            if step % 60 == 20 {
+                bounds = [random.below(1_500), random.below(10)];
+                member.limit(vec![limit("a/", Kind::Bytes, bounds[0]), limit("a/", Kind::Keys, bounds[1])]).unwrap();
+            }
+            if random.one_in(40) {
+                let revision = member.store.reader().revision();
+                let _ = member.apply(Operation::Compact(CompactionRequest { revision, physical: false }));
+                while member.store.maintain(1 << 20).unwrap() {}
+                member = member.restarted();
+            }
+
+            let name = |number: u64| format!("{}/{number:02}", if number < 14 { "a" } else { "b" });
+            let (before, first) = (member.sizes(), random.below(16));
+            let (mut after, mut requests) = (before.clone(), Vec::new());
+            for number in first..first + random.below(3) {
+                let request = put(&name(number), [0, 5, 126, 127, 128, 129, 300][random.below(7) as usize]);
+                after.insert(request.key.clone(), (request.key.len() + request.value.len()) as u64);
+                requests.push(Request::RequestPut(request));
+            }
+            for _ in 0..random.below(6).saturating_sub(3) {
+                let (key, range_end) =
+                    (Bytes::from(name(first.saturating_sub(random.below(4)))), Bytes::from(name(first)));
+                after.retain(|known, _| *known < key || *known >= range_end);
+                requests.push(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
+            }
+
+            let (old, new) = (usage(&before), usage(&after));
+            let exceeds = (0..2).any(|kind| new[kind] > bounds[kind] && new[kind] > old[kind]);
+            let success = requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
+            let outcome = member.apply(Operation::Txn(TxnRequest { success, ..TxnRequest::default() }));
+            assert_eq!(outcome, if exceeds { Err(Error::OverLimit) } else { Ok(()) }, "seed {seed}, step {step}");
+            assert_eq!(member.sizes(), if exceeds { before } else { after });
+            refused += u32::from(exceeds);
+            shrunk_above += u32::from(!exceeds && new[0] > bounds[0] && new[0] < old[0]);
+
+            let (reader, used) = (member.store.reader(), usage(&member.sizes()));
+            assert!(
+                reader.access().limits().iter().zip(used).all(|(status, used)| status.used == used),
+                "seed {seed}, step {step}"
+            );
+            let total = reader.usage(&"a/".into()).total.unwrap();
+            assert_eq!([total.bytes, total.keys], used);
+        }
+    }
+    assert!(refused > 500 && shrunk_above > 20, "{refused} {shrunk_above}");
+}
+
+#[test]
+fn a_dry_run_counts_and_lifts_no_real_limit() {
+    let mut member = Member::new();
+    member.limit(vec![limit("a/", Kind::Keys, 2)]).unwrap();
+    member.limit(vec![Limit { dry_run: true, ..limit("a/", Kind::Keys, 1) }]).unwrap();
+
+    let outcomes = ["a/1", "a/2", "a/3"].map(|key| member.apply(Operation::Put(put(key, 1))));
+    assert_eq!(outcomes, [Ok(()), Ok(()), Err(Error::OverLimit)]);
+    assert_eq!(member.store.reader().access().limits().iter().map(|status| status.hits).collect::<Vec<_>>(), [1, 2]);
+
+    member.limit(vec![limit("a/", Kind::Keys, 3)]).unwrap();
+    assert_eq!(member.store.reader().access().limits().len(), 1);
+    let many = (0..LIMITS_MAX).map(|number| limit(&number.to_string(), Kind::Keys, 1)).collect();
+    assert_eq!(member.limit(many), Err(Error::TooManyLimits));
+}
