@@ -3,10 +3,12 @@ package cluster
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -88,6 +90,40 @@ func TestGrowAndShrink(t *testing.T) {
 	}
 	writing.end()
 	holdsAll(t, first, writing.writes)
+}
+
+// The peer that a new member asks first has missed the addition. It cannot catch up, because a quorum needs the new member.
+func TestJoiningBesideAMemberThatMissedTheAddition(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3, "--strict-reconfig-check=false")
+	slices.SortFunc(c.Members, func(one, other *Server) int { return strings.Compare(one.PeerURL, other.PeerURL) })
+	lagging, rest := c.Members[0], ClusterOf(t, c.Members[1:]...)
+	lagging.Kill()
+	rest.AwaitReady()
+
+	current, dead := rest.Leader(), rest.Followers()[0]
+	added := NewServer(t, Programs(t).Server, "m9")
+	_, err := Client(t, current).MemberAdd(within(t), []string{added.PeerURL})
+	Must(t, err)
+	dead.Kill()
+	Eventually(t, ReadyLimit, "the loss of the leader", func() error {
+		if status, err := current.Status(); err != nil || status.Leader != 0 {
+			return Wanted("%v, %v", status, err)
+		}
+		return nil
+	})
+
+	c.Start(lagging)
+	Eventually(t, ReadyLimit, "the outdated member list", func() error {
+		list, err := Client(t, lagging).MemberList(within(t), clientv3.WithSerializable())
+		if err != nil || len(list.Members) != 3 {
+			return Wanted("%v, %v", list, err)
+		}
+		return nil
+	})
+
+	added.Start(initial(append(c.Members, added)...), "existing")
+	added.AwaitReady()
 }
 
 // A member that joins with wrong settings names them and ends. A voter that lost its data is refused with
