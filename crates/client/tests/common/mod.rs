@@ -333,3 +333,13 @@ pub fn example_path(name: &str) -> std::path::PathBuf {
     };
     profile.join("examples").join(name)
 }
+
+/// Writes a key, and returns the revision.
+pub async fn put(client: &mut Client, key: &str, value: &str) -> i64 {
+    client.put(key, value, None).await.unwrap().header().unwrap().revision()
+}
+
+/// Waits until the prefix has this number of keys.
+pub async fn waiters(client: &Client, prefix: &str, count: usize) {
+    eventually("they wait", || async { keys(client, prefix).await.len() == count }).await;
+}

@@ -4,12 +4,21 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod barriers;
+mod cluster_health;
 mod ctl;
 mod elections;
+mod ephemeral_keys;
 mod examples;
 mod health_checks;
+mod leader_config;
 mod locks;
-mod observers_and_registration;
+mod membership;
+mod mirrors;
+mod observers;
+mod queues;
+mod read_write_locks;
 mod security;
-mod semaphores_barriers_queues;
-mod transactions_mirrors_membership;
+mod semaphores;
+mod service_discovery;
+mod transactions;
