@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, ConnectOptions, Error, WatchResponse, WatchStream};
+use etcd_client::{Certificate, Client, ConnectOptions, Error, TlsOptions, WatchResponse, WatchStream};
 
 /// Bounds a start, an expiry or a reconnection on a busy machine.
 pub(crate) const READY_LIMIT: Duration = Duration::from_secs(30);
@@ -57,6 +57,7 @@ pub(crate) struct Server {
     kind: Kind,
     peer: String,
     folder: PathBuf,
+    has_tls: bool,
     process: Option<Child>,
 }
 
@@ -72,27 +73,47 @@ fn free_address() -> String {
 }
 
 impl Server {
-    pub(crate) async fn start(kind: Kind) -> (Self, Client) {
+    fn new(kind: Kind, has_tls: bool) -> Self {
         let (endpoint, peer) = (free_address(), format!("http://{}", free_address()));
         let folder = std::env::temp_dir().join(format!("quorate-rust-client-{endpoint}"));
         std::fs::create_dir_all(&folder).expect("a folder");
-        let mut server = Self { endpoint, kind, peer, folder, process: None };
+        Self { endpoint, kind, peer, folder, has_tls, process: None }
+    }
+
+    pub(crate) async fn start(kind: Kind) -> (Self, Client) {
+        let mut server = Self::new(kind, false);
         server.run();
         let client = server.client(None).await;
         (server, client)
+    }
+
+    /// Returns a member that serves over TLS, and the options with which a client trusts it.
+    pub(crate) async fn start_with_tls(kind: Kind) -> (Self, TlsOptions) {
+        let mut server = Self::new(kind, true);
+        let issued = rcgen::generate_simple_self_signed(["store.test".to_owned()]).expect("a certificate");
+        std::fs::write(server.folder.join("cert.pem"), issued.cert.pem()).expect("a file");
+        std::fs::write(server.folder.join("key.pem"), issued.signing_key.serialize_pem()).expect("a file");
+        server.run();
+
+        let tls = TlsOptions::new().domain_name("store.test").ca_certificate(Certificate::from_pem(issued.cert.pem()));
+        server.client(Some(ConnectOptions::new().with_tls(tls.clone()))).await;
+        (server, tls)
     }
 
     /// Starts the process on its folder.
     pub(crate) fn run(&mut self) {
         let log = std::fs::OpenOptions::new().append(true).create(true).open(self.folder.join("log"));
         let log = log.expect("a log file");
-        let (url, peer) = (format!("http://{}", self.endpoint), &self.peer);
+        let scheme = if self.has_tls { "https" } else { "http" };
+        let tls_flags = ["cert", "key"].map(|name| format!("--{name}-file={}/{name}.pem", self.folder.display()));
+        let (url, peer) = (format!("{scheme}://{}", self.endpoint), &self.peer);
         // The kernel ends the server with this program, however that ends.
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "--", &self.kind.binary(), "--name", "m0", "--data-dir"])
             .arg(self.folder.join("data"))
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer])
             .args(["--initial-advertise-peer-urls", peer, "--initial-cluster", &format!("m0={peer}")])
+            .args(tls_flags.iter().filter(|_| self.has_tls))
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log)
             .stdin(Stdio::null())
