@@ -8,7 +8,7 @@ use futures::future::join_all;
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
     APPLIED_HEADER, CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, SEEN_MEMBERS_HEADER, TAKEOVER_PATH,
-    VERSION_HEADER, post,
+    VERSION_HEADER, post, timeline_of,
 };
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
@@ -20,6 +20,7 @@ use quorate_server_config::ClusterSettings;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::is_plain_learner;
+use quorate_store::meta::timeline::TimelineId;
 use quorate_store::store::EMPTY_FINGERPRINT;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -39,6 +40,8 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     /// How new `members` is. etcd and releases before 0.7.0 do not tell.
     applied_index: Option<u64>,
+    /// A restore may keep the cluster id, but begins a new timeline with indexes of its own.
+    timeline: TimelineId,
     /// Whether the answer came from Quorate.
     is_quorate: bool,
     /// The feature level that all members must support.
@@ -57,7 +60,8 @@ impl Cluster {
             return;
         }
 
-        if self.applied_index.zip(other.applied_index).is_some_and(|(own, others)| own < others) {
+        let is_ahead = self.applied_index.zip(other.applied_index).is_some_and(|(own, others)| own < others);
+        if is_ahead && self.timeline.may_equal(other.timeline) {
             std::mem::swap(self, &mut other);
         }
         self.contacted.extend(other.contacted);
@@ -159,6 +163,12 @@ pub(crate) async fn check_new(
         return Ok(Some(InitialData::Empty));
     }
 
+    // The cluster no longer knows whether a removed member has voted. A peer that missed the removal would count its vote again.
+    ensure!(
+        cluster.members.iter().any(|member| member.id == own_id),
+        "the member has been permanently removed from the cluster: the cluster {own_cluster_id:x} runs without {own_id:x}. \
+         Disable its service, or add it again with `member add` and start it with what that printed"
+    );
     ensure_never_started(&cluster, own_id)?;
     Ok(Some(if cluster.has_initial_data { InitialData::FromSnapshot } else { InitialData::Empty }))
 }
@@ -283,7 +293,8 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
         .is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
     let applied_index = header(APPLIED_HEADER).and_then(|text| text.parse().ok());
     let is_quorate = header(VERSION_HEADER).is_some();
-    Some(Cluster { id, members, applied_index, is_quorate, level, contacted, has_initial_data })
+    let timeline = timeline_of(&fetched.headers);
+    Some(Cluster { id, members, applied_index, timeline, is_quorate, level, contacted, has_initial_data })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {
@@ -440,6 +451,19 @@ mod tests {
             cluster.merge(answer(cluster_id, 2, second));
             assert_eq!((cluster.members[0].id, cluster.contacted.len()), (listed, contacted), "{first:?} {second:?}");
         }
+    }
+
+    #[test]
+    fn a_list_from_before_a_restore_is_not_newer() {
+        let answer = |timeline, applied_index| Cluster {
+            applied_index: Some(applied_index),
+            timeline: TimelineId { id: timeline, index: 5 },
+            ..parse_members(&fetched(r#"[{"id":1}]"#)).expect("a cluster")
+        };
+
+        let mut restored = answer(2, 12);
+        restored.merge(answer(1, 72));
+        assert_eq!(restored, answer(2, 12));
     }
 
     #[test]

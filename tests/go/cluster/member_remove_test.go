@@ -129,7 +129,7 @@ func TestARemovedMemberCannotComeBack(t *testing.T) {
 	}{
 		{"with its folder", everybody, "existing", "tests", removed, false, 0},
 		{"with its folder, as at first", everybody, "new", "tests", removed, false, 0},
-		{"wiped, as at first", everybody, "new", "tests", removed, true, 0},
+		{"wiped, as at first", everybody, "new", "tests", removed, true, 1},
 		{"wiped, to join", everybody, "existing", "tests", "member count is unequal", true, 1},
 		{"wiped, to join without itself", survivors, "existing", "tests", "couldn't find local name", true, 1},
 		{"wiped, with another token", everybody, "new", "other", "cluster ID mismatch", true, 1},
@@ -144,6 +144,9 @@ func TestARemovedMemberCannotComeBack(t *testing.T) {
 		again.Start(try.cluster, try.state)
 		if code := again.AwaitExit(ReadyLimit); code != try.code || !strings.Contains(again.LogText(), try.said) {
 			t.Errorf("%s: ended with %d instead of %d, or says nothing of %q:\n%s", try.what, code, try.code, try.said, again.LogText())
+		}
+		if _, err := os.Stat(out.DataDir + "/member/begun"); try.wiped && err == nil {
+			t.Errorf("%s: has begun a log, with which it could vote under its old ID", try.what)
 		}
 		again.Kill()
 	}

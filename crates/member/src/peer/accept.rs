@@ -172,6 +172,8 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
             // The index is read first, so that the list is at least that new.
             let applied_index = reader.applied_index().to_string();
             let response = with_header(json(members_json(reader)), APPLIED_HEADER, &applied_index);
+            let TimelineId { id, index } = transport.timeline();
+            let response = with_header(response, TIMELINE_HEADER, &format!("{id:x}/{index:x}"));
             with_header(response, SEEN_MEMBERS_HEADER, &heard.join(","))
         }
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster().version())),
@@ -304,7 +306,7 @@ fn release_of(headers: &http::HeaderMap) -> Release {
 }
 
 /// Returns the sender's timeline. Older releases send none, and get the default.
-fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
+pub fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     let read = |text: &str| {
         let (id, index) = text.split_once('/')?;
         Some(TimelineId { id: u64::from_str_radix(id, 16).ok()?, index: u64::from_str_radix(index, 16).ok()? })

@@ -32,6 +32,7 @@ mod warning_limiter;
 #[cfg(test)]
 mod tests;
 
+pub use accept::timeline_of;
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
 pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
