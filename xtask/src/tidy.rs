@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 38] = [
+const EDGES: [(&str, &[&str]); 39] = [
     ("quorate-platform", &[]),
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &["quorate-platform"]),
@@ -298,6 +298,7 @@ const EDGES: [(&str, &[&str]); 38] = [
     ),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
+    ("quorate-client-tests", &["quorate-client"]),
     ("xtask", &[]),
 ];
 
