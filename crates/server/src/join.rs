@@ -42,6 +42,8 @@ pub(crate) struct Cluster {
     applied_index: Option<u64>,
     /// A restore may keep the cluster id, but begins a new timeline with indexes of its own.
     timeline: TimelineId,
+    /// The fingerprint of the initial data, if it is known. It tells a restored cluster apart before its timeline has an id.
+    fingerprint: Option<u64>,
     /// Whether the answer came from Quorate.
     is_quorate: bool,
     /// The feature level that all members must support.
@@ -61,7 +63,8 @@ impl Cluster {
         }
 
         let is_ahead = self.applied_index.zip(other.applied_index).is_some_and(|(own, others)| own < others);
-        if is_ahead && self.timeline.may_equal(other.timeline) {
+        let has_same_origin = self.fingerprint.zip(other.fingerprint).is_none_or(|(own, others)| own == others);
+        if is_ahead && has_same_origin && self.timeline.may_equal(other.timeline) {
             std::mem::swap(self, &mut other);
         }
         self.contacted.extend(other.contacted);
@@ -288,13 +291,14 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let contacted = header(SEEN_MEMBERS_HEADER).unwrap_or_default().split(',');
     let contacted = contacted.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
-    let has_initial_data = header(FINGERPRINT_HEADER)
+    let fingerprint = header(FINGERPRINT_HEADER)
         .and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok())
-        .is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
+        .filter(|&fingerprint| fingerprint != 0);
+    let has_initial_data = fingerprint.is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
     let applied_index = header(APPLIED_HEADER).and_then(|text| text.parse().ok());
     let is_quorate = header(VERSION_HEADER).is_some();
     let timeline = timeline_of(&fetched.headers);
-    Some(Cluster { id, members, applied_index, timeline, is_quorate, level, contacted, has_initial_data })
+    Some(Cluster { id, members, applied_index, timeline, fingerprint, is_quorate, level, contacted, has_initial_data })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {
@@ -455,15 +459,19 @@ mod tests {
 
     #[test]
     fn a_list_from_before_a_restore_is_not_newer() {
-        let answer = |timeline, applied_index| Cluster {
+        let answer = |(id, index), fingerprint, applied_index| Cluster {
             applied_index: Some(applied_index),
-            timeline: TimelineId { id: timeline, index: 5 },
+            timeline: TimelineId { id, index },
+            fingerprint: Some(fingerprint),
             ..parse_members(&fetched(r#"[{"id":1}]"#)).expect("a cluster")
         };
 
-        let mut restored = answer(2, 12);
-        restored.merge(answer(1, 72));
-        assert_eq!(restored, answer(2, 12));
+        // The second one has no timeline id, because one of its members has not started.
+        for restored in [answer((2, 5), 7, 12), answer((0, 3), 8, 12)] {
+            let mut merged = restored.clone();
+            merged.merge(answer((1, 5), 7, 72));
+            assert_eq!(merged, restored);
+        }
     }
 
     #[test]
