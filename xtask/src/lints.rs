@@ -76,11 +76,11 @@ fn documentation() -> Result<Total> {
 
 /// Checks that the program and the library for applications compile with [`OLDEST_RUST`].
 fn oldest_rust() -> Result<Total> {
+    // The library needs our protoc, but `raft-proto` refuses its version.
+    let compile = format!("rustup run {OLDEST_RUST} cargo check --quiet --locked --all-features");
     let script = format!(
         "rustup toolchain install {OLDEST_RUST} --profile minimal --no-self-update
-        for manifest in Cargo.toml crates/client/Cargo.toml; do
-          rustup run {OLDEST_RUST} cargo check --quiet --locked --all-features --manifest-path $manifest || exit
-        done"
+        env -u PROTOC {compile} && {compile} --manifest-path crates/client/Cargo.toml"
     );
 
     let mut command = shell(&script);
