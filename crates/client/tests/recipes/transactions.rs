@@ -59,7 +59,7 @@ async fn a_transaction_reads_one_revision(kind: Kind) {
     client.put("app/none", "there", None).await.unwrap();
     transaction.put("a", "2").unwrap();
     assert_eq!(transaction.commit().await.unwrap(), Commit::Conflict);
-    // What it reads from is compacted: the next attempt reads anew.
+    // The revision that the transaction reads is compacted, so its next attempt reads a newer one.
     let mut attempts = 0;
     namespace
         .transact(|transaction| {
