@@ -227,13 +227,14 @@ impl World {
             self.machines.iter_mut().for_each(|machine| machine.program = Program::Stopped);
             self.diverge();
         }
-        if self.divergence != Divergence::Never {
+        let lacks_witnesses = !self.majority_has_committed_log();
+        if self.divergence != Divergence::Never || lacks_witnesses {
             self.change_all();
         }
 
-        // The remedy for a membership change in flight, and for a dispute that lagging members cannot settle, is to let etcd run.
+        // The remedy for a membership change in flight, and for data that lagging members cannot confirm, is to let etcd run.
         let needs_etcd = |machine: &Machine| etcd::is_changing_members(&machine.disk) || machine.disk.fault.is_some();
-        if self.source.is_none() && self.machines.iter().any(needs_etcd) {
+        if self.source.is_none() && (lacks_witnesses || self.machines.iter().any(needs_etcd)) {
             self.return_to_etcd();
             for _ in 0..CALM_EVENTS {
                 let index = self.any();

@@ -5,7 +5,7 @@
 //! that runs etcd gives only a hash.
 //!
 //! A voter that agrees at or after the end of this member's data file confirms all of its data, since the rest follows from the log.
-//! A majority has every applied entry, so sound voters always confirm the newest log once they all run Quorate.
+//! Except just after a membership change, a majority has every applied entry, so sound voters on Quorate confirm the newest log.
 //!
 //! Any other agreement is partial, and the fault may lie in the part that was not compared. It counts only when all voters that
 //! answer have been compared, and only if its voter also differs from each one that contradicts this member. A voter that agrees with

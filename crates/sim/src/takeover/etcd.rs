@@ -54,6 +54,13 @@ impl World {
         self.machines.iter().any(|machine| matches!(machine.program, Program::Etcd { is_leader: true }))
     }
 
+    /// Returns whether most voters have every committed entry. Just after a membership change, only most of the earlier voters must.
+    pub(super) fn majority_has_committed_log(&self) -> bool {
+        let voters = members_at(&self.committed).iter().filter(|member| !member.is_learner);
+        let has_log = |voter: &&Member| self.machines[voter.id as usize - 1].disk.log.starts_with(&self.committed);
+        voters.clone().filter(has_log).count() > voters.count() / 2
+    }
+
     /// Returns the machines of a member's voters, by the table that it has applied.
     fn voters_of(&self, index: usize) -> Vec<usize> {
         let disk = &self.machines[index].disk;
