@@ -18,6 +18,17 @@ must() {
   "$@" > "$work/last.log" 2>&1 || fail "$what"
 }
 
+# check_manual DIRECTORY: every file that a page links to is shipped with it.
+check_manual() {
+  local links page target dead=()
+  links=$(grep --recursive --include='*.md' --only-matching --perl-regexp '\]\(\K[^):#]+(?=[#)])' "$1") || fail "$1 has no manual"
+
+  while IFS=: read -r page target; do
+    [ -e "${page%/*}/$target" ] || dead+=("$target (${page##*/})")
+  done <<< "$links"
+  [ "${#dead[@]}" = 0 ] || fail "the manual in $1 has dead links: ${dead[*]}"
+}
+
 # first_process PARENT: prints the first process of the container that this process has started.
 first_process() {
   local process=$1
