@@ -101,7 +101,7 @@ func fill(t *testing.T, client *clientv3.Client) int {
 // A member judges by what it has applied, so those that lag let a few more in than fit.
 //
 // The alarm for want of space is over when there is room: nobody has to defragment or disarm.
-func TestTheQuotaEndsByItself(t *testing.T) {
+func TestTheNospaceAlarmClearsByItself(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	c := start(t, "--quota-backend-bytes=2097152")
@@ -129,7 +129,7 @@ func TestTheQuotaEndsByItself(t *testing.T) {
 }
 
 // etcd's form of it, for those that rely on it.
-func TestTheQuotaStaysWhenAsked(t *testing.T) {
+func TestAStickyNospaceAlarmStays(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	s := Single(t, Programs(t).Server, "--quota-backend-bytes=2097152", "--quorate-sticky-nospace=true")
