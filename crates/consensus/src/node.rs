@@ -111,7 +111,7 @@ impl Node {
             snapshots: Snapshots::new(store.applied_index),
             commands: Commands::new(hard_state.term),
             read_index: ReadIndex::default(),
-            leases: Leases::new(now_ms, config.process, &store.leases),
+            leases: Leases::new(now_ms, &config, &store.leases),
             v2_clock: V2Clock::new(store.v2_time_ns.map(|time_ns| Reading { time_ns, at_ms: now_ms })),
             changes: Changes::default(),
             failover: Failover::default(),

@@ -195,8 +195,10 @@ impl Server {
 
         let permissions_are_certain = data.permissions_are_certain();
         let storage = data.into_storage(&config)?;
+        let is_taking_over =
+            etcd_directory::is_taking_over(&config, &storage.store.reader(), storage.identity.member_id);
         let member = RunningMember::start(
-            &settings::of_member(&config),
+            &settings::of_member(&config, is_taking_over),
             storage,
             tls.dialer.clone(),
             tls.trust.clone(),

@@ -8,7 +8,7 @@
 use super::node_core::NodeCore;
 use super::v2_clock::V2Clock;
 use super::writes::Writes;
-use crate::api::{Effect, Refusal};
+use crate::api::{Effect, NodeConfig, Refusal};
 use crate::leases::{ITEMS_PER_MESSAGE_MAX, LeaseClocks, LeaseFollower, LeaseLeader, PendingLeaseRequests, Requester};
 use crate::raft_adapter::RaftAdapter;
 use quorate_proto::quoratepb::command::Operation;
@@ -20,6 +20,10 @@ use quorate_proto::quoratepb::{
 use quorate_store::apply::outcome::LeaseChange;
 use quorate_store::meta::feature_level::FeatureLevel;
 
+/// For how many election timeouts etcd may confirm renewals after a takeover. Its leader confirms them alone, and steps down
+/// within two timeouts of losing its quorum. The third allows for the ticks that a busy etcd misses.
+const TAKEOVER_GRACE_TIMEOUTS: u64 = 3;
+
 /// A member's in-memory state of lease deadlines.
 pub(super) struct Leases {
     clocks: LeaseClocks,
@@ -28,6 +32,8 @@ pub(super) struct Leases {
     leader: Option<LeaseLeader>,
     /// The last time at which this member knew that the cluster had a leader able to renew leases.
     leader_seen_ms: u64,
+    /// The start of the grace period after a takeover, while it lasts. No lease expires in it.
+    grace_since_ms: Option<u64>,
     /// Set at each tick, and cleared by `serve`. It tells the leader to send its periodic updates of lease
     /// deadlines to the followers.
     is_tick: bool,
@@ -39,7 +45,7 @@ fn is_quorum_with(raft: &RaftAdapter, own_id: u64) -> impl Fn(&mut dyn Iterator<
 }
 
 impl Leases {
-    pub(super) fn new(now_ms: u64, process: u64, records: &[LeaseRecord]) -> Self {
+    pub(super) fn new(now_ms: u64, config: &NodeConfig, records: &[LeaseRecord]) -> Self {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
@@ -47,14 +53,18 @@ impl Leases {
         // exception is the first start after an import from etcd, because the member has never run before. Only an
         // import sets `remaining_s` (the time that a lease had left in etcd), so that field reveals such a start.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
-        let follower =
-            if is_first { LeaseFollower::after_import(process) } else { LeaseFollower::new(now_ms, process) };
+        let follower = if is_first {
+            LeaseFollower::after_import(config.process)
+        } else {
+            LeaseFollower::new(now_ms, config.process)
+        };
         Self {
             clocks,
             follower,
             pending: PendingLeaseRequests::default(),
             leader: None,
             leader_seen_ms: now_ms,
+            grace_since_ms: config.is_taking_over.then_some(now_ms),
             is_tick: false,
         }
     }
@@ -116,6 +126,7 @@ impl Leases {
     pub(super) fn tick(&mut self, core: &mut NodeCore, now_ms: u64) {
         let election_ticks = core.config.election_ticks as u64;
         self.is_tick = true;
+        self.end_grace_if_due(core, now_ms);
 
         if let Some(before_ms) = now_ms.checked_sub(core.config.waiting_ms_max) {
             let tickets = self.pending.take_expired(before_ms);
@@ -130,6 +141,14 @@ impl Leases {
         }
         if let Some(leader) = &mut self.leader {
             leader.retain_members(|id| core.raft.matched(id).is_some());
+        }
+    }
+
+    /// Ends the grace period after a takeover. etcd may have renewed any lease meanwhile, so that time does not count.
+    fn end_grace_if_due(&mut self, core: &NodeCore, now_ms: u64) {
+        let grace_ms = TAKEOVER_GRACE_TIMEOUTS * core.election_ms();
+        if let Some(since_ms) = self.grace_since_ms.take_if(|since_ms| *since_ms + grace_ms <= now_ms) {
+            self.clocks.postpone(now_ms, now_ms - since_ms);
         }
     }
 
@@ -211,7 +230,7 @@ impl Leases {
     /// committed, or the newer leader applies it before it renews any lease. So the entry cannot end a lease that the
     /// newer leader has renewed.
     fn propose_expiries(&mut self, core: &mut NodeCore, v2_clock: &V2Clock, now_ms: u64) {
-        if !core.raft.can_propose() || core.is_store_quarantined {
+        if !core.raft.can_propose() || core.is_store_quarantined || self.grace_since_ms.is_some() {
             return;
         }
 

@@ -287,3 +287,30 @@ fn below_feature_level_3_a_member_answers_ttl_queries_itself() {
     isolate(&mut cluster, &[2]);
     assert_eq!(remaining_ms(&mut cluster, 2, 1), 8_000);
 }
+
+/// etcd may renew a lease for three election timeouts, so a lease of 2 s must last for 5 s, whichever member leads by then.
+#[test]
+fn leases_count_down_only_after_the_grace_period_of_a_takeover() {
+    for failover_ms in [None, Some(1_000), Some(2_500), Some(3_500)] {
+        let tick_until = |cluster: &mut Cluster, until_ms| {
+            while cluster.now_ms < until_ms {
+                cluster.tick_all();
+            }
+        };
+        let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.is_taking_over = true);
+        let begun_ms = cluster.now_ms;
+        cluster.elect(1);
+        cluster.input(1, Input::Propose(vec![grant(1, 1, 2)]));
+        cluster.settle();
+
+        if let Some(failover_ms) = failover_ms {
+            tick_until(&mut cluster, begun_ms + failover_ms);
+            fail_over(&mut cluster, 1, 2);
+        }
+
+        tick_until(&mut cluster, begun_ms + 4_900);
+        assert!(remaining_ms(&mut cluster, 2, 1) >= 100, "{failover_ms:?}");
+        tick_until(&mut cluster, begun_ms + 6_000);
+        assert_eq!(request_lease(&mut cluster, 2, 1, false), Some(None), "{failover_ms:?}");
+    }
+}

@@ -2,6 +2,7 @@
 //! [`crate::takeover`] agrees with the other members.
 
 use super::ports::{Claims, Tls};
+use super::ready::is_published;
 use crate::takeover::{self, Role};
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
@@ -10,6 +11,7 @@ use quorate_etcd_releases::differences::{self, Condition, Difference};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
 use quorate_server_config::Config;
+use quorate_store::reader::StoreReader;
 use std::fs::File;
 use std::time::SystemTime;
 use tokio::runtime::Runtime;
@@ -98,4 +100,11 @@ pub(super) fn finish(directories: &DataDirectories, adopted: Option<Adopted>) ->
     };
     tracing::warn!("kept-in" = kept.data.display().to_string(), advice, "{message}");
     Ok(())
+}
+
+/// Returns whether this member has replaced one of several members of etcd, and has not served clients since.
+pub(super) fn is_taking_over(config: &Config, reader: &StoreReader, member_id: u64) -> bool {
+    adopt::kept(&config.directories).is_some()
+        && reader.cluster().members().len() > 1
+        && !is_published(reader, member_id)
 }
