@@ -48,8 +48,8 @@ pub struct NodeConfig {
     /// Whether to hold an election soon after start-up. If set, a member that hears from no leader campaigns after a
     /// few ticks, instead of after a full election timeout.
     pub early_election: bool,
-    /// Whether this member has just replaced a member of etcd, whose leader may still confirm lease renewals.
-    pub is_taking_over: bool,
+    /// Whether another voter may still run etcd after a takeover, and confirm lease renewals as its leader.
+    pub etcd_may_lead: bool,
     /// A leader transfers leadership to a healthy voter with a higher number.
     pub leader_priority: i64,
     /// A number that grows with every start of the process (see [`crate::wal::Wal::next_incarnation`]). This member

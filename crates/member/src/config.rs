@@ -41,8 +41,8 @@ pub struct MemberConfig {
     pub election_timeout_ms: u64,
     /// Whether a member that has just started may campaign before a whole election timeout has passed.
     pub early_election: bool,
-    /// Whether this member has just replaced one of several members of etcd.
-    pub is_taking_over: bool,
+    /// Whether another voter may still run etcd after a takeover, and take itself for the leader.
+    pub etcd_may_lead: bool,
     /// `--quorate-leader-priority`.
     pub leader_priority: i64,
     /// `--snapshot-count`: the most entries between two checkpoints.
@@ -107,7 +107,7 @@ impl MemberConfig {
             waiting_ms_max: leaderless_ms(self.election_timeout_ms),
             seed: rand::random(),
             early_election: self.early_election,
-            is_taking_over: self.is_taking_over,
+            etcd_may_lead: self.etcd_may_lead,
             leader_priority: self.leader_priority,
             digest_interval_ms: u64::try_from(self.digest_interval.as_millis()).unwrap_or(u64::MAX),
             incarnation,

@@ -195,10 +195,9 @@ impl Server {
 
         let permissions_are_certain = data.permissions_are_certain();
         let storage = data.into_storage(&config)?;
-        let is_taking_over =
-            etcd_directory::is_taking_over(&config, &storage.store.reader(), storage.identity.member_id);
+        let etcd_may_lead = etcd_directory::etcd_may_lead(&config, &storage.store.reader(), storage.identity.member_id);
         let member = RunningMember::start(
-            &settings::of_member(&config, is_taking_over),
+            &settings::of_member(&config, etcd_may_lead),
             storage,
             tls.dialer.clone(),
             tls.trust.clone(),

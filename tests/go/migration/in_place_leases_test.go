@@ -31,35 +31,47 @@ func renewUntilRefused(ctx context.Context, client *clientv3.Client, lease clien
 	}
 }
 
-// etcd's leader confirms renewals until it notices that its quorum is gone. A long election timeout lets the takeover finish first.
+// checkLeaseInTakeover leaves etcd's leader running, which confirms renewals until it notices that its quorum is gone. A long election
+// timeout lets the takeover finish first.
+func checkLeaseInTakeover(t *testing.T, etcd string, afterwards func(c *Cluster, changed []*Server)) {
+	c := StartCluster(t, etcd, 3, "--election-timeout=3000")
+	old, followers := Client(t, c.Leader()), c.Followers()
+	waits(t, c, followers[0])
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
+	defer cancel()
+	lease, err := old.Grant(ctx, 5)
+	Must(t, err)
+	renewed := make(chan time.Time, 1)
+	go func() { renewed <- renewUntilRefused(ctx, old, lease.ID) }()
+	put, err := old.Put(ctx, "holder", "", clientv3.WithLease(lease.ID))
+	Must(t, err)
+
+	c.Change(followers[1], syscall.SIGKILL, Programs(t).Server)
+	afterwards(c, followers)
+	followers[1].AwaitReady()
+	expiry := <-Client(t, followers[1]).Watch(ctx, "holder", clientv3.WithRev(put.Header.Revision+1))
+	gone := time.Now()
+	cancel()
+
+	last := <-renewed
+	if len(expiry.Events) == 0 || last.IsZero() {
+		t.Fatalf("the lease was renewed at %v, and its watch ended with %v", last, expiry)
+	}
+	if lived, ttl := gone.Sub(last), time.Duration(lease.TTL)*time.Second; lived < ttl {
+		t.Errorf("a lease of %s expired %s after its last renewal", ttl, lived)
+	}
+}
+
 func TestATakeoverKeepsALeaseThatEtcdStillRenews(t *testing.T) {
 	t.Parallel()
-	onEachRelease(t, func(t *testing.T, etcd string) {
-		c := StartCluster(t, etcd, 3, "--election-timeout=3000")
-		old, followers := Client(t, c.Leader()), c.Followers()
-		waits(t, c, followers[0])
+	onEachRelease(t, func(t *testing.T, etcd string) { checkLeaseInTakeover(t, etcd, func(*Cluster, []*Server) {}) })
+}
 
-		ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
-		defer cancel()
-		lease, err := old.Grant(ctx, 5)
-		Must(t, err)
-		renewed := make(chan time.Time, 1)
-		go func() { renewed <- renewUntilRefused(ctx, old, lease.ID) }()
-		put, err := old.Put(ctx, "holder", "", clientv3.WithLease(lease.ID))
-		Must(t, err)
-
-		c.Change(followers[1], syscall.SIGKILL, Programs(t).Server)
-		followers[1].AwaitReady()
-		expiry := <-Client(t, followers[1]).Watch(ctx, "holder", clientv3.WithRev(put.Header.Revision+1))
-		gone := time.Now()
-		cancel()
-
-		last := <-renewed
-		if len(expiry.Events) == 0 || last.IsZero() {
-			t.Fatalf("the lease was renewed at %v, and its watch ended with %v", last, expiry)
-		}
-		if lived, ttl := gone.Sub(last), time.Duration(lease.TTL)*time.Second; lived < ttl {
-			t.Errorf("a lease of %s expired %s after its last renewal", ttl, lived)
-		}
+func TestARestartAfterATakeoverKeepsALeaseThatEtcdStillRenews(t *testing.T) {
+	t.Parallel()
+	checkLeaseInTakeover(t, Programs(t).Peer, func(c *Cluster, changed []*Server) {
+		ClusterOf(t, changed...).AwaitReady()
+		change(t, c, changed...)
 	})
 }

@@ -64,7 +64,7 @@ impl Leases {
             pending: PendingLeaseRequests::default(),
             leader: None,
             leader_seen_ms: now_ms,
-            grace_since_ms: config.is_taking_over.then_some(now_ms),
+            grace_since_ms: config.etcd_may_lead.then_some(now_ms),
             is_tick: false,
         }
     }

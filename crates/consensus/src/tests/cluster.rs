@@ -80,7 +80,7 @@ pub(super) fn config(id: u64) -> NodeConfig {
         seed: 42,
         digest_interval_ms: 0,
         early_election: false,
-        is_taking_over: false,
+        etcd_may_lead: false,
         leader_priority: 0,
         incarnation: 1,
         process: id << 32,

@@ -297,7 +297,7 @@ fn leases_count_down_only_after_the_grace_period_of_a_takeover() {
                 cluster.tick_all();
             }
         };
-        let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.is_taking_over = true);
+        let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.etcd_may_lead = true);
         let begun_ms = cluster.now_ms;
         cluster.elect(1);
         cluster.input(1, Input::Propose(vec![grant(1, 1, 2)]));

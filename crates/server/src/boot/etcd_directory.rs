@@ -2,7 +2,6 @@
 //! [`crate::takeover`] agrees with the other members.
 
 use super::ports::{Claims, Tls};
-use super::ready::is_published;
 use crate::takeover::{self, Role};
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
@@ -102,9 +101,8 @@ pub(super) fn finish(directories: &DataDirectories, adopted: Option<Adopted>) ->
     Ok(())
 }
 
-/// Returns whether this member has replaced one of several members of etcd, and has not served clients since.
-pub(super) fn is_taking_over(config: &Config, reader: &StoreReader, member_id: u64) -> bool {
-    adopt::kept(&config.directories).is_some()
-        && reader.cluster().members().len() > 1
-        && !is_published(reader, member_id)
+/// Returns whether another voter may still run etcd after a takeover, and take itself for the leader. Such a voter has no client URLs.
+pub(super) fn etcd_may_lead(config: &Config, reader: &StoreReader, own_id: u64) -> bool {
+    let may_lead = |member: &Member| member.id != own_id && !member.is_learner && member.client_urls.is_empty();
+    adopt::kept(&config.directories).is_some() && reader.cluster().members().iter().any(may_lead)
 }

@@ -1,7 +1,6 @@
 //! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
 
-use super::etcd_directory::is_taking_over;
-use super::ready::Served;
+use super::ready::{Served, is_published};
 use crate::auto;
 use crate::http::monitoring;
 use crate::port::{accept_clients, until_ready_or_withdrawn};
@@ -10,6 +9,7 @@ use crate::takeover;
 use crate::withdrawal::serve_while_waiting;
 use anyhow::Context;
 use quorate_api_v3::promotion;
+use quorate_datadir::adopt;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::{Token, Trust};
 use quorate_member::{RunningMember, peer};
@@ -214,7 +214,10 @@ impl Listeners {
         let of_grpc = self.clients.into_iter().map(|listener| (listener, split));
         let of_http = self.http.into_iter().map(|listener| (listener, Traffic::Http));
 
-        let is_taking_over = is_taking_over(config, member.handle().reader(), member.handle().identity().member_id);
+        let reader = member.handle().reader();
+        let is_taking_over = adopt::kept(&config.directories).is_some()
+            && reader.cluster().members().len() > 1
+            && !is_published(reader, member.handle().identity().member_id);
 
         let mut served = Vec::new();
         for (listener, traffic) in of_grpc.chain(of_http) {

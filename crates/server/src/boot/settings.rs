@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Whoever lowers `--snapshot-catchup-entries` below this wants snapshots rather than a long log.
 const CATCH_UP_ENTRIES_DEFAULT: u64 = 5_000;
 
-pub(super) fn of_member(config: &Config, is_taking_over: bool) -> MemberConfig {
+pub(super) fn of_member(config: &Config, etcd_may_lead: bool) -> MemberConfig {
     // The shortest lease lasts one and a half election timeouts, rounded up to seconds, as in etcd.
     let lease_ttl_s_min = (3 * config.consensus.election_timeout_ms).div_ceil(2).div_ceil(1_000);
     let limits = Limits {
@@ -33,7 +33,7 @@ pub(super) fn of_member(config: &Config, is_taking_over: bool) -> MemberConfig {
         heartbeat_interval_ms: config.consensus.heartbeat_interval_ms,
         election_timeout_ms: config.consensus.election_timeout_ms,
         early_election: config.consensus.early_election,
-        is_taking_over,
+        etcd_may_lead,
         leader_priority: config.consensus.leader_priority,
         snapshot_count: config.consensus.snapshot_count,
         keeps_log_for_voters: config.operations.snapshot_catchup_entries >= CATCH_UP_ENTRIES_DEFAULT,

@@ -216,7 +216,7 @@ impl World {
             waiting_ms_max: scenario.election_us() * if self.options.slow { 7 } else { 3 } / 1000,
             digest_interval_ms: self.digest_interval_ms(),
             early_election: true,
-            is_taking_over: false,
+            etcd_may_lead: false,
             leader_priority: scenario.priority_of(member),
             seed: scenario.seed ^ (id << 32) ^ machine.generation ^ jitter,
             incarnation,
