@@ -21,14 +21,14 @@ mod streaming_response;
 mod withdrawn;
 
 use crate::grpc::body::ReplyBody;
-use crate::memory::{CALL_BYTES, ConnectionHandle, MemoryPermit, MemoryPool, Registration, Resource};
+use crate::memory::{CALL_BYTES, CONGESTED, ConnectionHandle, MemoryPermit, MemoryPool, Registration, Resource};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::{Either, ready};
 use guard::Guard;
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, HeaderValue};
 use http::{Method, Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -302,7 +302,10 @@ where
             None => ((owner.uncounted(), None), Either::Right(ready(admission::too_many(&request)))),
         };
         response_future.map(move |response| {
-            let response = if wants_head { head_of(response) } else { response };
+            let mut response = if wants_head { head_of(response) } else { response };
+            if call.connection().is_congested() {
+                response.headers_mut().insert(CONGESTED, HeaderValue::from_static("true"));
+            }
             Ok::<_, Infallible>(response.map(|body| call.attach_to_body(body, head)))
         })
     });

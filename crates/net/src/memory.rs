@@ -19,6 +19,7 @@ pub(crate) use stall::{Direction, StallGuard};
 
 use backpressure::ReadProgress;
 use budget::BUDGET_BYTES;
+use http::HeaderName;
 use parking_lot::Mutex;
 use stall::StallClock;
 use std::any::Any;
@@ -44,6 +45,10 @@ const WAITER_BYTES: usize = 1 << 10;
 
 /// The connection number for work that a process does on its own.
 pub const NO_CONNECTION: u32 = 0;
+
+/// The header on each HTTP/2 response of a [congested](ConnectionHandle::is_congested) connection. A server cannot tell the
+/// clients of a proxy apart, so it leaves the choice among them to the proxy.
+pub(crate) const CONGESTED: HeaderName = HeaderName::from_static("quorate-congested");
 
 /// The purpose of held memory. All kinds draw on the same budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,6 +247,11 @@ impl MemoryPool {
         self.budget < BUDGET_BYTES
     }
 
+    /// Returns the part of the budget that watchers and waiters must leave free.
+    fn spare_for_calls(&self) -> usize {
+        self.budget / 4
+    }
+
     /// Returns the charge for a response of `bytes`. The cap is the share that the largest legal response takes of the
     /// default budget. Without it, a small budget would close the connection of such a response even on an idle member.
     fn response_charge(&self, bytes: usize) -> usize {
@@ -282,10 +292,11 @@ impl Account {
         let ((own, taken), budget) = (self.add(resource, amount), self.memory_pool.budget);
         // Watchers and waiters are long-lived. They must leave room for calls and events, and do not count against their own
         // connection's next call, which may be the one that ends them.
+        let spare = self.memory_pool.spare_for_calls();
         let (own, spare) = match resource {
-            Resource::Watchers => (own, budget / 4),
+            Resource::Watchers => (own, spare),
             // The largest request takes nearly all of a connection's share of a small budget, and must still be able to wait.
-            Resource::Waiters => (own, (budget / 4).saturating_sub(self.own.of(Resource::Requests)).max(budget / 16)),
+            Resource::Waiters => (own, spare.saturating_sub(self.own.of(Resource::Requests)).max(budget / 16)),
             Resource::Calls => (own.saturating_sub(self.own.lasting()), 0),
             Resource::Requests | Resource::Responses | Resource::Buffers => (own, 0),
         };
@@ -353,6 +364,16 @@ impl ConnectionHandle {
     /// Returns the memory of the responses that the client has not read.
     pub fn unread(&self) -> usize {
         self.0.own.unread()
+    }
+
+    /// Returns whether this connection has unread responses, and holds so much that refusals begin. Watchers are refused first.
+    pub(crate) fn is_congested(&self) -> bool {
+        let Account { memory_pool, own, .. } = &*self.0;
+        let has_room = || {
+            let wanted = own.total() + memory_pool.spare_for_calls();
+            may_hold(wanted, memory_pool.taken.total(), memory_pool.budget, Priority::Ordinary)
+        };
+        own.unread() > 0 && !has_room()
     }
 
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
@@ -505,6 +526,10 @@ impl MemoryPermit {
         let has_grown = more == 0 || self.connection.0.take(self.resource, more, || Priority::Ordinary);
         self.amount += if has_grown { more } else { 0 };
         has_grown
+    }
+
+    pub(crate) fn connection(&self) -> &ConnectionHandle {
+        &self.connection
     }
 
     pub fn amount(&self) -> usize {

@@ -15,12 +15,15 @@ use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
 use crate::grpc::status::{Code, Status};
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use http::header::HeaderMap;
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::Message;
 use quorate_proto::method::Method;
 use std::collections::VecDeque;
+use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -170,6 +173,14 @@ impl Balancer {
             tokio::spawn(server.calls.clone().probe_again());
             tokio::spawn(server.streams.clone().probe_again());
         }
+    }
+
+    /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
+    pub async fn is_congested(&self, timeout: Duration) -> bool {
+        let channels = |server: &Server| [server.calls.clone(), server.streams.clone()];
+        let probes: FuturesUnordered<_> =
+            self.endpoints.lock().iter().flat_map(channels).map(Channel::is_congested).collect();
+        tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
     }
 
     /// Connects to any server.

@@ -27,6 +27,7 @@ use super::replies::Replies;
 use super::target::{NO_HOST, Target};
 use super::tls::Tls;
 use crate::grpc::request::framed;
+use crate::memory::CONGESTED;
 
 const OWN_USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
 
@@ -187,6 +188,13 @@ impl Channel {
         } else {
             self.record_failure("the probe has failed");
         }
+    }
+
+    /// Asks the server whether the open connection is [congested](CONGESTED). A failed probe does not confirm that.
+    pub(super) async fn is_congested(self) -> bool {
+        let Some(mut sender) = self.connected() else { return false };
+        let response = sender.send_request(self.probe_beside_calls()).await;
+        response.is_ok_and(|response| response.headers().contains_key(CONGESTED))
     }
 
     /// Returns a read without a key, which a member refuses at once. A load balancer may close the whole connection after a call

@@ -437,3 +437,22 @@ async fn waiters_with_large_requests_leave_room_for_a_call_of_every_connection()
         assert!(connections.iter().all(|open| call(open).is_some()), "{request_bytes}");
     }
 }
+
+#[test]
+fn a_connection_is_congested_once_unread_responses_leave_no_room_for_a_watcher() {
+    let memory_pool = MemoryPool::with_budget(1_600_000);
+    let (open, idle) = (memory_pool.open(None), memory_pool.open(None));
+    let connection = open.connection();
+    let watch = || connection.take(Resource::Watchers, 1, || Priority::Ordinary);
+
+    let first = connection.charge_response(545_000);
+    assert!(!connection.is_congested() && watch().is_some());
+
+    let second = connection.charge_response(10_000);
+    assert!(connection.is_congested() && watch().is_none());
+    assert!(call(&open).is_some() && !idle.connection().is_congested());
+
+    drop((first, second));
+    let _request = connection.reserve_request(600_000).expect("room");
+    assert!(!connection.is_congested() && watch().is_none(), "closing a client that does not read would free nothing");
+}

@@ -207,7 +207,7 @@ async fn forward(
         return Ok(Reply::Message(framed_bytes(&call_buffered(proxy, connection, method, metadata, message).await?)));
     }
     if method.kind() == Kind::Unary {
-        return call_streamed(proxy, connection, method, metadata, message).await.map(Reply::Stream);
+        return call_streamed(proxy, connection, method, metadata, message).await;
     }
 
     let response = send(proxy, method, &metadata, &message).await?;
@@ -215,7 +215,7 @@ async fn forward(
         true => rewritten(proxy.clone(), method, messages(proxy, connection, response)),
         false => response.chunks(proxy.settings.response_bytes_max),
     };
-    Ok(Reply::Stream(read_ahead(chunks, connection.clone())))
+    Ok(Reply::Stream(read_ahead(chunks, connection.clone(), proxy.backlog.clone())))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {

@@ -3,6 +3,7 @@
 //! This module starts and stops the proxy. [`calls`] forwards calls, and [`watch`] serves watches. The proxy stores no
 //! data: every response comes from a recent response of a member.
 
+mod backlog;
 mod cache;
 mod calls;
 mod leases;
@@ -16,6 +17,7 @@ mod watch;
 
 use crate::discover::discover;
 use crate::{block_on, start_flags};
+use backlog::Backlog;
 use cache::Cache;
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
@@ -69,6 +71,7 @@ struct Proxy {
     memory_pool: Arc<MemoryPool>,
     /// The account for responses that belong to no single client.
     unattributed: ConnectionHandle,
+    backlog: Backlog,
     cache: Arc<Cache>,
     shared_watches: watch::SharedWatches,
     /// The newest revision in any response, with `--experimental-serializable-ordering`.
@@ -116,6 +119,7 @@ async fn run(flags: &Values) -> Result<(), String> {
         unattributed: memory_pool.unattributed(),
         memory_pool,
         balancer: Balancer::new(balancer, endpoints, settings.response_bytes_max),
+        backlog: Backlog::default(),
         cache: Arc::default(),
         shared_watches: watch::SharedWatches::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
@@ -185,6 +189,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     }
     accepting(listener, false);
 
+    tokio::spawn(backlog::relieve_members(proxy.clone()));
     if !settings.registration.prefix.is_empty() {
         tokio::spawn(registration::keep_registered(proxy.clone()));
     }

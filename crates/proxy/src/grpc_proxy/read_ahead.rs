@@ -3,6 +3,7 @@
 //! HTTP/2 lets the member send a window ahead on each stream, into library buffers that the memory budget does not see. So the
 //! proxy reads ahead of the client and charges those bytes. Only if there is still more data, it also charges the window.
 
+use super::backlog::Backlog;
 use futures::StreamExt;
 use futures::stream::poll_fn;
 use quorate_net::client::http2::STREAM_WINDOW_BYTES;
@@ -23,17 +24,17 @@ const CHUNK_COST_MIN: usize = 16 << 10;
 const STALLED_BYTES: usize = 4 * STREAM_WINDOW_BYTES as usize;
 
 /// Waits for the client to read. After [`GRACE`], the client is charged for the stalled stream from the member.
-async fn charge_if_stalled<T>(connection: &ConnectionHandle, taking: impl Future<Output = T>) -> T {
+async fn charge_if_stalled<T>(connection: &ConnectionHandle, backlog: &Backlog, taking: impl Future<Output = T>) -> T {
     let mut taking = pin!(taking);
     if let Ok(taken) = timeout(GRACE, &mut taking).await {
         return taken;
     }
-    let _charge = connection.charge_response(STALLED_BYTES);
+    let _held = (connection.charge_response(STALLED_BYTES), backlog.enter(connection));
     taking.await
 }
 
 /// Returns the same chunks, and charges them to the client while it is behind.
-pub(super) fn read_ahead(mut chunks: ChunkStream, connection: ConnectionHandle) -> ChunkStream {
+pub(super) fn read_ahead(mut chunks: ChunkStream, connection: ConnectionHandle, backlog: Backlog) -> ChunkStream {
     let capacity = Arc::new(Semaphore::new(STREAM_WINDOW_BYTES as usize));
     // The semaphore bounds the channel.
     let (sender, mut receiver) = mpsc::unbounded_channel();
@@ -42,7 +43,7 @@ pub(super) fn read_ahead(mut chunks: ChunkStream, connection: ConnectionHandle) 
             let bytes = chunk.as_ref().map_or(0, |chunk| chunk.bytes.len());
             let (charge, is_last) = (connection.charge_response(bytes), chunk.is_err());
             let cost = bytes.clamp(CHUNK_COST_MIN, STREAM_WINDOW_BYTES as usize) as u32;
-            let permit = charge_if_stalled(&connection, capacity.clone().acquire_many_owned(cost)).await;
+            let permit = charge_if_stalled(&connection, &backlog, capacity.clone().acquire_many_owned(cost)).await;
             if sender.send((chunk, charge, permit)).is_err() || is_last {
                 return;
             }

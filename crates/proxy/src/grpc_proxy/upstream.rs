@@ -7,10 +7,11 @@ use http::HeaderMap;
 use quorate_net::client::balancer::Resend;
 use quorate_net::client::http2::{STREAM_WINDOW_BYTES, message_body};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed_bytes};
 use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::memory::{ConnectionHandle, MemoryPermit};
+use quorate_net::memory::ConnectionHandle;
 use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::CompactionResponse;
@@ -21,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// Returns the maximum charge for a streamed response: its window, and what the member holds meanwhile, which is another window
-/// and the value that it is sending. So a client exhausts its budget here before the proxy does at the member.
+/// and the value that it is sending. The member may hold more, and then the [backlog](super::backlog) protects it.
 fn streamed_charge_max(proxy: &Proxy) -> usize {
     proxy.settings.request_bytes_max.saturating_add(2 * STREAM_WINDOW_BYTES as usize)
 }
@@ -81,10 +82,15 @@ impl SizedResponse {
         Ok(Self { chunks: stream::iter([Ok(first)]).chain(chunks).boxed(), framed_bytes })
     }
 
-    /// Keeps `permit` until the chunks are dropped.
-    fn holding(self, permit: Option<MemoryPermit>) -> Self {
+    /// Returns whether the member cannot send all of the response before the proxy reads it.
+    fn exceeds_window(&self) -> bool {
+        self.framed_bytes > STREAM_WINDOW_BYTES as usize
+    }
+
+    /// Keeps `held` until the chunks are dropped.
+    fn holding(self, held: impl Send + 'static) -> Self {
         let chunks = self.chunks.inspect(move |_| {
-            let _ = &permit;
+            let _ = &held;
         });
         Self { chunks: chunks.boxed(), ..self }
     }
@@ -93,6 +99,7 @@ impl SizedResponse {
 /// Makes a unary call with `call`, and waits until the response fits the client's budget. The proxy holds at most `held_max`
 /// bytes of the response.
 async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
+    proxy: &Proxy,
     connection: &ConnectionHandle,
     method: Method,
     held_max: usize,
@@ -108,7 +115,7 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
             let _reservation = connection.reserve_response(bytes).await;
             response = SizedResponse::read(call().await?).await?;
         } else if let Some(rest) = bytes.checked_sub(STREAM_WINDOW_BYTES as usize) {
-            let _ahead = connection.charge_response(bytes - rest);
+            let _ahead = (connection.charge_response(bytes - rest), proxy.backlog.enter(connection));
             connection.reserve_response(rest).await;
         }
     }
@@ -117,21 +124,31 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
     Ok(response.holding(permit))
 }
 
-/// Makes a unary call, and returns the chunks of the response as they arrive.
+/// Makes a unary call, and returns the response unchanged.
 pub(super) async fn call_streamed(
     proxy: &Proxy,
     connection: &ConnectionHandle,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
-) -> Result<ChunkStream, Status> {
+) -> Result<Reply, Status> {
     let call = || {
         send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(proxy.settings.response_bytes_max))
     };
-    Ok(call_within_budget(connection, method, streamed_charge_max(proxy), call).await?.chunks)
+    let charge_max = streamed_charge_max(proxy);
+    let response = call_within_budget(proxy, connection, method, charge_max, call).await?;
+
+    if !response.exceeds_window() {
+        Ok(Reply::Stream(response.chunks))
+    } else if response.framed_bytes <= charge_max {
+        // The client is charged for all of it, so the member need not hold any of it.
+        collect(response, connection).await.map(Reply::Message)
+    } else {
+        Ok(Reply::Stream(response.holding(proxy.backlog.enter(connection)).chunks))
+    }
 }
 
-/// Reads the only message of a response.
+/// Reads the only message of a response, with its frame.
 async fn collect(
     SizedResponse { mut chunks, framed_bytes }: SizedResponse,
     connection: &ConnectionHandle,
@@ -145,7 +162,7 @@ async fn collect(
             connection.record_read();
         }
     }
-    (buffer.len() == framed_bytes).then(|| Bytes::from(buffer).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
+    (buffer.len() == framed_bytes).then(|| Bytes::from(buffer)).ok_or_else(not_one_message)
 }
 
 /// Makes a unary call, and returns the whole response without the namespace prefix.
@@ -158,8 +175,8 @@ pub(super) async fn call_buffered(
 ) -> Result<Bytes, Status> {
     let bytes_max = proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX);
     let call = || send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(bytes_max));
-    let response = call_within_budget(connection, method, bytes_max, call).await?;
-    let response = connection.track_response(collect(response, connection).await?);
+    let response = call_within_budget(proxy, connection, method, bytes_max, call).await?;
+    let response = connection.track_response(collect(response, connection).await?.slice(FRAME_HEAD_BYTES..));
     scheduler::acquire_slot(connection).await;
     scheduler::record_work(response.len() as u64);
 

@@ -240,6 +240,7 @@ async fn serve_dedicated(
             Err(status) => return outbox.close(Some(status)),
         };
 
+        let _entry = relay.is_some().then(|| proxy.backlog.enter(&outbox.connection));
         let relay_reservation = reservation.take_if(|_| message.is_some());
         if let Some(message) = message {
             tokio::select! {

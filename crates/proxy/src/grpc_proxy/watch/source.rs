@@ -361,6 +361,7 @@ impl Source {
             && connection.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
             let _window = self.client.charge_response(WATCH_WINDOW_BYTES as usize);
+            let _entry = self.proxy.backlog.enter(&self.client);
             return std::future::pending().await;
         }
         std::future::pending().await
