@@ -12,7 +12,7 @@ const GONE = {
 
 /** @type {Record<string, string>} */
 const ALARMS = {
-  NOSPACE: "The storage quota is exceeded. The cluster refuses writes until you free some space and disarm the alarm.",
+  NOSPACE: "The storage quota is exceeded. The cluster refuses writes until you free some space. With --quorate-sticky-nospace, you must also disarm the alarm.",
   CORRUPT: "The member's data differs from the data of the other members.",
 };
 
