@@ -107,6 +107,7 @@ func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 				}
 			}
 
+			awaitClosing(t, proxy.Server)
 			Eventually(t, ReadyLimit, "calls beside stalled clients", func() error {
 				return errors.Join(only(proxy.KV.Put(timeout(t, ReadyLimit), put("other", large))), watchFromStart(t, proxy, "quiet"))
 			})
