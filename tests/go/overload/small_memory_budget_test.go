@@ -47,7 +47,9 @@ func overWebSocket(path, text string) string {
 // lister returns a function that reads all long keys on a connection of its own.
 func lister(t *testing.T, s *Side, options ...grpc.DialOption) func() error {
 	kv := pb.NewKVClient(apart(t, s, options...))
-	return func() error { return only(kv.Range(timeout(t, ReadyLimit), longKeys(), grpc.MaxCallRecvMsgSize(1<<30))) }
+	return func() error {
+		return only(kv.Range(timeout(t, ReadyLimit), longKeys(), grpc.MaxCallRecvMsgSize(1<<30)))
+	}
 }
 
 // listing reads all long keys again and again, until the returned function is called. The server holds such an answer whole, so this
