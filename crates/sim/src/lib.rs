@@ -2,8 +2,15 @@
 //!
 //! It takes the place of `member`: threads become turns, sockets become events, and disks become memory that loses
 //! unsynced writes. It supplies time, randomness, faults, clients and checkers, and leaves a member's decisions to the
-//! real code. A seed always gives the same run. docs/testing.md says what is simulated, and how to debug a failing
-//! seed.
+//! real code. A seed always gives the same run. docs/testing.md says what is simulated.
+//!
+//! To debug a failing seed, run `cargo run --release -p quorate-sim --example sim -- --seed 138 --trace`:
+//!
+//! - Read the lines before `VIOLATION`.
+//! - `grep 'member 2 \|apply 2'` follows one member: `hears` are inputs of its node, and `wants` are effects.
+//! - Added output or assertions do not change a run, but a change of what is drawn does.
+//! - To reduce a run, change its scenario in a test, and call `run_scenario`.
+//! - In a debugger, break on `quorate_sim::world::World::found`.
 
 pub mod check;
 pub mod history;

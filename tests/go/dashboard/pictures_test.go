@@ -66,6 +66,11 @@ func trade(t *testing.T, c *Cluster) (stop func()) {
 //
 // With DASHBOARD_PICTURES it keeps a picture of each page, and those of the manual, whose names begin with "dashboard".
 // DASHBOARD_SECONDS fills the charts for that long first, and DASHBOARD_BACKUP names an empty directory for the backup.
+// To renew the manual's pictures, run this on a quiet machine:
+//
+//	mkdir /tmp/pictures /tmp/backup
+//	DASHBOARD_PICTURES=/tmp/pictures DASHBOARD_BACKUP=/tmp/backup DASHBOARD_SECONDS=310 cargo xtask test dashboard TestATour
+//	cp /tmp/pictures/dashboard*.png docs/pictures/
 func TestATour(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3, "--bcrypt-cost=4")
 	home := c.Members[0]

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -33,6 +32,7 @@ var (
 
 type part struct {
 	name    string
+	about   string
 	measure func(context.Context)
 	// The usual time on two cores decides the part's share of the budget.
 	minutes float64
@@ -42,38 +42,54 @@ type part struct {
 func defaultParts() []part {
 	repeats := float64(*runs)
 	return []part{
-		{"workloads", workloads, 2.2 * repeats},
-		{"kubernetes", kubernetes, 2.5 * repeats},
-		{"largest", largestLoad, 2.4 * repeats},
-		{"calls", calls, 1.2 * repeats},
-		{"others", others, 2.2 * repeats},
+		{"workloads", "the CPU of one member on each kind of work; draws the chart", workloads, 2.2 * repeats},
+		{"kubernetes", "the load of 500 and 2,000 nodes", kubernetes, 2.5 * repeats},
+		{"largest", "the highest sustainable rate of Kubernetes' writes", largestLoad, 2.4 * repeats},
+		{"calls", "the Go client's calls, and the loss of the leader", calls, 1.2 * repeats},
+		{"others", "TLS with a user, v2, overload and a restore", others, 2.2 * repeats},
 		// Large stores come last, because the machine is unsteady for minutes after it has freed their files and memory.
-		{"keys", keys, 2},
+		{"keys", "one member with a million keys, in one run", keys, 2},
 	}
 }
 
 // optionalParts run only if they are named, and only once.
 func optionalParts() []part {
 	return []part{
-		{"costs", costs, 4},
-		{"replicas", readReplicas, 2.5},
-		{"rolling", rolling, 3 + float64(*rollingNodes)/4000},
-		{"many-keys", manyKeys, 2},
-		{"pods", largeStore, 0.5 + *gigabytes/2.5},
+		{"costs", "counts for each call, beside the last release; needs root, valgrind and ss", costs, 4},
+		{"replicas", "watchers at replicas, and a lost site", readReplicas, 2.5},
+		{"rolling", "restarts and a replacement at half the largest load", rolling, 3 + float64(*rollingNodes)/4000},
+		{"many-keys", "one member of Quorate with ten million keys", manyKeys, 2},
+		{"pods", "one member of Quorate with gigabytes of pods", largeStore, 0.5 + *gigabytes/2.5},
 	}
+}
+
+func printUsage() {
+	list := func(heading string, parts []part) {
+		log.Print("\n", heading)
+		for _, p := range parts {
+			log.Printf("  %-12s%s", p.name, p.about)
+		}
+	}
+
+	log.Print("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [PART...]")
+	log.Print("\nThe default parts also need PEER_UTL and OLD_ETCD, and costs needs LAST_RELEASE.")
+	log.Print("`cargo xtask performance` builds each of these programs unless its variable is set.")
+	list("The default parts:", defaultParts())
+	list("The other parts run only if they are named, and only once:", optionalParts())
+	log.Print("\nFlags:")
+	flag.PrintDefaults()
 }
 
 // chosenParts ends the program if the command line is wrong.
 func chosenParts() (chosen []part) {
-	var names []string
 	for _, p := range slices.Concat(defaultParts(), optionalParts()) {
-		names = append(names, "["+p.name+"]")
 		if slices.Contains(flag.Args(), p.name) {
 			chosen = append(chosen, p)
 		}
 	}
 	if len(chosen) < flag.NArg() || *runs < 1 || os.Getenv("QUORATE_BIN") == "" {
-		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] ", strings.Join(names, " "))
+		printUsage()
+		os.Exit(1)
 	}
 	if len(chosen) == 0 {
 		return defaultParts()
@@ -89,6 +105,7 @@ var (
 
 func main() {
 	log.SetFlags(0)
+	flag.Usage = printUsage
 	flag.Parse()
 	chosen := chosenParts()
 
