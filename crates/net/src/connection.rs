@@ -65,8 +65,8 @@ const CONNECTION_WINDOW_BYTES_MAX: u32 = 16 << 20;
 /// cannot be reduced.
 const CONNECTION_WINDOW_BYTES_MIN: u32 = 65_535;
 
-/// With a small budget, the kernel holds at most this much of a connection's unsent responses. It would otherwise hold
-/// megabytes, which count against the memory limit of a cgroup.
+/// With a small budget, and in a proxy, the kernel holds at most this much of a connection's unsent responses. It would otherwise
+/// hold megabytes, which count against the memory limit of a cgroup.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum number of calls that a client may cancel before the server has accepted them. It is high because a client
@@ -153,13 +153,18 @@ pub struct ConnectionInfo {
     pub traffic: Traffic,
 }
 
+/// Keeps the kernel from buffering megabytes for a slow client, behind which its progress would show only at long intervals.
+pub fn limit_unsent(accepted: &Accepted) {
+    // A socket that refuses the option is served without it.
+    let _ = accepted.stream.socket().limit_unsent(UNSENT_BYTES_MAX);
+}
+
 impl ConnectionInfo {
     /// Registers a connection in `memory_pool`. It stays registered until the returned [`Registration`] is dropped.
     pub fn open(accepted: &Accepted, traffic: Traffic, memory_pool: &Arc<MemoryPool>) -> (Self, Registration) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
         if memory_pool.is_small() {
-            // A socket that refuses the option is served without it.
-            let _ = accepted.stream.socket().limit_unsent(UNSENT_BYTES_MAX);
+            limit_unsent(accepted);
         }
 
         let registration = memory_pool.open(Some(Arc::new(accepted.remote.to_string())));

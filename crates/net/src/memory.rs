@@ -366,14 +366,18 @@ impl ConnectionHandle {
         self.0.own.unread()
     }
 
-    /// Returns whether this connection has unread responses, and holds so much that refusals begin. Watchers are refused first.
+    /// Returns whether refusals have begun on this connection, and its unread responses are a good part of the reason. Watchers are
+    /// refused first.
     pub(crate) fn is_congested(&self) -> bool {
         let Account { memory_pool, own, .. } = &*self.0;
-        let has_room = || {
-            let wanted = own.total() + memory_pool.spare_for_calls();
-            may_hold(wanted, memory_pool.taken.total(), memory_pool.budget, Priority::Ordinary)
-        };
-        own.unread() > 0 && !has_room()
+        let unread = own.unread();
+        if unread == 0 {
+            return false;
+        }
+
+        let (taken, budget) = (memory_pool.taken.total(), memory_pool.budget);
+        let has_room = may_hold(own.total() + memory_pool.spare_for_calls(), taken, budget, Priority::Ordinary);
+        !has_room && unread > budget.saturating_sub(taken) / 4
     }
 
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.

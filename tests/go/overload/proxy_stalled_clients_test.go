@@ -1,14 +1,19 @@
 package overload
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
 
 	. "quorate/tests/harness"
@@ -30,7 +35,10 @@ func longKeys() *pb.RangeRequest {
 
 // leaveUnread makes a call on a new connection, and returns when its response has begun.
 func leaveUnread(t *testing.T, s *Side, path string, request *pb.RangeRequest) (grpc.ClientStream, error) {
-	conn := apart(t, s, fixedWindow)
+	return leaveUnreadOn(t, apart(t, s, fixedWindow), path, request)
+}
+
+func leaveUnreadOn(t *testing.T, conn *grpc.ClientConn, path string, request *pb.RangeRequest) (grpc.ClientStream, error) {
 	stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, path, grpc.MaxCallRecvMsgSize(1<<30))
 	Must(t, err)
 	Must(t, stream.SendMsg(request))
@@ -63,6 +71,7 @@ func readsKeys(t *testing.T, stream grpc.ClientStream, keys int) {
 
 // The values together exceed the memory that the member allows for the proxy's connection.
 func TestUnreadValuesAtAProxyTakeNoMemoryOfTheMember(t *testing.T) {
+	t.Parallel()
 	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
 	var paused []grpc.ClientStream
 	for range 40 {
@@ -79,6 +88,7 @@ func TestUnreadValuesAtAProxyTakeNoMemoryOfTheMember(t *testing.T) {
 
 // The member holds these responses until they are read. The proxy must close their clients, and no others.
 func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
+	t.Parallel()
 	ranging := func(path string, request *pb.RangeRequest) func(*testing.T, *Side) error {
 		return func(t *testing.T, s *Side) error { return only(leaveUnread(t, s, path, request)) }
 	}
@@ -89,6 +99,7 @@ func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 		"watches":         func(t *testing.T, s *Side) error { return watchFromStart(t, s, "large") },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			member := withLargeAnswers(t, false)
 			large := strings.Repeat("v", 1_400_000)
 			for number := range 3 {
@@ -108,16 +119,66 @@ func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 			}
 
 			awaitClosing(t, proxy.Server)
-			Eventually(t, ReadyLimit, "calls beside stalled clients", func() error {
-				return errors.Join(only(proxy.KV.Put(timeout(t, ReadyLimit), put("other", large))), watchFromStart(t, proxy, "quiet"))
+			Must(t, only(proxy.KV.Put(timeout(t, ReadyLimit), put("other", large))))
+			list := lister(t, proxy)
+			Eventually(t, ReadyLimit, "reads beside stalled clients", func() error {
+				return errors.Join(list(), watchFromStart(t, proxy, "quiet"))
 			})
-			Must(t, lister(t, proxy)())
 			readsKeys(t, bystander, 1)
 		})
 	}
 }
 
+// refusedBesideUnreadLists leaves lists unread on the connection, until the member refuses one.
+func refusedBesideUnreadLists(t *testing.T, conn *grpc.ClientConn) {
+	for range 20 {
+		if _, err := leaveUnreadOn(t, conn, rangePath, longKeys()); err != nil {
+			if rpctypes.Error(err) != rpctypes.ErrTooManyRequests {
+				t.Fatal(err)
+			}
+			return
+		}
+	}
+	t.Fatal("the member refuses no list")
+}
+
+// busyClient returns a connection that reads a steady watch, until the test ends or the proxy closes it.
+func busyClient(t *testing.T, member, proxy *Side) *grpc.ClientConn {
+	conn := apart(t, proxy, fixedWindow)
+	stream, err := pb.NewWatchClient(conn).Watch(t.Context())
+	Must(t, err)
+	Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchKey("busy")}}))
+	Must(t, only(stream.Recv()))
+
+	var wait sync.WaitGroup
+	t.Cleanup(wait.Wait)
+	wait.Go(func() {
+		pace, event := time.NewTicker(100*time.Millisecond), put("busy", strings.Repeat("v", 50_000))
+		defer pace.Stop()
+		for only(member.KV.Put(t.Context(), event)) == nil && only(stream.Recv()) == nil {
+			<-pace.C
+		}
+	})
+	return conn
+}
+
+// The client's connection keeps moving, so only the unread responses themselves show that it has stalled.
+func TestABusyClientOfAProxyLocksNobodyOut(t *testing.T) {
+	t.Parallel()
+	member := withLargeAnswers(t, false)
+	proxy := NewSide(member.Server.StartProxy(ampleBudget))
+	refusedBesideUnreadLists(t, busyClient(t, member, proxy))
+
+	// Writes and locks have their own connection to the member, so they need not wait for the proxy to act.
+	Must(t, only(proxy.KV.Put(timeout(t, ReadyLimit), put("small", "v"))))
+	Must(t, only(v3lockpb.NewLockClient(proxy.Server.Conn()).Lock(timeout(t, ReadyLimit), &v3lockpb.LockRequest{Name: bytesOf("lock")})))
+
+	awaitClosing(t, proxy.Server)
+	Eventually(t, ReadyLimit, "a list beside the busy client", lister(t, proxy))
+}
+
 func TestAProxyKeepsAStalledClientWhileTheMemberHasRoom(t *testing.T) {
+	t.Parallel()
 	member := withLargeAnswers(t, false)
 	paused, err := leaveUnread(t, NewSide(member.Server.StartProxy(ampleBudget)), rangePath, longKeys())
 	Must(t, err)
@@ -131,4 +192,46 @@ func TestAProxyKeepsAStalledClientWhileTheMemberHasRoom(t *testing.T) {
 		return nil
 	})
 	readsKeys(t, paused, 100)
+}
+
+// slowLink reads 50 KB a second, until its context ends.
+type slowLink struct {
+	net.Conn
+	slow context.Context
+}
+
+func (link slowLink) Read(buffer []byte) (int, error) {
+	select {
+	case <-link.slow.Done():
+		return link.Conn.Read(buffer)
+	case <-time.After(100 * time.Millisecond):
+		return link.Conn.Read(buffer[:min(len(buffer), 5_000)])
+	}
+}
+
+// The three lists together congest the member, and the slow ones have been waiting longest.
+func TestAProxyKeepsSlowReadersBesideAStalledClient(t *testing.T) {
+	t.Parallel()
+	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
+	slow, speedUp := context.WithCancel(t.Context())
+	defer speedUp()
+	dial := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+		connection, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		return slowLink{connection, slow}, err
+	})
+
+	var readers []grpc.ClientStream
+	for range 2 {
+		conn := apart(t, proxy, dial, grpc.WithStaticStreamWindowSize(16<<20), grpc.WithStaticConnWindowSize(16<<20))
+		stream, err := leaveUnreadOn(t, conn, rangePath, longKeys())
+		Must(t, err)
+		readers = append(readers, stream)
+	}
+	Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
+
+	awaitClosing(t, proxy.Server)
+	speedUp()
+	for _, stream := range readers {
+		readsKeys(t, stream, 100)
+	}
 }

@@ -21,7 +21,7 @@ use http::header::HeaderMap;
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::Message;
-use quorate_proto::method::Method;
+use quorate_proto::method::{Method, Property};
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -77,12 +77,13 @@ pub enum Resend {
     Harmless(Bytes),
 }
 
-/// The connections to one server.
+/// The connections to one server. A member refuses calls on a connection on which too many responses wait, or closes it. Reads and
+/// watches can be repeated after that, but writes and locks would fail, so each kind has its own connection.
 #[derive(Clone)]
 struct Server {
     address: Address,
     calls: Channel,
-    /// A member closes a connection on which too many responses wait. Watches resume after that, but writes and locks would fail.
+    reads: Channel,
     streams: Channel,
 }
 
@@ -100,7 +101,20 @@ impl Server {
             };
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
-        Self { calls: channel(STREAM_WINDOW_BYTES), streams: channel(WATCH_WINDOW_BYTES), address }
+        let (calls, reads) = (channel(STREAM_WINDOW_BYTES), channel(STREAM_WINDOW_BYTES));
+        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), address }
+    }
+
+    fn channel_for(&self, method: Method) -> &Channel {
+        match method {
+            Method::Watch | Method::Observe => &self.streams,
+            _ if method.has(Property::ReadOnly) && !method.has(Property::NoData) => &self.reads,
+            _ => &self.calls,
+        }
+    }
+
+    fn channels(&self) -> [Channel; 3] {
+        [self.calls.clone(), self.reads.clone(), self.streams.clone()]
     }
 }
 
@@ -145,8 +159,8 @@ impl Balancer {
 
     /// Returns the channels in the order in which to try them: connected ones first, and recently failed ones last.
     /// Opens missing connections in the background.
-    fn ordered_channels(&self, is_stream: bool) -> Vec<Channel> {
-        let chosen = |server: &Server| if is_stream { server.streams.clone() } else { server.calls.clone() };
+    fn ordered_channels(&self, method: Method) -> Vec<Channel> {
+        let chosen = |server: &Server| server.channel_for(method).clone();
         let mut channels: Vec<Channel> = self.endpoints.lock().iter().map(chosen).collect();
         if channels.len() > 1 {
             let first = self.next_server.fetch_add(1, Ordering::Relaxed) % channels.len();
@@ -169,23 +183,21 @@ impl Balancer {
 
     /// Probes all connected servers in the background. Calls avoid each of them until it has answered.
     pub fn avoid_silent_servers(&self) {
-        for server in self.endpoints.lock().iter() {
-            tokio::spawn(server.calls.clone().probe_again());
-            tokio::spawn(server.streams.clone().probe_again());
+        for channel in self.endpoints.lock().iter().flat_map(Server::channels) {
+            tokio::spawn(channel.probe_again());
         }
     }
 
     /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
     pub async fn is_congested(&self, timeout: Duration) -> bool {
-        let channels = |server: &Server| [server.calls.clone(), server.streams.clone()];
         let probes: FuturesUnordered<_> =
-            self.endpoints.lock().iter().flat_map(channels).map(Channel::is_congested).collect();
+            self.endpoints.lock().iter().flat_map(Server::channels).map(Channel::is_congested).collect();
         tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
     }
 
     /// Connects to any server.
     pub async fn connect(&self) -> Result<(), Unreachable> {
-        connect_any(&self.ordered_channels(false)).await
+        connect_any(&self.ordered_channels(Method::HealthCheck)).await
     }
 
     /// Sends a request to the first endpoint that accepts it. Adds the headers that gRPC requires to `metadata`.
@@ -197,7 +209,7 @@ impl Balancer {
         resend: Resend,
     ) -> Result<CallResponse, Status> {
         let unavailable = |reason| Status::new(Code::Unavailable, format!("{NO_ENDPOINT_REACHED}: {reason}"));
-        let mut channels = self.ordered_channels(matches!(method, Method::Watch | Method::Observe));
+        let mut channels = self.ordered_channels(method);
         if channels.len() > 1 && channels[0].connected().is_none() {
             connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
             channels.sort_by_cached_key(rank);

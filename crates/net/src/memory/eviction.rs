@@ -4,13 +4,14 @@
 //! together. Among the candidates, those whose clients keep them waiting go first, and then the heaviest. The responses of a
 //! client that reads weigh little, because they are freed soon anyway.
 
-use super::stall::STALLED_MS;
 use super::{Account, Connections, Direction, Priority, Resource, may_hold};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 /// A connection holds far more than another if it holds this many times as much.
 const EVICTION_FACTOR: usize = 4;
+/// A client that makes no progress for so long has stalled.
+const STALLED_MS: u64 = 1_000;
 /// A shorter wait says nothing about a client. Longer ones count before [`STALLED_MS`] too, because a small budget fills
 /// sooner than that.
 const NEGLIGIBLE_WAIT_MS: u64 = 100;

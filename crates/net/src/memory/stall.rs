@@ -6,8 +6,6 @@
 use super::{Account, ConnectionHandle};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// A client that makes no progress for so long has stalled.
-pub(super) const STALLED_MS: u64 = 1_000;
 /// Fewer bytes are no progress, or pings and small calls would hide the streams that are stuck.
 const PROGRESS_BYTES: usize = 16 << 10;
 
@@ -47,11 +45,6 @@ impl ConnectionHandle {
         }
         stall.awaiting.fetch_add(1, Relaxed);
         StallGuard(self.clone(), direction)
-    }
-
-    /// Returns whether the client has stopped reading its responses.
-    pub fn has_stalled(&self) -> bool {
-        self.0.stalled_ms(Direction::Responses, self.0.memory_pool.now_ms()) >= STALLED_MS
     }
 
     /// Notes that the socket has moved `bytes`.

@@ -453,6 +453,6 @@ fn a_connection_is_congested_once_unread_responses_leave_no_room_for_a_watcher()
     assert!(call(&open).is_some() && !idle.connection().is_congested());
 
     drop((first, second));
-    let _request = connection.reserve_request(600_000).expect("room");
-    assert!(!connection.is_congested() && watch().is_none(), "closing a client that does not read would free nothing");
+    let _held = (connection.reserve_request(600_000).expect("room"), connection.charge_response(10_000));
+    assert!(!connection.is_congested() && watch().is_none(), "the responses are not the reason");
 }

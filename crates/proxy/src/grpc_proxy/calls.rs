@@ -3,6 +3,7 @@
 //! Messages are decoded only where a setting requires it. The proxy passes the caller's credentials on, and the cluster
 //! authorizes every call, so no client gets the permissions of another.
 
+use super::backlog::Recipient;
 use super::cache::Range;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};
 use super::read_ahead::read_ahead;
@@ -207,7 +208,7 @@ async fn forward(
         return Ok(Reply::Message(framed_bytes(&call_buffered(proxy, connection, method, metadata, message).await?)));
     }
     if method.kind() == Kind::Unary {
-        return call_streamed(proxy, connection, method, metadata, message).await;
+        return call_streamed(proxy, connection, method, metadata, message).await.map(Reply::Stream);
     }
 
     let response = send(proxy, method, &metadata, &message).await?;
@@ -215,7 +216,8 @@ async fn forward(
         true => rewritten(proxy.clone(), method, messages(proxy, connection, response)),
         false => response.chunks(proxy.settings.response_bytes_max),
     };
-    Ok(Reply::Stream(read_ahead(chunks, connection.clone(), proxy.backlog.clone())))
+    let recipient = Recipient::new(connection);
+    Ok(Reply::Stream(recipient.timed(read_ahead(chunks, recipient.clone(), proxy.backlog.clone()))))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {

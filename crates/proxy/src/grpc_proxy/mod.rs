@@ -166,6 +166,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
         let serve = move |accepted: Accepted| {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
+                connection::limit_unsent(&accepted);
                 let (info, registration) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.memory_pool);
                 let client = info.connection.clone();
                 let stopped = stopping.clone();

@@ -1,17 +1,18 @@
 //! One request to the cluster, for a client or for the proxy itself.
 
 use super::Proxy;
+use super::backlog::Recipient;
+use super::read_ahead::buffer_if_behind;
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use http::HeaderMap;
 use quorate_net::client::balancer::Resend;
 use quorate_net::client::http2::{STREAM_WINDOW_BYTES, message_body};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed_bytes};
 use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::memory::ConnectionHandle;
+use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::CompactionResponse;
@@ -81,30 +82,23 @@ impl SizedResponse {
         let framed_bytes = FRAME_HEAD_BYTES + announced(&first.bytes).ok_or_else(not_one_message)?;
         Ok(Self { chunks: stream::iter([Ok(first)]).chain(chunks).boxed(), framed_bytes })
     }
+}
 
-    /// Returns whether the member cannot send all of the response before the proxy reads it.
-    fn exceeds_window(&self) -> bool {
-        self.framed_bytes > STREAM_WINDOW_BYTES as usize
-    }
-
-    /// Keeps `held` until the chunks are dropped.
-    fn holding(self, held: impl Send + 'static) -> Self {
-        let chunks = self.chunks.inspect(move |_| {
-            let _ = &held;
-        });
-        Self { chunks: chunks.boxed(), ..self }
-    }
+/// Keeps `held` until the chunks are dropped.
+fn holding(chunks: ChunkStream, held: impl Send + 'static) -> ChunkStream {
+    Box::pin(chunks.inspect(move |_| {
+        let _ = &held;
+    }))
 }
 
 /// Makes a unary call with `call`, and waits until the response fits the client's budget. The proxy holds at most `held_max`
-/// bytes of the response.
+/// bytes of the response, which the permit counts.
 async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
-    proxy: &Proxy,
     connection: &ConnectionHandle,
     method: Method,
     held_max: usize,
     call: impl Fn() -> Call,
-) -> Result<SizedResponse, Status> {
+) -> Result<(SizedResponse, Option<MemoryPermit>), Status> {
     let mut response = SizedResponse::read(call().await?).await?;
     let bytes = response.framed_bytes.min(held_max);
 
@@ -115,40 +109,40 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
             let _reservation = connection.reserve_response(bytes).await;
             response = SizedResponse::read(call().await?).await?;
         } else if let Some(rest) = bytes.checked_sub(STREAM_WINDOW_BYTES as usize) {
-            let _ahead = (connection.charge_response(bytes - rest), proxy.backlog.enter(connection));
+            let _ahead = connection.charge_response(bytes - rest);
             connection.reserve_response(rest).await;
         }
     }
 
     let permit = connection.charge_response(response.framed_bytes.min(held_max));
-    Ok(response.holding(permit))
+    Ok((response, permit))
 }
 
-/// Makes a unary call, and returns the response unchanged.
+/// Makes a unary call, and returns the chunks of the response as they arrive.
 pub(super) async fn call_streamed(
     proxy: &Proxy,
     connection: &ConnectionHandle,
     method: Method,
     metadata: HeaderMap,
     message: Bytes,
-) -> Result<Reply, Status> {
+) -> Result<ChunkStream, Status> {
     let call = || {
         send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(proxy.settings.response_bytes_max))
     };
     let charge_max = streamed_charge_max(proxy);
-    let response = call_within_budget(proxy, connection, method, charge_max, call).await?;
+    let (mut response, permit) = call_within_budget(connection, method, charge_max, call).await?;
 
-    if !response.exceeds_window() {
-        Ok(Reply::Stream(response.chunks))
-    } else if response.framed_bytes <= charge_max {
-        // The client is charged for all of it, so the member need not hold any of it.
-        collect(response, connection).await.map(Reply::Message)
-    } else {
-        Ok(Reply::Stream(response.holding(proxy.backlog.enter(connection)).chunks))
+    if response.framed_bytes > charge_max {
+        let recipient = Recipient::new(connection);
+        response.chunks = recipient.timed(holding(response.chunks, proxy.backlog.enter(&recipient)));
+    } else if response.framed_bytes > STREAM_WINDOW_BYTES as usize {
+        // The client is charged for all of the response, so the member need not hold the part beyond the window.
+        response.chunks = buffer_if_behind(response.chunks);
     }
+    Ok(holding(response.chunks, permit))
 }
 
-/// Reads the only message of a response, with its frame.
+/// Reads the only message of a response.
 async fn collect(
     SizedResponse { mut chunks, framed_bytes }: SizedResponse,
     connection: &ConnectionHandle,
@@ -162,7 +156,7 @@ async fn collect(
             connection.record_read();
         }
     }
-    (buffer.len() == framed_bytes).then(|| Bytes::from(buffer)).ok_or_else(not_one_message)
+    (buffer.len() == framed_bytes).then(|| Bytes::from(buffer).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
 }
 
 /// Makes a unary call, and returns the whole response without the namespace prefix.
@@ -175,8 +169,10 @@ pub(super) async fn call_buffered(
 ) -> Result<Bytes, Status> {
     let bytes_max = proxy.settings.response_bytes_max.min(BUFFERED_BYTES_MAX);
     let call = || send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(bytes_max));
-    let response = call_within_budget(proxy, connection, method, bytes_max, call).await?;
-    let response = connection.track_response(collect(response, connection).await?.slice(FRAME_HEAD_BYTES..));
+    let (response, permit) = call_within_budget(connection, method, bytes_max, call).await?;
+    let response = collect(response, connection).await?;
+    drop(permit);
+    let response = connection.track_response(response);
     scheduler::acquire_slot(connection).await;
     scheduler::record_work(response.len() as u64);
 

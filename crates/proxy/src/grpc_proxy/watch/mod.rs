@@ -70,12 +70,13 @@ pub(super) fn watch(
     };
     tokio::spawn(client.run(reader, stopping));
 
+    let recipient = outbox.recipient.clone();
     let responses =
         ResponseStream { outbox, pending, due_progress: Vec::new(), deferred: None, rest: None, relayed: None };
-    Box::pin(stream::unfold(responses, |mut responses| async move {
+    recipient.timed(Box::pin(stream::unfold(responses, |mut responses| async move {
         let chunk = responses.next().await?;
         Some((chunk, responses))
-    }))
+    })))
 }
 
 /// Turns the outbox into the chunks of the response body. Dropping it closes the outbox, which stops the senders.

@@ -4,6 +4,7 @@
 //! shared watch.
 
 use super::progress::Progress;
+use crate::grpc_proxy::backlog::Recipient;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_net::grpc::body::Chunk;
@@ -82,6 +83,7 @@ impl State {
 pub(super) struct Outbox {
     /// The client that is charged for the queue's memory.
     pub(super) connection: ConnectionHandle,
+    pub(super) recipient: Recipient,
     state: Mutex<State>,
     /// Notified when a message is queued or the outbox closes.
     filled: Notify,
@@ -93,6 +95,7 @@ pub(super) struct Outbox {
 impl Outbox {
     pub(super) fn new(connection: ConnectionHandle) -> Self {
         Self {
+            recipient: Recipient::new(&connection),
             connection,
             state: Mutex::default(),
             filled: Notify::new(),

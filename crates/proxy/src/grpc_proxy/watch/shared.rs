@@ -240,14 +240,14 @@ async fn serve_dedicated(
             Err(status) => return outbox.close(Some(status)),
         };
 
-        let _entry = relay.is_some().then(|| proxy.backlog.enter(&outbox.connection));
+        let _entry = relay.is_some().then(|| proxy.backlog.enter(&outbox.recipient));
         let relay_reservation = reservation.take_if(|_| message.is_some());
         if let Some(message) = message {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = outbox.put(message) => {}
-                never = source.read_ahead(), if relay_reservation.is_none() => match never {},
+                never = source.read_ahead(&outbox.recipient), if relay_reservation.is_none() => match never {},
             }
         }
 

@@ -6,6 +6,7 @@
 use super::outbox::{RelayChunk, response_head};
 use super::passthrough::Passthrough;
 use super::progress::ALL_WATCHERS;
+use crate::grpc_proxy::backlog::Recipient;
 use crate::grpc_proxy::read_ahead::GRACE;
 use crate::grpc_proxy::{Proxy, is_retryable};
 use bytes::{Buf, Bytes, BytesMut};
@@ -355,13 +356,13 @@ impl Source {
     /// Charges the client for the bytes that arrive while it is behind, until the future is dropped. The HTTP/2 library does
     /// not expose a stream's buffer, so this reads a little ahead. Only a watch with more data than that is charged the whole
     /// window.
-    pub(super) async fn read_ahead(&mut self) -> Infallible {
+    pub(super) async fn read_ahead(&mut self, recipient: &Recipient) -> Infallible {
         tokio::time::sleep(GRACE).await;
         if let Some(connection) = &mut self.connection
             && connection.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
             let _window = self.client.charge_response(WATCH_WINDOW_BYTES as usize);
-            let _entry = self.proxy.backlog.enter(&self.client);
+            let _entry = self.proxy.backlog.enter(recipient);
             return std::future::pending().await;
         }
         std::future::pending().await
