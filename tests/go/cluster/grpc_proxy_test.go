@@ -251,6 +251,36 @@ func TestProxyPassesOverAPausedMember(t *testing.T) {
 	}
 }
 
+// Reads and writes have separate connections, and the one for writes is idle when the member begins to hang.
+func TestProxyAvoidsAHungMemberThatOnlyReadsHaveMet(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	c := start(t)
+	proxy, log := grpcProxy(t, Programs(t).Server, c.Members, "--dial-keepalive-time=1s", "--dial-keepalive-timeout=5s")
+	kv := pb.NewKVClient(proxy.Conn())
+	writeToEach := func() {
+		for range 2 * len(c.Members) {
+			_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+			Must(t, err)
+		}
+	}
+	read := func() error {
+		_, err := kv.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
+		return err
+	}
+	Must(t, read())
+	writeToEach()
+
+	c.Followers()[0].Pause()
+	Eventually(t, ReadyLimit, "the loss of the connection for reads", func() error {
+		if err := read(); err != nil || strings.Contains(log.Text(), "cannot connect to an endpoint") {
+			return err
+		}
+		return Wanted("its line in the log")
+	})
+	writeToEach()
+}
+
 // The cluster judges every call by who makes it: what the proxy keeps for one client is shown to no other.
 func TestGRPCProxyShowsNobodyWhatIsOthers(t *testing.T) {
 	t.Parallel()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strconv"
 	"strings"
@@ -192,6 +193,26 @@ func TestAProxyKeepsAStalledClientWhileTheMemberHasRoom(t *testing.T) {
 		return nil
 	})
 	readsKeys(t, paused, 100)
+}
+
+// The snapshot has waited longest, and is charged more than any list.
+func TestAProxyKeepsAPausedSnapshotBesideStalledClients(t *testing.T) {
+	t.Parallel()
+	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
+	snapshot, err := pb.NewMaintenanceClient(apart(t, proxy, fixedWindow)).Snapshot(t.Context(), &pb.SnapshotRequest{})
+	Must(t, err)
+	Must(t, only(snapshot.Recv()))
+	for range 3 {
+		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
+	}
+
+	awaitClosing(t, proxy.Server)
+	for err == nil {
+		_, err = snapshot.Recv()
+	}
+	if !errors.Is(err, io.EOF) {
+		t.Error(err)
+	}
 }
 
 // slowLink reads 50 KB a second, until its context ends.

@@ -116,6 +116,30 @@ impl Server {
     fn channels(&self) -> [Channel; 3] {
         [self.calls.clone(), self.reads.clone(), self.streams.clone()]
     }
+
+    /// Opens the connection for `method` in the background, unless it is open or has just failed.
+    fn connect_if_due(&self, method: Method) {
+        let channel = self.channel_for(method);
+        if channel.connected().is_some() || channel.has_failed_within(BACKOFF) {
+            return;
+        }
+
+        // The server may hang, and an idle connection would not notice that before a call is lost on it.
+        if channel.was_connected() {
+            self.avoid_until_it_answers();
+        }
+
+        // The channel logs a failure, and a later call tries again.
+        let channel = channel.clone();
+        tokio::spawn(async move { channel.connect().await.map(drop) });
+    }
+
+    /// Probes each open connection in the background.
+    fn avoid_until_it_answers(&self) {
+        for channel in self.channels() {
+            tokio::spawn(channel.probe_again());
+        }
+    }
 }
 
 /// A cluster, reached through any of its endpoints.
@@ -160,17 +184,14 @@ impl Balancer {
     /// Returns the channels in the order in which to try them: connected ones first, and recently failed ones last.
     /// Opens missing connections in the background.
     fn ordered_channels(&self, method: Method) -> Vec<Channel> {
-        let chosen = |server: &Server| server.channel_for(method).clone();
-        let mut channels: Vec<Channel> = self.endpoints.lock().iter().map(chosen).collect();
+        let endpoints = self.endpoints.lock();
+        let mut channels: Vec<Channel> = endpoints.iter().map(|server| server.channel_for(method).clone()).collect();
         if channels.len() > 1 {
             let first = self.next_server.fetch_add(1, Ordering::Relaxed) % channels.len();
             channels.rotate_left(first);
 
-            let is_due = |channel: &&Channel| channel.connected().is_none() && !channel.has_failed_within(BACKOFF);
-            for channel in channels.iter().filter(is_due) {
-                // The channel logs a failure, and a later call tries again.
-                let channel = channel.clone();
-                tokio::spawn(async move { channel.connect().await.map(drop) });
+            for server in endpoints.iter() {
+                server.connect_if_due(method);
             }
             let is_doubtful = |channel: &&Channel| channel.responsiveness() > Responsiveness::Refused;
             for channel in channels.iter().filter(is_doubtful).filter(|channel| !channel.has_failed_within(BACKOFF)) {
@@ -183,9 +204,7 @@ impl Balancer {
 
     /// Probes all connected servers in the background. Calls avoid each of them until it has answered.
     pub fn avoid_silent_servers(&self) {
-        for channel in self.endpoints.lock().iter().flat_map(Server::channels) {
-            tokio::spawn(channel.probe_again());
-        }
+        self.endpoints.lock().iter().for_each(Server::avoid_until_it_answers);
     }
 
     /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.

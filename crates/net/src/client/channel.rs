@@ -306,6 +306,11 @@ impl Channel {
         self.0.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
     }
 
+    /// Returns whether a connection was ever opened.
+    pub(super) fn was_connected(&self) -> bool {
+        self.0.state.lock().sender.is_some()
+    }
+
     /// Records that a call failed for a reason that another server may not have.
     pub(super) fn record_failure(&self, reason: &str) {
         self.0.state.lock().failure = Some((Instant::now(), DialError::Http2(reason.to_owned())));

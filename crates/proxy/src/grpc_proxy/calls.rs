@@ -217,7 +217,9 @@ async fn forward(
         false => response.chunks(proxy.settings.response_bytes_max),
     };
     let recipient = Recipient::new(connection);
-    Ok(Reply::Stream(recipient.timed(read_ahead(chunks, recipient.clone(), proxy.backlog.clone()))))
+    let chunks = read_ahead(chunks, recipient.clone(), proxy.backlog.clone());
+    // A snapshot may wait for a slow disk. The member holds little of it, and has its own limit for such a wait.
+    Ok(Reply::Stream(if method == Method::Snapshot { chunks } else { recipient.timed(chunks) }))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {
