@@ -210,7 +210,7 @@ impl Balancer {
     /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
     pub async fn is_congested(&self, timeout: Duration) -> bool {
         let probes: FuturesUnordered<_> =
-            self.endpoints.lock().iter().flat_map(Server::channels).map(Channel::is_congested).collect();
+            self.endpoints.lock().iter().flat_map(Server::channels).map(Channel::probe_congestion).collect();
         tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
     }
 

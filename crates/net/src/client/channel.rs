@@ -191,7 +191,7 @@ impl Channel {
     }
 
     /// Asks the server whether the open connection is [congested](CONGESTED). A failed probe does not confirm that.
-    pub(super) async fn is_congested(self) -> bool {
+    pub(super) async fn probe_congestion(self) -> bool {
         let Some(mut sender) = self.connected() else { return false };
         let response = sender.send_request(self.probe_beside_calls()).await;
         response.is_ok_and(|response| response.headers().contains_key(CONGESTED))
