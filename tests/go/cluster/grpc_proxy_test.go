@@ -39,19 +39,27 @@ func grpcProxy(t *testing.T, binary string, members []*Server, flags ...string) 
 	return proxy, entrance(t, "started gRPC proxy", append(line, flags...)...)
 }
 
-// Every service is there through both proxies, before both servers.
+// Every service is there through both proxies, before both servers. An upgrade may begin with the proxy or with the members.
 func TestGRPCProxyServesEverything(t *testing.T) {
 	t.Parallel()
-	programs := Programs(t)
-	for _, of := range []struct{ name, proxy, member string }{
-		{"etcd before etcd", programs.Peer, programs.Peer},
-		{"Quorate before etcd", programs.Server, programs.Peer},
-		{"Quorate before Quorate", programs.Server, programs.Server},
+	etcd := func(t *testing.T) string { return Programs(t).Peer }
+	quorate := func(t *testing.T) string { return Programs(t).Server }
+	lastRelease := func(t *testing.T) string { return Earlier(t, LastRelease) }
+	for _, of := range []struct {
+		name          string
+		proxy, member func(*testing.T) string
+	}{
+		{"etcd before etcd", etcd, etcd},
+		{"Quorate before etcd", quorate, etcd},
+		{"Quorate before Quorate", quorate, quorate},
+		{"Quorate before the last release", quorate, lastRelease},
+		{"the last release before Quorate", lastRelease, quorate},
 	} {
 		t.Run(of.name, func(t *testing.T) {
 			t.Parallel()
-			member := Single(t, of.member, cheap...)
-			proxy, _ := grpcProxy(t, of.proxy, []*Server{member})
+			proxyProgram := of.proxy(t)
+			member := Single(t, of.member(t), cheap...)
+			proxy, _ := grpcProxy(t, proxyProgram, []*Server{member})
 			client := Client(t, proxy)
 			must := func(what string, err error) {
 				t.Helper()
@@ -89,7 +97,7 @@ func TestGRPCProxyServesEverything(t *testing.T) {
 			_, err = client.Revoke(within(t), lease.ID)
 			must("revoke", err)
 			options := []clientv3.OpOption{clientv3.WithPrefix()}
-			if of.proxy == programs.Server {
+			if proxyProgram != etcd(t) {
 				// etcd's proxy goes on showing what the lease held.
 				options = append(options, clientv3.WithSerializable())
 			}
@@ -151,7 +159,7 @@ func TestGRPCProxyServesEverything(t *testing.T) {
 					t.Errorf("%s: %d without %s", path, code, said)
 				}
 			}
-			if of.proxy == programs.Peer {
+			if proxyProgram == etcd(t) {
 				return
 			}
 			streaming, err := pb.NewKVClient(proxy.Conn()).RangeStream(within(t), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
