@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -264,7 +265,7 @@ func TestProxyAvoidsAHungMemberThatOnlyReadsHaveMet(t *testing.T) {
 	needsQuorate(t)
 	t.Parallel()
 	c := start(t)
-	proxy, log := grpcProxy(t, Programs(t).Server, c.Members, "--dial-keepalive-time=1s", "--dial-keepalive-timeout=5s")
+	proxy, _ := grpcProxy(t, Programs(t).Server, c.Members, "--dial-keepalive-time=1s", "--dial-keepalive-timeout=5s")
 	kv := pb.NewKVClient(proxy.Conn())
 	writeToEach := func() {
 		for range 2 * len(c.Members) {
@@ -272,20 +273,23 @@ func TestProxyAvoidsAHungMemberThatOnlyReadsHaveMet(t *testing.T) {
 			Must(t, err)
 		}
 	}
-	read := func() error {
-		_, err := kv.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
-		return err
+	// The reads begin together, so none of them follows the loss of their connection.
+	readFromEach := func() {
+		var reads sync.WaitGroup
+		for range 2 * len(c.Members) {
+			reads.Go(func() {
+				if _, err := kv.Range(within(t), &pb.RangeRequest{Key: []byte("k")}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		reads.Wait()
 	}
-	Must(t, read())
+	readFromEach()
 	writeToEach()
 
 	c.Followers()[0].Pause()
-	Eventually(t, ReadyLimit, "the loss of the connection for reads", func() error {
-		if err := read(); err != nil || strings.Contains(log.Text(), "cannot connect to an endpoint") {
-			return err
-		}
-		return Wanted("its line in the log")
-	})
+	readFromEach()
 	writeToEach()
 }
 

@@ -113,31 +113,21 @@ impl Server {
         }
     }
 
-    fn channels(&self) -> [Channel; 3] {
-        [self.calls.clone(), self.reads.clone(), self.streams.clone()]
+    fn channels(&self) -> [&Channel; 3] {
+        [&self.calls, &self.reads, &self.streams]
     }
 
-    /// Opens the connection for `method` in the background, unless it is open or has just failed.
+    /// Returns whether one of the connections is lost or has just failed. The server may hang then, and an idle connection would
+    /// not notice that before a call is lost on it.
+    fn is_suspect(&self) -> bool {
+        self.channels().iter().any(|channel| channel.is_lost() || channel.has_failed_within(BACKOFF))
+    }
+
+    /// Opens the connection for `method` and the lost ones in the background, unless they have just failed.
     fn connect_if_due(&self, method: Method) {
-        let channel = self.channel_for(method);
-        if channel.connected().is_some() || channel.has_failed_within(BACKOFF) {
-            return;
-        }
-
-        // The server may hang, and an idle connection would not notice that before a call is lost on it.
-        if channel.was_connected() {
-            self.avoid_until_it_answers();
-        }
-
-        // The channel logs a failure, and a later call tries again.
-        let channel = channel.clone();
-        tokio::spawn(async move { channel.connect().await.map(drop) });
-    }
-
-    /// Probes each open connection in the background.
-    fn avoid_until_it_answers(&self) {
-        for channel in self.channels() {
-            tokio::spawn(channel.probe_again());
+        let lost = self.channels().into_iter().filter(|channel| channel.is_lost());
+        for channel in lost.chain([self.channel_for(method)]).filter(|channel| !channel.has_failed_within(BACKOFF)) {
+            channel.connect_in_background();
         }
     }
 }
@@ -181,36 +171,38 @@ impl Balancer {
         true
     }
 
-    /// Returns the channels in the order in which to try them: connected ones first, and recently failed ones last.
+    /// Returns the channels in the order in which to try them: connected ones first, and those of suspect servers last.
     /// Opens missing connections in the background.
     fn ordered_channels(&self, method: Method) -> Vec<Channel> {
         let endpoints = self.endpoints.lock();
-        let mut channels: Vec<Channel> = endpoints.iter().map(|server| server.channel_for(method).clone()).collect();
-        if channels.len() > 1 {
-            let first = self.next_server.fetch_add(1, Ordering::Relaxed) % channels.len();
-            channels.rotate_left(first);
+        let mut servers: Vec<&Server> = endpoints.iter().collect();
+        if servers.len() > 1 {
+            let first = self.next_server.fetch_add(1, Ordering::Relaxed) % servers.len();
+            servers.rotate_left(first);
 
-            for server in endpoints.iter() {
+            for server in &servers {
                 server.connect_if_due(method);
+                let channel = server.channel_for(method);
+                if channel.responsiveness() > Responsiveness::Refused && !channel.has_failed_within(BACKOFF) {
+                    tokio::spawn(channel.clone().probe_again());
+                }
             }
-            let is_doubtful = |channel: &&Channel| channel.responsiveness() > Responsiveness::Refused;
-            for channel in channels.iter().filter(is_doubtful).filter(|channel| !channel.has_failed_within(BACKOFF)) {
-                tokio::spawn(channel.clone().probe_again());
-            }
-            channels.sort_by_cached_key(|channel| (channel.has_failed_within(BACKOFF), rank(channel)));
+            servers.sort_by_cached_key(|server| (server.is_suspect(), rank(server.channel_for(method))));
         }
-        channels
+        servers.iter().map(|server| server.channel_for(method).clone()).collect()
     }
 
     /// Probes all connected servers in the background. Calls avoid each of them until it has answered.
     pub fn avoid_silent_servers(&self) {
-        self.endpoints.lock().iter().for_each(Server::avoid_until_it_answers);
+        for channel in self.endpoints.lock().iter().flat_map(Server::channels) {
+            tokio::spawn(channel.clone().probe_again());
+        }
     }
 
     /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
     pub async fn is_congested(&self, timeout: Duration) -> bool {
         let probes: FuturesUnordered<_> =
-            self.endpoints.lock().iter().flat_map(Server::channels).map(Channel::probe_congestion).collect();
+            self.endpoints.lock().iter().flat_map(Server::channels).cloned().map(Channel::probe_congestion).collect();
         tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
     }
 

@@ -224,6 +224,14 @@ impl Channel {
         }
     }
 
+    /// Begins to open the connection, unless it is open or another caller is at it. A failure is only logged.
+    pub(super) fn connect_in_background(&self) {
+        if self.connected().is_none() && self.0.connecting.try_lock().is_ok() {
+            let channel = self.clone();
+            tokio::spawn(async move { channel.connect().await.map(drop) });
+        }
+    }
+
     async fn reconnect(&self) -> Result<Sender, DialError> {
         let Shared { target, label, settings, state, connecting, .. } = &*self.0;
         let started = Instant::now();
@@ -306,9 +314,9 @@ impl Channel {
         self.0.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
     }
 
-    /// Returns whether a connection was ever opened.
-    pub(super) fn was_connected(&self) -> bool {
-        self.0.state.lock().sender.is_some()
+    /// Returns whether a connection has ended, and no other has replaced it.
+    pub(super) fn is_lost(&self) -> bool {
+        self.0.state.lock().sender.as_ref().is_some_and(Sender::is_closed)
     }
 
     /// Records that a call failed for a reason that another server may not have.
