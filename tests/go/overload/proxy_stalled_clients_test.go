@@ -195,24 +195,51 @@ func TestAProxyKeepsAStalledClientWhileTheMemberHasRoom(t *testing.T) {
 	readsKeys(t, paused, 100)
 }
 
+// pauseSnapshot reads the beginning of a snapshot, and returns a function that reads the rest.
+func pauseSnapshot(t *testing.T, s *Side) (finish func()) {
+	snapshot, err := pb.NewMaintenanceClient(apart(t, s, fixedWindow)).Snapshot(t.Context(), &pb.SnapshotRequest{})
+	Must(t, err)
+	Must(t, only(snapshot.Recv()))
+
+	return func() {
+		for err == nil {
+			_, err = snapshot.Recv()
+		}
+		if !errors.Is(err, io.EOF) {
+			t.Error(err)
+		}
+	}
+}
+
 // The snapshot has waited longest, and is charged more than any list.
 func TestAProxyKeepsAPausedSnapshotBesideStalledClients(t *testing.T) {
 	t.Parallel()
 	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
-	snapshot, err := pb.NewMaintenanceClient(apart(t, proxy, fixedWindow)).Snapshot(t.Context(), &pb.SnapshotRequest{})
-	Must(t, err)
-	Must(t, only(snapshot.Recv()))
+	finishSnapshot := pauseSnapshot(t, proxy)
 	for range 3 {
 		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
 	}
 
 	awaitClosing(t, proxy.Server)
-	for err == nil {
-		_, err = snapshot.Recv()
+	finishSnapshot()
+}
+
+// The member admits the lists of a burst before it knows their size, and then closes their connection.
+func TestASnapshotThroughAProxyOutlivesTheConnectionForReads(t *testing.T) {
+	t.Parallel()
+	member := withLargeAnswers(t, false)
+	proxy := NewSide(member.Server.StartProxy(ampleBudget))
+	finishSnapshot := pauseSnapshot(t, proxy)
+
+	conn := apart(t, proxy, fixedWindow)
+	for range 30 {
+		stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, rangePath)
+		Must(t, err)
+		Must(t, stream.SendMsg(longKeys()))
 	}
-	if !errors.Is(err, io.EOF) {
-		t.Error(err)
-	}
+
+	awaitClosing(t, member.Server)
+	finishSnapshot()
 }
 
 // slowLink reads 50 KB a second, until its context ends.

@@ -85,6 +85,8 @@ struct Server {
     calls: Channel,
     reads: Channel,
     streams: Channel,
+    /// A snapshot cannot be resumed, and one that waits for a slow disk makes its connection the first to be closed.
+    snapshots: Channel,
 }
 
 impl Server {
@@ -101,20 +103,21 @@ impl Server {
             };
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
-        let (calls, reads) = (channel(STREAM_WINDOW_BYTES), channel(STREAM_WINDOW_BYTES));
-        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), address }
+        let [calls, reads, snapshots] = [STREAM_WINDOW_BYTES; 3].map(channel);
+        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), snapshots, address }
     }
 
     fn channel_for(&self, method: Method) -> &Channel {
         match method {
             Method::Watch | Method::Observe => &self.streams,
+            Method::Snapshot => &self.snapshots,
             _ if method.has(Property::ReadOnly) && !method.has(Property::NoData) => &self.reads,
             _ => &self.calls,
         }
     }
 
-    fn channels(&self) -> [&Channel; 3] {
-        [&self.calls, &self.reads, &self.streams]
+    fn channels(&self) -> [&Channel; 4] {
+        [&self.calls, &self.reads, &self.streams, &self.snapshots]
     }
 
     /// Returns whether one of the connections is lost or has just failed. The server may hang then, and an idle connection would
