@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -258,10 +259,19 @@ func TestARecoveryFromAMemberGoesOnWithoutABackupThatHangs(t *testing.T) {
 	a.Members[1].Kill()
 	a.recovers("Taken: the data of m0", "--dry-run", "--from=m0", "--lost=m1")
 
-	// Opening a pipe without a writer blocks, as every call on a dead mount does.
+	// Opening a pipe without a writer blocks, as every call on a dead mount does. An upload in flight would replace the pipe.
+	survivor.Kill()
 	manifests, _ := filepath.Glob(filepath.Join(place, "*", "manifest"))
 	Must(t, os.Remove(manifests[0]))
 	Must(t, syscall.Mkfifo(manifests[0], 0o600))
+	a.start(survivor)
+	Eventually(t, ReadyLimit, "the survivor's peer port", func() error {
+		connection, err := net.Dial("tcp", strings.TrimPrefix(survivor.PeerURL, "http://"))
+		if err != nil {
+			return err
+		}
+		return connection.Close()
+	})
 
 	said := a.recoverOnce("--yes", "--from=m0", "--lost=m1")
 	if !strings.Contains(said, "Waiting for m0 to read "+place) || !strings.Contains(said, "has not responded") {
