@@ -249,21 +249,45 @@ func TestAnUnreadableBackupIsNotTakenForNone(t *testing.T) {
 	}
 }
 
+// Opening a pipe without a writer blocks, as every call on a dead mount does.
 func TestARecoveryFromAMemberGoesOnWithoutABackupThatHangs(t *testing.T) {
-	place := t.TempDir()
-	a := newAutomatic(t, 2, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
-	a.found()
-	survivor := a.Members[0]
-	a.put(survivor, "key/1")
-	awaitBackup(t, survivor)
-	a.Members[1].Kill()
-	a.recovers("Taken: the data of m0", "--dry-run", "--from=m0", "--lost=m1")
+	t.Parallel()
+	for name, hang := range map[string]func(t *testing.T, a *automatic, place string){
+		"before the member starts": hangOwnSeries,
+		"while the member runs":    hangEarlierSeries,
+	} {
+		t.Run(name, func(t *testing.T) {
+			place := t.TempDir()
+			a := newAutomatic(t, 2, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
+			a.found()
+			survivor := a.Members[0]
+			a.put(survivor, "key/1")
+			awaitBackup(t, survivor)
+			a.Members[1].Kill()
+			a.recovers("Taken: the data of m0", "--dry-run", "--from=m0", "--lost=m1")
 
-	// Opening a pipe without a writer blocks, as every call on a dead mount does. An upload in flight would replace the pipe.
+			hang(t, a, place)
+
+			said := a.recoverOnce("--yes", "--from=m0", "--lost=m1")
+			if !strings.Contains(said, "Waiting for m0 to read "+place) || !strings.Contains(said, "has not responded") {
+				t.Errorf("the command does not name what it has waited for:\n%s", said)
+			}
+			survivor.CloseConn()
+			if found := a.count(survivor, "key/"); found != 1 {
+				t.Errorf("%d keys", found)
+			}
+		})
+	}
+}
+
+// hangOwnSeries makes the manifest a pipe. It restarts the first member, because an upload in flight would replace the pipe.
+func hangOwnSeries(t *testing.T, a *automatic, place string) {
+	survivor := a.Members[0]
 	survivor.Kill()
 	manifests, _ := filepath.Glob(filepath.Join(place, "*", "manifest"))
 	Must(t, os.Remove(manifests[0]))
 	Must(t, syscall.Mkfifo(manifests[0], 0o600))
+
 	a.start(survivor)
 	Eventually(t, ReadyLimit, "the survivor's peer port", func() error {
 		connection, err := net.Dial("tcp", strings.TrimPrefix(survivor.PeerURL, "http://"))
@@ -272,15 +296,17 @@ func TestARecoveryFromAMemberGoesOnWithoutABackupThatHangs(t *testing.T) {
 		}
 		return connection.Close()
 	})
+}
 
-	said := a.recoverOnce("--yes", "--from=m0", "--lost=m1")
-	if !strings.Contains(said, "Waiting for m0 to read "+place) || !strings.Contains(said, "has not responded") {
-		t.Errorf("the command does not name what it has waited for:\n%s", said)
-	}
-	survivor.CloseConn()
-	if found := a.count(survivor, "key/"); found != 1 {
-		t.Errorf("%d keys", found)
-	}
+// hangEarlierSeries adds a series whose manifest is a pipe. No uploader writes there, but a recovery reads every manifest.
+func hangEarlierSeries(t *testing.T, _ *automatic, place string) {
+	series := filepath.Join(place, "2020-01-01T00-00-00.000-0123456789abcdef")
+	Must(t, os.MkdirAll(filepath.Join(series, "base"), 0o700))
+	Must(t, syscall.Mkfifo(filepath.Join(series, "manifest"), 0o600))
+
+	// A directory counts as a series once it has a base.
+	bases, _ := filepath.Glob(filepath.Join(place, "*", "base", "[0-9]*"))
+	Must(t, os.Link(bases[0], filepath.Join(series, "base", filepath.Base(bases[0]))))
 }
 
 func TestARecoveryPausesLocksButNoRegistrations(t *testing.T) {
