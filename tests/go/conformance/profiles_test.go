@@ -18,7 +18,9 @@ import (
 // profileNames waits until Go's own tool finds a function in a profile.
 func profileNames(t *testing.T, url, kind, function string) {
 	t.Helper()
-	// The first call compiles the tool.
+	// Go compiles the tool at its first use, which must not use up the wait for samples.
+	Must(t, exec.CommandContext(t.Context(), "go", "tool", "-n", "pprof").Run())
+
 	Eventually(t, 4*ReadyLimit, url, func() error {
 		command := exec.CommandContext(t.Context(), "go", "tool", "pprof", "-traces", url)
 		command.Env = append(os.Environ(), "PPROF_TMPDIR="+t.TempDir())
@@ -51,6 +53,20 @@ func keepWriting(t *testing.T, s *Server) {
 	}()
 }
 
+// keepCollecting makes etcd collect its garbage until the test ends. Go's heap profile changes
+// only at a collection, so the profile of a second without one is empty.
+func keepCollecting(t *testing.T, s *Server) {
+	request, err := http.NewRequestWithContext(t.Context(), "GET", s.ClientURL+"/debug/pprof/heap?gc=1", nil)
+	Must(t, err)
+	go func() {
+		for ticks := time.Tick(300 * time.Millisecond); t.Context().Err() == nil; <-ticks {
+			if response, err := http.DefaultClient.Do(request); err == nil {
+				response.Body.Close()
+			}
+		}
+	}()
+}
+
 func TestProfilesAreReadByPprof(t *testing.T) {
 	t.Parallel()
 	OnBoth(t, func(t *testing.T, binary string) {
@@ -59,6 +75,10 @@ func TestProfilesAreReadByPprof(t *testing.T) {
 			"--advertise-client-url", proxy.Endpoint(), "--endpoints", member.ClientURL, "--data-dir", t.TempDir())
 		Eventually(t, ReadyLimit, "the proxy", proxy.Healthy)
 		keepWriting(t, proxy)
+		if !IsQuorate(t, binary) {
+			keepCollecting(t, member)
+		}
+
 		for page, kind := range map[string]string{"profile?seconds=1": "cpu", "heap?gc=1": "inuse_space", "heap?seconds=1": "inuse_space", "allocs": "alloc_space"} {
 			profileNames(t, member.ClientURL+"/debug/pprof/"+page, kind, codeOf(t, binary))
 		}
