@@ -154,15 +154,6 @@ func (p *controlPlane) migrate(target image) {
 		p.changeOthers(target)
 	})
 
-	// A holder's name is new in each process. Only a renewal shows that the process has survived.
-	const renewals = "kubectl -n kube-system get lease kube-controller-manager kube-scheduler -o jsonpath={..renewTime}"
-	before := strings.Fields(p.run(renewals))
-	Eventually(p.t, stepLimit, "the renewal of both leases", func() error {
-		if after := strings.Fields(p.run(renewals)); after[0] == before[0] || after[1] == before[1] {
-			return Wanted("%v", after)
-		}
-		return nil
-	})
 	keptLeases := p.leaseHolders() == holders
 	p.t.Logf("the controller manager and the scheduler have kept their leases: %t", keptLeases)
 
@@ -171,7 +162,18 @@ func (p *controlPlane) migrate(target image) {
 	}
 }
 
+// leaseHolders names the processes that hold the leases. A lease keeps the name of a process that has exited until it expires, so
+// only a renewal shows that its holder runs.
 func (p *controlPlane) leaseHolders() string {
+	const renewals = "kubectl -n kube-system get lease kube-controller-manager kube-scheduler -o jsonpath={..renewTime}"
+	before := strings.Fields(p.run(renewals))
+	Eventually(p.t, stepLimit, "the renewal of both leases", func() error {
+		if after := strings.Fields(p.run(renewals)); after[0] == before[0] || after[1] == before[1] {
+			return Wanted("%v", after)
+		}
+		return nil
+	})
+
 	return p.run("kubectl -n kube-system get lease kube-controller-manager kube-scheduler -o jsonpath={..holderIdentity}")
 }
 
