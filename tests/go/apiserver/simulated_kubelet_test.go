@@ -67,6 +67,15 @@ func (p *process) stop(signal syscall.Signal) {
 	<-p.exited
 }
 
+func (p *process) hasExited() bool {
+	select {
+	case <-p.exited:
+		return true
+	default:
+		return false
+	}
+}
+
 // kubelet runs the pods of one namespace as processes, and reports their status. Each pod has a loopback address, a view of its own
 // with its volumes, and a hosts file with the names of all pods. It acts only in sync, so the test decides when pods make progress.
 type kubelet struct {
@@ -78,10 +87,12 @@ type kubelet struct {
 	// pods has all pods of the last sync, and running has those whose image exists.
 	pods    map[string]pod
 	running map[string]*process
+	// isDelayed keeps a pod from starting and from reporting its status, as a slow node does.
+	isDelayed func(name string) bool
 }
 
 func newKubelet(t *testing.T, k *kubernetes, namespace string) *kubelet {
-	l := &kubelet{t, k, namespace, t.TempDir(), map[string]string{}, nil, map[string]*process{}}
+	l := &kubelet{t, k, namespace, t.TempDir(), map[string]string{}, nil, map[string]*process{}, func(string) bool { return false }}
 	hosts := "127.0.0.1 localhost\n"
 	for _, name := range []string{podName(0), podName(1), podName(2), podName(3), podName(4), replicaName(0), replicaName(1)} {
 		l.addresses[name], _, _ = net.SplitHostPort(Address(t))
@@ -205,6 +216,9 @@ func (l *kubelet) sync() {
 		}
 	}
 	for name, p := range l.pods {
+		if l.isDelayed(name) {
+			continue
+		}
 		if process := l.running[name]; process != nil {
 			l.watch(process)
 		} else if !strings.HasSuffix(p.Spec.Containers[0].Image, ":"+wrongTag) {
@@ -256,13 +270,9 @@ func (l *kubelet) watch(p *process) {
 
 // watchJob reports the exit of a Job's pod. After a failure, Kubernetes makes another pod.
 func (l *kubelet) watchJob(p *process) {
-	select {
-	case <-p.exited:
-		if !p.isReported {
-			l.report(p, map[bool]string{true: "Succeeded", false: "Failed"}[p.command.ProcessState.Success()], false)
-		}
+	if p.hasExited() && !p.isReported {
+		l.report(p, map[bool]string{true: "Succeeded", false: "Failed"}[p.command.ProcessState.Success()], false)
 		p.isReported = true
-	default:
 	}
 }
 

@@ -3,11 +3,14 @@
 {{- $isServing := not (or .Values.stopped (include "quorate.isRestoring" .)) }}
 {{- $members := include "quorate.members" . | fromJson }}
 {{- include "quorate.guardMembers" (dict "root" . "members" $members "isServing" $isServing) }}
-{{- /* Members leave the cluster before their pods are deleted. */}}
+{{- /*
+Members leave the cluster before their pods are deleted. A pod that is just starting can join until then, and would stay behind as a
+voter without a pod, so the Job runs again afterwards.
+*/}}
 {{- if $members.leaving }}
 {{- $only := printf "--only-pods-of=%s,%s" $name (include "quorate.replicaName" .) }}
 ---
-{{- include "quorate.job" (dict "root" . "name" "shrink" "hook" "pre-upgrade" "args" (concat (list "member" "keep" $only) $members.wanted)) }}
+{{- include "quorate.job" (dict "root" . "name" "shrink" "hook" "pre-upgrade,post-upgrade" "args" (concat (list "member" "keep" $only) $members.wanted)) }}
 {{- end }}
 {{- if and .Values.auth.enabled $isServing }}
 ---
