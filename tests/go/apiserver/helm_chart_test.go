@@ -168,6 +168,14 @@ func wrongImage(t *testing.T, i *installation) {
 	for number := range 3 {
 		awaitWrong(podName(number))
 	}
+	i.until("the count of pods that the chart reads", func() error {
+		var set struct{ Status struct{ Replicas int } }
+		Must(t, i.k.ask("GET", i.setPath(release), nil, &set))
+		if set.Status.Replicas != 3 {
+			return Wanted("%+v", set)
+		}
+		return nil
+	})
 	i.set("image.tag=first")
 	i.awaitMembers(3, 0)
 	i.await("quorate ctl put a kept", "OK")
