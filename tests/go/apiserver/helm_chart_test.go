@@ -27,7 +27,7 @@ func TestTheChart(t *testing.T) {
 		"Failed": failedUpgrades, "Folders": oldFolders, "Scaled": scaledByHand,
 		"Unfinished": unfinishedRestore, "Secrets": ownSecrets, "Started": imageThatStarts,
 		"Unused": unusedFolders, "Reinstalled": reinstalled, "Orphans": deletedSet,
-		"Joining": shrinkWhileAPodJoins,
+		"Joining": shrinkWhileAPodJoins, "Abandoned": abandonedShrink, "Repeated": repeatedShrink,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
@@ -77,37 +77,6 @@ func growAndShrink(t *testing.T, i *installation) {
 		t.Error("a change of the members has restarted other pods")
 	}
 	Must(t, i.handshake(authority))
-}
-
-// A pod that joins after the Job has listed the members must not stay behind as a voter without a pod.
-func shrinkWhileAPodJoins(t *testing.T, i *installation) {
-	i.set("replicas=3")
-	i.awaitMembers(3, 0)
-
-	// The last pod starts only when the Job has exited, and Helm learns of that exit only when the pod is ready.
-	hasListed, hasJoined := false, false
-	i.isDelayed = func(name string) bool {
-		switch process := i.running[name]; {
-		case name == podName(3):
-			hasJoined = hasJoined || process != nil && process.isReady
-			return !hasListed
-		case strings.HasPrefix(name, release+"-shrink") && process != nil:
-			hasListed = hasListed || process.hasExited()
-			return !hasJoined
-		default:
-			return false
-		}
-	}
-	i.set("replicas=4")
-	i.set("replicas=3,removeMembers=quorate-3")
-
-	if !hasJoined {
-		t.Fatal("the last pod has not joined during the upgrade")
-	}
-	if said, err := i.exec("quorate ctl member list"); err != nil || strings.Contains(said, podName(3)) {
-		t.Fatalf("the members after the upgrade: %v: %s", err, said)
-	}
-	i.awaitMembers(3, 0)
 }
 
 func readReplicas(t *testing.T, i *installation) {

@@ -209,7 +209,7 @@ func scaledByHand(t *testing.T, i *installation) {
 
 	Must(t, i.k.ask("PATCH", i.setPath(release), object{"spec": object{"replicas": 5}}, nil))
 	said := i.confirms("removeMembers is from an earlier upgrade", "monitoring.labels.a=b", "--dry-run=server")
-	if !strings.Contains(said, "name: quorate-shrink") {
+	if !strings.Contains(said, `"keep"`) {
 		t.Errorf("the confirmed upgrade removes no member: %s", said)
 	}
 }

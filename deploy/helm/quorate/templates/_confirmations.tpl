@@ -4,9 +4,9 @@ operator has typed from one that Helm has reused or reset, so the guard asks the
 */}}
 
 {{/*
-The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings and its removeMembers.
-Its `before` has the settings that --reuse-values takes if that revision fails. They are null if chart 0.4.0 has applied them.
-This template adds hasFailed, which is true if Helm does not reuse the revision's values.
+The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings, its removeMembers,
+and the members that it was removing. Its `before` has the settings that --reuse-values takes if that revision fails. They are null if
+chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the revision's values.
 */}}
 {{- define "quorate.applied" -}}
 {{- $name := include "quorate.name" . }}
@@ -31,6 +31,7 @@ This template adds hasFailed, which is true if Helm does not reuse the revision'
 {{- $applied := include "quorate.applied" . | fromJson }}
 {{- $record := dict "revision" .Release.Revision "settings" (include "quorate.settings" . | fromJson) }}
 {{- $_ := set $record "removeMembers" (include "quorate.namedForRemoval" . | fromJsonArray) }}
+{{- $_ = set $record "removing" (include "quorate.removing" . | fromJsonArray) }}
 {{- $_ = set $record "before" $applied.settings }}
 {{- if $applied.hasFailed }}{{ $_ = set $record "before" $applied.before }}{{ end }}
 {{- /* Until a revision is deployed, Helm reuses the values of the last one, although it has failed. */}}

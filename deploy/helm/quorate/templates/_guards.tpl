@@ -29,6 +29,19 @@
 {{- end }}
 
 {{/*
+The members that this upgrade removes. If a failed upgrade has deleted their pods, they no longer count as leaving, but may still be
+members. The operator then names them again.
+*/}}
+{{- define "quorate.removing" -}}
+{{- $removing := (include "quorate.members" . | fromJson).leaving }}
+{{- $applied := include "quorate.applied" . | fromJson }}
+{{- range include "quorate.namedForRemoval" . | fromJsonArray }}
+  {{- if and $applied.hasFailed (has . ($applied.removing | default list)) }}{{ $removing = append $removing . }}{{ end }}
+{{- end }}
+{{- uniq $removing | toJson }}
+{{- end }}
+
+{{/*
 Refuses to remove a member that the operator has not named. A lower number is not enough, because it can also come from a forgotten
 --reuse-values or an old values file. Takes root, members and isServing.
 */}}

@@ -85,7 +85,7 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
-{{/* A hook that runs `quorate ctl` as root. Takes root, name, hook and args. */}}
+{{/* A hook that runs `quorate ctl` as root. Takes root, name, hook, args, and further fields for its spec. */}}
 {{- define "quorate.job" -}}
 {{- $values := .root.Values }}
 {{- $name := include "quorate.name" .root }}
@@ -99,6 +99,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: {{ eq .hook "test" | ternary 0 6 }}
+  {{- with .spec }}{{ toYaml . | nindent 2 }}{{ end }}
   template:
     metadata:
       labels: {{- include "quorate.labels" .root | nindent 8 }}
