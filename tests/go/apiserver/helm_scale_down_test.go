@@ -40,12 +40,13 @@ func shrinkWhileAPodJoins(t *testing.T, i *installation) {
 	i.awaitMembers(3, 0)
 }
 
-// The Job of a failed upgrade would remove members whenever it gets to run, also those that were added since.
+// The Job of a failed upgrade removes members whenever it gets to run, so it must not meet members that are added later.
 func abandonedShrink(t *testing.T, i *installation) {
+	const shrink = "replicas=2,removeMembers=quorate-2"
 	jobPath := "/apis/batch/v1/namespaces/" + i.namespace + "/jobs/" + shrinkJob
-	abandon := func() {
+	abandon := func(settings string) {
 		t.Helper()
-		i.refuses("pre-upgrade hooks failed", "--reuse-values", "--set=replicas=2,removeMembers=quorate-2", "--timeout=1s", "--history-max=9")
+		i.refuses("pre-upgrade hooks failed", "--reuse-values", "--set", settings, "--timeout=1s", "--history-max=9")
 
 		var job struct {
 			Spec struct{ ActiveDeadlineSeconds int }
@@ -55,33 +56,35 @@ func abandonedShrink(t *testing.T, i *installation) {
 			t.Errorf("the Job outlives Helm's default timeout: its deadline is %d s", limit)
 		}
 	}
-	expectNoJob := func(after string) {
+	grow := func(settings string) {
 		t.Helper()
+		i.set(settings)
 		if err := i.k.ask("GET", jobPath, nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
-			t.Errorf("the Job exists after %s: %v", after, err)
+			t.Errorf("the Job exists after %s: %v", settings, err)
 		}
 	}
 	i.set(withoutProcesses)
 
-	abandon()
+	// A post-renderer refuses two objects of one name, and a rollback must not depend on a Job.
+	for settings, count := range map[string]int{shrink: 1, "replicas=4": 0} {
+		if said := i.set(settings, "--dry-run=server"); strings.Count(said, "name: "+shrinkJob) != count {
+			t.Errorf("%s does not have %d such Jobs: %s", settings, count, said)
+		}
+	}
+
+	abandon(shrink)
 	if said, err := i.runHelm("rollback", release, "1"); err != nil {
 		t.Fatalf("%v: %s", err, said)
 	}
-	expectNoJob("a rollback")
+	grow("replicas=4")
 
-	abandon()
-	i.set("replicas=3")
-	expectNoJob("an upgrade")
-
-	abandon()
-	i.uninstall()
-	i.set(withoutProcesses)
-	expectNoJob("a new installation")
+	abandon("replicas=3,removeMembers=quorate-3")
+	grow("replicas=5")
 }
 
-// An upgrade can fail after it has deleted the pods, and before its Job has removed their members. The same command must finish it.
+// An upgrade can fail after it has deleted the pods, and before its Job has removed their members. The next upgrade must finish it,
+// also if it only repeats the number.
 func repeatedShrink(t *testing.T, i *installation) {
-	const shrink = "replicas=2,removeMembers=quorate-2"
 	i.set(withUsers)
 	i.awaitMembers(3, 0)
 
@@ -89,17 +92,17 @@ func repeatedShrink(t *testing.T, i *installation) {
 	i.crash(podName(2))
 	i.report(i.running[podName(1)], "Running", false)
 	i.isDelayed = func(string) bool { return true }
-	i.refuses("UPGRADE FAILED", "--reuse-values", "--set="+shrink, "--no-hooks", "--wait", "--timeout=1s")
+	i.refuses("UPGRADE FAILED", "--reuse-values", "--set=replicas=2,removeMembers=quorate-2", "--no-hooks", "--wait", "--timeout=1s")
 	i.isDelayed = func(string) bool { return false }
 
-	if notes := i.set(shrink); !strings.Contains(notes, "data-quorate-2") {
+	if notes := i.set("replicas=2"); !strings.Contains(notes, "data-quorate-2") {
 		t.Errorf("the notes do not name the claim: %s", notes)
 	}
 	if said, err := i.exec(asRoot + "member list"); err != nil || strings.Contains(said, podName(2)) {
 		t.Fatalf("the members after the repeated upgrade: %v: %s", err, said)
 	}
 
-	// The names stay in the values, but another failure must not make them an order again.
+	// The removal is done, so another failure must not bring back its Job.
 	i.isDelayed = func(string) bool { return true }
 	i.fails("monitoring.labels.a=b")
 	if said := i.set("monitoring.labels.a=b", "--dry-run=server"); strings.Contains(said, `"keep"`) {

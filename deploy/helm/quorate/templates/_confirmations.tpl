@@ -6,7 +6,8 @@ operator has typed from one that Helm has reused or reset, so the guard asks the
 {{/*
 The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings, its removeMembers,
 and the members that it was removing. Its `before` has the settings that --reuse-values takes if that revision fails. They are null if
-chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the revision's values.
+chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the revision's values. It also
+adds followsFailure, which is true if this revision or a later one has failed, even if a rollback came next.
 */}}
 {{- define "quorate.applied" -}}
 {{- $name := include "quorate.name" . }}
@@ -17,9 +18,11 @@ chart 0.4.0 has applied them. This template adds hasFailed, which is true if Hel
   {{- range $revision := untilStep (int $applied.revision) (int .Release.Revision) 1 }}
     {{- $stored := lookup "v1" "Secret" $.Release.Namespace (printf "sh.helm.release.v1.%s.v%d" $.Release.Name $revision) }}
     {{- $status := dig "metadata" "labels" "status" "" $stored }}
+    {{- $isFailed := regexMatch "^(failed|pending)" $status }}
+    {{- if $isFailed }}{{ $_ := set $applied "followsFailure" true }}{{ end }}
     {{- /* A later revision is deployed after a rollback, which brings back an old record. */}}
     {{- if or (eq $revision (int $applied.revision)) (eq $status "deployed") }}
-      {{- $_ := set $applied "hasFailed" (regexMatch "^(failed|pending)" $status) }}
+      {{- $_ := set $applied "hasFailed" $isFailed }}
     {{- end }}
   {{- end }}
 {{- end }}

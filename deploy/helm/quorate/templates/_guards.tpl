@@ -29,14 +29,17 @@
 {{- end }}
 
 {{/*
-The members that this upgrade removes. If a failed upgrade has deleted their pods, they no longer count as leaving, but may still be
-members. The operator then names them again.
+The members that this upgrade removes. It finishes what the operator has ordered in a failed upgrade: members whose pods that upgrade
+has deleted no longer count as leaving, but may still be in the cluster.
 */}}
 {{- define "quorate.removing" -}}
-{{- $removing := (include "quorate.members" . | fromJson).leaving }}
+{{- $members := include "quorate.members" . | fromJson }}
+{{- $removing := $members.leaving }}
 {{- $applied := include "quorate.applied" . | fromJson }}
-{{- range include "quorate.namedForRemoval" . | fromJsonArray }}
-  {{- if and $applied.hasFailed (has . ($applied.removing | default list)) }}{{ $removing = append $removing . }}{{ end }}
+{{- if and $applied.hasFailed (include "quorate.isServing" .) }}
+  {{- range $applied.removing }}
+    {{- if not (has . $members.wanted) }}{{ $removing = append $removing . }}{{ end }}
+  {{- end }}
 {{- end }}
 {{- uniq $removing | toJson }}
 {{- end }}

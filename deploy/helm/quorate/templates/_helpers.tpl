@@ -18,6 +18,11 @@
 {{ if (.Values.restore).enabled }}true{{ end }}
 {{- end }}
 
+{{/* Is not empty if the values ask for a cluster that serves. */}}
+{{- define "quorate.isServing" -}}
+{{ if not (or .Values.stopped (include "quorate.isRestoring" .)) }}true{{ end }}
+{{- end }}
+
 {{/* The DNS domain of the members' host names. */}}
 {{- define "quorate.domain" -}}
 {{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc
