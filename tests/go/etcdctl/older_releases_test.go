@@ -148,8 +148,12 @@ func TestWhatAKilledEtcd34HasAllowedIsKept(t *testing.T) {
 	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "only etcd can decide") {
 		t.Fatal("Quorate guesses")
 	}
+
+	// etcd serves clients before it handles SIGTERM, which until then ends it as SIGKILL does. It notifies systemd afterwards.
+	socket, variable := NotifySocket(t)
+	s.Environment = append(s.Environment, variable)
 	c.Change(s, syscall.SIGKILL, Releases(t)[0])
-	s.AwaitReady()
+	AwaitNotified(t, socket)
 	c.Change(s, syscall.SIGTERM, Releases(t)[0])
 	s.AwaitReady()
 	must("--user=root:p", "put", "key3", "later", "--lease", strings.Fields(must("lease", "grant", "900"))[1])
