@@ -113,7 +113,11 @@ func snapshotUnderWatchers(r *recorder) {
 	})
 
 	writer := r.client(r.relays[slices.Index(r.Members, r.others(behind)[0])].url)
-	// The leader keeps 16 MiB of its log, and the appends that it has already sent will arrive later.
+	// The leader sends up to 40 appends without a reply, and they arrive after the cut. None of them may hold a large value.
+	for range 40 {
+		r.put(writer, "little", 0)
+	}
+	// The leader keeps 16 MiB of its log.
 	for range 24 {
 		r.put(writer, "much", 1<<20)
 	}
