@@ -3,11 +3,13 @@ package overload
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -126,6 +128,9 @@ func TestStalledConnectionsWithLittleMemory(t *testing.T) {
 			for range crowd {
 				defer stall(t, s.Server).Close()
 			}
+			if what == "half of requests" {
+				displaceRequests(t, s)
+			}
 			awaitClosing(t, s.Server)
 			Eventually(t, ReadyLimit, "a list after the flood", lister(t, s))
 			checkSmall(t, s.Server)
@@ -176,13 +181,32 @@ func withLargeAnswers(t *testing.T, hasProxy bool) *Side {
 	return s
 }
 
-func awaitClosing(t *testing.T, s *Server) {
-	Eventually(t, ReadyLimit, "the end of a connection", func() error {
-		if !strings.Contains(s.LogText(), "closed a connection") {
-			return Wanted("one")
+// displaceRequests waits until incomplete requests fill the budget, and then lists keys until one of them is closed to make room. Equal
+// requests that arrive together do not displace each other: the member refuses those that do not fit, and keeps the rest.
+func displaceRequests(t *testing.T, s *Side) {
+	Eventually(t, ReadyLimit, "requests that fill the budget", func() error {
+		held, err := strconv.ParseFloat(samples(t, s)[`quorate_client_memory_bytes{kind="requests"}`], 64)
+		if Must(t, err); held < 48<<20 {
+			return Wanted("48 MiB, they hold %.0f bytes", held)
 		}
 		return nil
 	})
+
+	list := lister(t, s)
+	Eventually(t, ReadyLimit, "a list in place of a request", func() error {
+		return errors.Join(list(), logged(s.Server, "closed a connection: requests that it began and did not finish"))
+	})
+}
+
+func awaitClosing(t *testing.T, s *Server) {
+	Eventually(t, ReadyLimit, "the end of a connection", func() error { return logged(s, "closed a connection") })
+}
+
+func logged(s *Server, text string) error {
+	if !strings.Contains(s.LogText(), text) {
+		return Wanted("%q in the log", text)
+	}
+	return nil
 }
 
 func checkSmall(t *testing.T, s *Server) {
