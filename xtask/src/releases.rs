@@ -18,8 +18,9 @@ pub(crate) struct Release {
 }
 
 /// The newest comes first. 0.2.0 is the last one without feature levels.
-const RELEASES: [Release; 5] = [
-    Release { version: "0.6.0", commit: "4e0d9b06", variable: "LAST_RELEASE" },
+const RELEASES: [Release; 6] = [
+    Release { version: "0.7.0", commit: "0992b926", variable: "LAST_RELEASE" },
+    Release { version: "0.6.0", commit: "4e0d9b06", variable: "RELEASE_0_6" },
     Release { version: "0.5.0", commit: "e899579", variable: "RELEASE_0_5" },
     Release { version: "0.4.0", commit: "ff33791", variable: "RELEASE_0_4" },
     Release { version: "0.3.0", commit: "d8c1ea1", variable: "RELEASE_0_3" },

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// The levels that a leader proposes, highest first. A lower one would lack the timeline's id, which the same command sets.
-const RAISED_LEVELS: [FeatureLevel; 2] = [FeatureLevel::NEWEST, FeatureLevel::V0_4];
+const RAISED_LEVELS: [FeatureLevel; 3] = [FeatureLevel::NEWEST, FeatureLevel::V0_5, FeatureLevel::V0_4];
 /// How often the members' levels are checked while the cluster's level is too low.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.

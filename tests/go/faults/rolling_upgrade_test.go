@@ -62,11 +62,16 @@ func TestRollingUpgrade(t *testing.T) {
 }
 
 // newestLevel is the feature level of this release.
-const newestLevel = "5"
+const newestLevel = "6"
 
 func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	t.Parallel()
 	upgradeWithABackup(t, Earlier(t, LastRelease), "5")
+}
+
+func TestRollingUpgradeFromRelease06(t *testing.T) {
+	t.Parallel()
+	upgradeWithABackup(t, Earlier(t, Release06), "5")
 }
 
 func TestRollingUpgradeFromRelease05(t *testing.T) {

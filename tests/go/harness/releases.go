@@ -29,6 +29,8 @@ type Release string
 // CI has the last release, and the release check has all.
 const (
 	LastRelease Release = "LAST_RELEASE"
+	// Release06 is the last one that compares no data in a takeover.
+	Release06 Release = "RELEASE_0_6"
 	// Release05 is the first one with the feature level 5.
 	Release05 Release = "RELEASE_0_5"
 	// Release04 has the feature level 4.
@@ -58,7 +60,7 @@ func Earlier(t testing.TB, release Release) string {
 
 // OnEachEarlier runs a test with the server of each earlier release.
 func OnEachEarlier(t *testing.T, test func(t *testing.T, earlier string)) {
-	for _, release := range []Release{LastRelease, Release05, Release04, Release03, Release02} {
+	for _, release := range []Release{LastRelease, Release06, Release05, Release04, Release03, Release02} {
 		t.Run(string(release), func(t *testing.T) { test(t, Earlier(t, release)) })
 	}
 }

@@ -20,8 +20,10 @@ impl FeatureLevel {
     pub const V0_4: Self = Self(4);
     /// Release 0.5.0: snapshots in which compressed segments travel as they are stored.
     pub const V0_5: Self = Self(5);
+    /// Release 0.8.0: the names of removed members.
+    pub const V0_8: Self = Self(6);
     /// The highest level that this release understands.
-    pub const NEWEST: Self = Self::V0_5;
+    pub const NEWEST: Self = Self::V0_8;
 
     /// The level from which on a command may be proposed.
     pub fn of(operation: &Operation) -> Self {
@@ -72,6 +74,7 @@ impl FeatureLevel {
 
     /// What a user must do to get this level.
     pub fn requirement(self) -> String {
-        format!("all members must run Quorate 0.{} or later", self.0.max(1))
+        let minor = if self >= Self::V0_8 { 8 } else { self.0.max(1) };
+        format!("all members must run Quorate 0.{minor} or later")
     }
 }
