@@ -3,7 +3,7 @@
 use crate::header::header_only;
 use crate::kv::unexpected_reply;
 use bytes::Bytes;
-use quorate_api_core::{Authorized, WriteBlocker};
+use quorate_api_core::{Authorized, RepairWait, WriteBlocker};
 use quorate_go_compat::duration_text;
 use quorate_member::Defragmented;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
@@ -19,6 +19,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::error::Error;
 use quorate_store::meta::quota::QUOTA_ALARM;
 use quorate_store::meta::times::UnknownTime;
 use quorate_store::mvcc::compaction_hashes::HashKv;
@@ -176,9 +177,14 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
 
 /// Hashes the history on a blocking thread, because this reads all of it.
 async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
-    let reader = call.reader().clone();
-    let started = Instant::now();
-    let hashed = call.read_on_blocking_thread(false, move || reader.hash_kv(revision)).await;
+    let (started, mut repair) = (Instant::now(), RepairWait::default());
+    let hashed = loop {
+        let reader = call.reader().clone();
+        match call.read_on_blocking_thread(false, move || reader.hash_kv(revision)).await {
+            Err(Error::Corrupt) if repair.should_retry(call.reader().repair().awaits_repair()) => repair.wait().await,
+            hashed => break hashed,
+        }
+    };
     seconds.observe(started.elapsed().as_secs_f64());
     Ok(hashed?)
 }

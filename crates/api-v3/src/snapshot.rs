@@ -8,7 +8,7 @@
 //! version ends with [`version::MAY_BE_STALE`], which `etcdctl` prints.
 
 use bytes::Bytes;
-use quorate_api_core::{Authorized, Reply, SNAPSHOTS_KIB_MAX};
+use quorate_api_core::{Authorized, RepairWait, Reply, SNAPSHOTS_KIB_MAX};
 use quorate_etcd_files::content::snapshot_version;
 use quorate_etcd_files::export::Export;
 use quorate_net::grpc::body::Chunk;
@@ -19,6 +19,7 @@ use quorate_net::version;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use quorate_store::error::DiskError;
+use quorate_store::storage::export::PointInTime;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -77,8 +78,7 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
     let revision = point_in_time.checkpoint().revision;
     let version = snapshot_version(point_in_time.checkpoint());
     let version = [version, if is_confirmed { "" } else { version::MAY_BE_STALE }].concat().into();
-    let export = tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await;
-    let export = export.map_err(|error| task_error(&error))?.map_err(|error| read_error(&error))?;
+    let export = begin_export(call, point_in_time).await?;
     tracing::info!("total-bytes" = export.total_bytes(), revision, "sending database snapshot to client");
 
     let (chunks, receiver) = mpsc::channel::<QueuedChunk>(QUEUED_CHUNKS_MAX);
@@ -96,10 +96,29 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
     }))))
 }
 
+async fn begin_export(call: &Authorized, point_in_time: PointInTime) -> Result<Export, Status> {
+    let (point_in_time, mut repair) = (Arc::new(point_in_time), RepairWait::default());
+    loop {
+        let point_in_time = point_in_time.clone();
+        match tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await {
+            Ok(Err(_)) if repair.should_retry(awaits_repair(call)) => repair.wait().await,
+            made => return made.map_err(|error| task_error(&error))?.map_err(|error| read_error(&error)),
+        }
+    }
+}
+
+/// Returns whether another member may repair the record at which an export has failed.
+fn awaits_repair(call: &Authorized) -> bool {
+    // An export only marks the file as suspect. The first call makes that the state of the store.
+    let repair = call.reader().repair();
+    repair.damage_reason().is_some() && repair.awaits_repair()
+}
+
 /// Produces chunks until the snapshot is complete or the client stalls.
 async fn produce(mut export: Export, version: Arc<str>, chunks: ChunkSender, permit: OwnedSemaphorePermit) {
     let started = Instant::now();
     let total_bytes = export.total_bytes();
+    let mut repair = RepairWait::default();
     loop {
         let task_version = version.clone();
         let made = tokio::task::spawn_blocking(move || {
@@ -109,9 +128,14 @@ async fn produce(mut export: Export, version: Arc<str>, chunks: ChunkSender, per
         });
         let (chunk, is_last) = match made.await {
             Err(error) => (Err(task_error(&error)), true),
+            Ok((unfinished, Err(_))) if repair.should_retry(awaits_repair(&chunks.call)) => {
+                export = unfinished;
+                repair.wait().await;
+                continue;
+            }
             Ok((_, Err(error))) => (Err(read_error(&error)), true),
             Ok((unfinished, Ok(Some(chunk)))) => {
-                export = unfinished;
+                (export, repair) = (unfinished, RepairWait::default());
                 if !chunks.send_in_time((Ok(chunk), false)).await {
                     return;
                 }

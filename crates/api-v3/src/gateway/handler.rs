@@ -11,7 +11,7 @@ use http_body::Body;
 use http_body_util::Full;
 use quorate_api_core::{ApiState, Origin, Reply};
 use quorate_go_compat::json::Escapes;
-use quorate_net::grpc::body::{ChunkStream, ReplyBody};
+use quorate_net::grpc::body::{BodyAborted, ChunkStream, ReplyBody};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed_bytes};
@@ -135,13 +135,13 @@ impl GatewayCall<'_> {
                 let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
                 ReplyBody::Content(text.into())
             }
-            // A large reply is streamed. If it fails after the first chunk, the client can tell, because the JSON is incomplete.
+            // A large reply is streamed. If it fails after the first chunk, the status is already sent, so the response is aborted.
             Reply::Stream(chunks) => {
                 let mut chunks = chunks.peekable();
                 if let Some(Err(status)) = Pin::new(&mut chunks).peek().await {
                     return Err(status.clone());
                 }
-                ReplyBody::Text(Box::pin(json_chunks(Box::pin(chunks), FramePrinter::new(self.output, Wrapped::No))))
+                ReplyBody::Events(Box::pin(json_chunks(Box::pin(chunks), FramePrinter::new(self.output, Wrapped::No))))
             }
         };
         Ok(ok_response(reply_body))
@@ -165,7 +165,7 @@ impl GatewayCall<'_> {
             None => Response::new(()),
         };
         let json_chunks = json_chunks(Box::pin(chunks), FramePrinter::new(self.output, Wrapped::AsResult));
-        Ok(head.map(|()| ReplyBody::Text(Box::pin(json_chunks))))
+        Ok(head.map(|()| ReplyBody::Events(Box::pin(json_chunks))))
     }
 }
 
@@ -229,25 +229,27 @@ fn http_status(code: Code) -> StatusCode {
 }
 
 /// Converts a stream of framed messages into JSON. In a stream of results, an error becomes the last line. In a single message,
-/// an error truncates the output.
-fn json_chunks(chunks: ChunkStream, frames: FramePrinter) -> impl Stream<Item = Bytes> + Send {
+/// or in the middle of a line, an error aborts the response.
+fn json_chunks(chunks: ChunkStream, frames: FramePrinter) -> impl Stream<Item = Result<Bytes, BodyAborted>> + Send {
     futures::stream::unfold(Some((chunks, frames)), |state| async move {
         let (mut chunks, mut frames) = state?;
         loop {
             let mut out = Vec::new();
-            let printed = match chunks.next().await? {
-                Ok(chunk) => frames.push(&chunk.bytes, &mut out).map_err(Status::from),
-                Err(status) => Err(status),
-            };
-            if let Err(status) = printed {
-                if frames.wrapped == Wrapped::AsResult {
-                    out.extend_from_slice(&error_line(&status));
+            let is_between_lines = frames.current.is_none();
+            let is_printed = match chunks.next().await {
+                Some(Ok(chunk)) => frames.push(&chunk.bytes, &mut out).is_ok(),
+                Some(Err(status)) if is_between_lines && frames.wrapped == Wrapped::AsResult => {
+                    return Some((Ok(error_line(&status).into()), None));
                 }
-                return Some((out.into(), None));
+                None if is_between_lines => return None,
+                Some(Err(_)) | None => false,
+            };
+            if !is_printed {
+                return Some((Err(BodyAborted), None));
             }
             if !out.is_empty() {
                 // The memory budget counts the length of a chunk, so the chunk must have no spare capacity.
-                return Some((Bytes::from(out.into_boxed_slice()), Some((chunks, frames))));
+                return Some((Ok(Bytes::from(out.into_boxed_slice())), Some((chunks, frames))));
             }
         }
     })
@@ -351,7 +353,7 @@ mod tests {
             Ok(Chunk { bytes: answer, messages: 1 }),
         ]);
         let frames = FramePrinter::new(&descriptor::ETCDSERVERPB_LEASEKEEPALIVERESPONSE, Wrapped::AsResult);
-        let lines: Vec<Bytes> = json_chunks(chunks.boxed(), frames).collect().await;
+        let lines: Vec<Bytes> = json_chunks(chunks.boxed(), frames).map(Result::unwrap).collect().await;
         assert_eq!(
             lines,
             [
@@ -360,6 +362,19 @@ mod tests {
                   \"http_status\":\"Service Unavailable\"}}\n"
             ]
         );
+    }
+
+    #[tokio::test]
+    async fn a_failure_inside_a_message_aborts_the_response() {
+        for wrapped in [Wrapped::No, Wrapped::AsResult] {
+            for end in [Some(Err(Status::new(Code::DataLoss, "etcdserver: corrupt cluster"))), None] {
+                let half = Ok(Chunk { bytes: Bytes::from(wire()).slice(..FRAME_HEAD_BYTES + 2), messages: 0 });
+                let chunks = futures::stream::iter([half].into_iter().chain(end)).boxed();
+                let frames = FramePrinter::new(&descriptor::ETCDSERVERPB_WATCHRESPONSE, wrapped);
+                let pieces: Vec<_> = json_chunks(chunks, frames).collect().await;
+                assert!(matches!(pieces[..], [Ok(_), Err(BodyAborted)]), "{wrapped:?}: {pieces:?}");
+            }
+        }
     }
 
     #[test]

@@ -226,7 +226,12 @@ async fn send_response(
     // The last chunk of an unfinished line. It is held back until it is known whether its frame is the final one.
     let mut held: Option<Bytes> = None;
     let mut kind = Data::Text;
-    while let Some(Ok(frame)) = body.frame().await {
+    while let Some(frame) = body.frame().await {
+        // An unfinished line gets no final frame, so that the client receives no message with half a document.
+        let Ok(frame) = frame else {
+            let reason = "the response cannot be completed".into();
+            return outgoing.send(Message::Close(Some(CloseFrame { code: CloseCode::Error, reason }))).await;
+        };
         let mut bytes = frame.into_data().unwrap_or_default();
         let _held = connection.charge_response(bytes.len());
         while !bytes.is_empty() {

@@ -33,10 +33,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 /// the connection ends.
 pub type UpgradeHandler = Box<dyn FnOnce(Box<dyn Duplex>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
-/// The error that ends a body early because the server stops. It aborts the connection, so that the client cannot
+/// The error that ends a body early. It aborts the HTTP/1 connection or the HTTP/2 stream, so that the client cannot
 /// mistake the partial content for a complete response.
 #[derive(Debug, thiserror::Error)]
-#[error("the server stops")]
+#[error("the response cannot be completed")]
 pub struct BodyAborted;
 
 /// A response's body.

@@ -27,8 +27,8 @@ impl PointInTime {
     }
 
     /// A pass over all records, in revision order. Those that a compaction made unreachable may be among them while it is
-    /// not done.
+    /// not done. The pass does not end at an error: the next call tries the same record again.
     pub fn records(&self) -> Result<Records, DiskError> {
-        self.snapshot.segments.live_records(&self.snapshot.checkpoint.segments)
+        self.snapshot.segments.live_records(&self.snapshot.checkpoint.segments).map(Records::resumable)
     }
 }

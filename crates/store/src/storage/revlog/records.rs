@@ -8,6 +8,7 @@
 //! footer gives. A scan for some keys reads a compressed segment of large records in that way too, so that it
 //! decompresses only their values.
 
+use super::Location;
 use super::blocks::Blocks;
 use super::dead::DeadRecords;
 use super::footer::{Footer, FooterCursor};
@@ -60,11 +61,13 @@ struct Listed {
     footer: Footer,
     cursor: FooterCursor,
     offsets: Range<u64>,
+    /// The place of the record that was read last.
+    last: Option<Location>,
 }
 
 impl Listed {
     fn new(footer: Footer, offsets: Range<u64>) -> Self {
-        Self { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets }
+        Self { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets, last: None }
     }
 }
 
@@ -130,7 +133,7 @@ impl Part {
     }
 
     fn next_listed(&mut self, from: i64, keys: Option<&KeyUnion>) -> Option<Scanned> {
-        let Listed { footer, cursor, offsets } = self.listed.as_mut()?;
+        let Listed { footer, cursor, offsets, last } = self.listed.as_mut()?;
         loop {
             let entry = cursor.next(&footer.entries)?;
             let is_asked = offsets.contains(&entry.offset.into()) && entry.revision.main >= from;
@@ -141,7 +144,8 @@ impl Part {
                 return Some(Scanned::Skipped { main: entry.revision.main, read_bytes: 0 });
             }
 
-            return Some(Scanned::Found(match self.segment.read_record(entry.location(self.segment.id())) {
+            let location = *last.insert(entry.location(self.segment.id()));
+            return Some(Scanned::Found(match self.segment.read_record(location) {
                 Ok(record) => Found { record, damage: None },
                 Err(error) => {
                     let (revision, deletion, mut key) = (entry.revision, entry.deletion, Vec::new());
@@ -171,6 +175,16 @@ pub struct Records {
     parts: VecDeque<Part>,
     /// Records below this revision are left out.
     from: i64,
+    /// Whether a call after an error tries again.
+    is_resumable: bool,
+    failed: Option<Failed>,
+}
+
+/// Where a resumable iteration has failed.
+enum Failed {
+    Record(Arc<Segment>, Location),
+    /// It is unknown which record comes next, so every further call fails too.
+    Position(String),
 }
 
 impl Records {
@@ -195,7 +209,7 @@ impl Records {
                 ..Part::new(segment, HEADER_BYTES, end, dead)
             });
         }
-        Ok(Self { parts, from: i64::MIN })
+        Ok(Self::of_parts(parts, i64::MIN))
     }
 
     /// Iterates over all records from revision `from` on, including dead records.
@@ -206,7 +220,16 @@ impl Records {
             part.blocks.read_less_ahead();
             Some(part)
         };
-        Self { parts: segments.iter().filter_map(part).collect(), from }
+        Self::of_parts(segments.iter().filter_map(part).collect(), from)
+    }
+
+    fn of_parts(parts: VecDeque<Part>, from: i64) -> Self {
+        Self { parts, from, is_resumable: false, failed: None }
+    }
+
+    /// Makes the call after an error read the same record again, so that the reader can wait for its repair.
+    pub(crate) fn resumable(self) -> Self {
+        Self { is_resumable: true, ..self }
     }
 
     /// Calls `each` with the length of every record that the iterator would yield. For sealed segments, only the
@@ -230,7 +253,7 @@ impl Records {
             }
 
             // The segment is not sealed or its footer is corrupt, so the records themselves must be read.
-            for record in (Self { parts: [part].into(), from: self.from }) {
+            for record in Self::of_parts([part].into(), self.from) {
                 let Record { revision, deletion, key_value, .. } = record?;
                 each(RecordLength { revision, deletion, key_value_bytes: key_value.len() });
             }
@@ -258,12 +281,32 @@ impl Records {
     }
 }
 
-/// The iteration ends with an error at the first value that cannot be read. A deletion has no value to lose.
+/// The iteration fails at the first value that cannot be read, and then ends unless it is resumable. A deletion has no value to lose.
 impl Iterator for Records {
     type Item = Result<Record, DiskError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let whole = |Found { record, damage }| damage.filter(|_| !record.deletion).map_or(Ok(record), Err);
-        Some(self.next_found().transpose()?.and_then(whole).inspect_err(|_| self.parts.clear()))
+        match &self.failed {
+            Some(Failed::Record(segment, location)) => {
+                return Some(segment.read_record(*location).inspect(|_| self.failed = None));
+            }
+            Some(Failed::Position(error)) => return Some(Err(DiskError::corrupt("revision log", 0, error.clone()))),
+            None => {}
+        }
+
+        let (error, failed) = match self.next_found().transpose()? {
+            Ok(Found { record, damage: Some(error) }) if !record.deletion => {
+                let last = |part: &Part| Some(Failed::Record(part.segment.clone(), part.listed.as_ref()?.last?));
+                (error, self.parts.front().and_then(last))
+            }
+            Ok(found) => return Some(Ok(found.record)),
+            Err(error) => (error, None),
+        };
+        if self.is_resumable {
+            self.failed = Some(failed.unwrap_or_else(|| Failed::Position(error.to_string())));
+        } else {
+            self.parts.clear();
+        }
+        Some(Err(error))
     }
 }
