@@ -76,7 +76,8 @@ function showCluster() {
   // Other members may reach a member whose client URLs serve gRPC only (--listen-client-http-urls) or lead the browser
   // elsewhere.
   for (const seen of all) {
-    seen.isElsewhere = ["unreachable", "not confirmed"].includes(seen.failure ?? "") && !seen.last && isLinked(seen);
+    const isMissed = ["unreachable", "not confirmed"].includes(seen.failure ?? "");
+    seen.isElsewhere = isMissed && !seen.last && !seen.impairment && isLinked(seen);
   }
   for (const seen of all) if (seen.isElsewhere) seen.lostAt = undefined;
 
@@ -121,12 +122,13 @@ function showCluster() {
   const alarms = alarmsOf(known);
   say("alarms", alarms.join("\n"));
 
-  const warnings = away.map(({ member, failure = "" }) => {
+  const warnings = away.map(({ member, failure = "", impairment }) => {
     const served =
       member.ID === homeId && answering !== homeId
         ? ` It served this page, so the dashboard now reads from member ${nameOf(answering)}. To change keys, open that member's dashboard.`
         : "";
     const kind = member.isReplica ? "Replica" : "Member";
+    if (impairment) return `${kind} ${nameOf(member.ID)} is ${impairment}, and takes no clients. Its log says what it needs.${served}`;
     return `${kind} ${nameOf(member.ID)} ${GONE[failure] || `refuses the dashboard's requests: ${failure}`}.${served}`;
   });
   const unlinked = home ? known.filter(seen => seen.member.ID !== home.member.ID && !isLinked(seen)) : [];
@@ -199,6 +201,7 @@ async function tick() {
     const all = [...members.values()];
     const reached = Math.max(0, ...all.map(({ status }) => Number(status?.raftAppliedIndex || 0)));
     await Promise.race([Promise.all(all.map(seen => lookAt(seen, reached))), delay(LOOK_WAIT_MS)]);
+    await Promise.race([findImpaired(), delay(LOOK_WAIT_MS)]);
     if (!needsLogin) showCluster();
   } catch (error) {
     if (needsLogin) return;

@@ -29,6 +29,7 @@ const lagText = seconds => (seconds < 60 ? amount("seconds", seconds) : duration
 function stateOf(seen, leader) {
   const { member, status, failure } = seen;
   if (!member.name && !status) return ["not started", "warn"];
+  if (seen.impairment) return [seen.impairment, "bad"];
   if (seen.isElsewhere) {
     return [failure === "unreachable" ? "running; URLs unreachable" : "running; URLs not confirmed", "good"];
   }

@@ -113,3 +113,22 @@ const quotaOf = ({ status, last }) =>
 /** @param {Seen} seen */
 const inUse = ({ status, last }) =>
   Number(last?.metrics.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);
+
+/** A member that has withdrawn from its clients looks like one that the browser cannot reach. Only its peers can tell. */
+async function findImpaired() {
+  const all = [...members.values()];
+  const asked = all.find(seen => seen.status && seen.base === "") ?? all.find(seen => seen.status);
+
+  /** @type {Record<string, string>} */
+  let impaired = {};
+  if (asked && all.some(seen => seen.failure)) {
+    try {
+      const response = await request(`${asked.base}/dashboard/impaired`, { headers: authorization() });
+      if (response.ok) impaired = await response.json();
+    } catch {
+      // The last answer stands until the next poll.
+      return;
+    }
+  }
+  for (const seen of all) seen.impairment = seen.failure ? impaired[seen.member.ID] : undefined;
+}

@@ -5,7 +5,6 @@
 use crate::action::endpoint::NO_LEADER_ENDPOINT;
 use quorate_cli_common::failure::NO_ANSWER;
 use quorate_go_compat::flags::Values;
-use quorate_net::client::dial::WITHDRAWN;
 
 /// The error for a compacted revision.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -14,8 +13,11 @@ const COMPACTED_MEANWHILE: &str = "that part of the history was compacted. If yo
 
 /// Substrings of connection errors, each with its hint. The more specific ones come first.
 const UNREACHABLE: &[(&[&str], &str)] = &[
-    (&[WITHDRAWN], "name the other members in --endpoints. This member's log says what it needs"),
-    (&["connection refused"], "start a member with `quorate server`, or name those of your cluster with --endpoints"),
+    (
+        &["connection refused"],
+        "start a member with `quorate server`, or name those of your cluster with --endpoints. If the member runs, its log \
+         says why it takes no clients",
+    ),
     (&["no such file or directory"], "no member listens on that socket: check its path in --endpoints"),
     (&["permission denied"], "this user may not open that socket: check its owner and mode"),
     (&["missing port"], "give each endpoint a port, usually 2379"),

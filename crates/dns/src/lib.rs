@@ -11,4 +11,4 @@ mod zone;
 pub use connect::{authority, connect};
 pub use proxy::connect_by_environment;
 pub use srv::{Srv, look_up, names_of};
-pub use zone::{HostName, Hosts, Origin, QUERY_BYTES_MAX, Skipped, Transport, Zone};
+pub use zone::{HostName, Hosts, Origin, QUERY_BYTES_MAX, Response, Skipped, Transport, Zone};

@@ -18,7 +18,6 @@ mod metered;
 mod ping_pacer;
 mod stop;
 mod streaming_response;
-mod withdrawn;
 
 use crate::grpc::body::ReplyBody;
 use crate::memory::{CALL_BYTES, CONGESTED, ConnectionHandle, MemoryPermit, MemoryPool, Registration, Resource};
@@ -47,7 +46,6 @@ use tokio::sync::watch;
 
 pub use draining_body::DrainingBody;
 pub use half_close::HALF_CLOSE_GRACE;
-pub use withdrawn::serve_withdrawn;
 
 /// The preface with which every HTTP/2 connection starts.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -25,4 +25,3 @@ pub mod thread;
 pub mod ticker;
 pub mod tls;
 pub mod version;
-pub mod withdrawal_check;

@@ -2,14 +2,16 @@
 //!
 //! Invariant: the number of connections is bounded, and a slow TLS handshake delays no other connection.
 
+mod closed;
 mod limit;
 
+pub use closed::ClosedListener;
 pub use limit::{ConnectionLimit, ensure_files};
 
 use crate::client_threads::ClientThreads;
 use crate::log_throttle::LogThrottle;
 use crate::socket::{ListenAddr, ListeningSocket, UnixSocketFile};
-use crate::tls::{Accepted, Security, TlsAcceptor};
+use crate::tls::{Accepted, Preference, Security, TlsAcceptor};
 use anyhow::Context;
 use quorate_go_compat::urls::Address;
 use socket2::{SockRef, TcpKeepalive};
@@ -215,16 +217,16 @@ pub async fn accept_all<F>(
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
-    accept_or_withdraw(listener, limit, threads, stopped, || false, serve).await;
+    accept_preferring(Preference::Http2, listener, limit, threads, stopped, serve).await;
 }
 
-/// Works like [`accept_all`], but uses [`Security::accept_withdrawn`] while `is_withdrawn` says so.
-pub async fn accept_or_withdraw<F>(
+/// Works like [`accept_all`], but lets the caller choose the protocol of a TLS client that offers both.
+pub async fn accept_preferring<F>(
+    preference: Preference,
     listener: impl Borrow<Listener>,
     limit: ConnectionLimit,
     threads: &ClientThreads,
     mut stopped: watch::Receiver<bool>,
-    is_withdrawn: impl Fn() -> bool,
     serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
 ) where
     F: Future<Output = ()> + Send + 'static,
@@ -263,15 +265,10 @@ pub async fn accept_or_withdraw<F>(
         // With Nagle's algorithm, a call takes 44 ms. A socket that refuses the option is broken, and soon fails anyway.
         let _ = connection.set_nodelay();
         let (serve, security, limit) = (serve.clone(), security.clone(), limit.clone());
-        let (mut stopped, is_withdrawn) = (stopped.clone(), is_withdrawn());
+        let mut stopped = stopped.clone();
         let serve_socket = |connection| async move {
             // Box the future, so that the connection does not keep the memory of its handshake.
-            let accepting = Box::pin(async {
-                match is_withdrawn {
-                    true => security.accept_withdrawn(connection, remote).await,
-                    false => security.accept(connection, remote).await,
-                }
-            });
+            let accepting = Box::pin(security.accept_preferring(preference, connection, remote));
             let accepted = tokio::select! {
                 accepted = accepting => accepted,
                 _ = stopped.wait_for(|stopped| *stopped) => None,

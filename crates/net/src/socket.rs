@@ -77,6 +77,10 @@ impl UnixSocketFile {
         }
         Ok(Self { listener: UnixListener::bind(path)?, path: path.to_owned() })
     }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
 }
 
 impl Drop for UnixSocketFile {

@@ -1,18 +1,17 @@
 //! The gateway, a TCP proxy that forwards each connection to one endpoint.
 //!
-//! It chooses the next endpoint, and skips those that are down. It avoids those that hang or have withdrawn from their clients. It
+//! It chooses the next endpoint, and skips those that are down. It avoids those that hang. It
 //! does not look at a client's bytes, and sends them only once. A client's connection is closed only when no endpoint is left, or
 //! when one side has closed it.
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
-use quorate_net::withdrawal_check;
 use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
@@ -31,19 +30,18 @@ const UNWEIGHTED_ONE_IN: u32 = 100;
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The result of an endpoint's check, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The result of an endpoint's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     Serving,
     Silent,
-    Withdrawn,
 }
 
 struct Check {
     at: Instant,
     condition: Condition,
-    /// Returns whether the endpoint has withdrawn. It keeps waiting for a silent one.
-    task: JoinHandle<Result<bool, Elapsed>>,
+    /// Ends when the endpoint answers. It keeps waiting for a silent one.
+    task: JoinHandle<Result<(), Elapsed>>,
 }
 
 /// An endpoint.
@@ -63,6 +61,11 @@ impl Remote {
         quorate_dns::authority(&self.record.target, self.record.port)
     }
 
+    fn activate(&self) {
+        self.is_active.store(true, Relaxed);
+        tracing::info!(address = self.address(), "activated");
+    }
+
     /// Checks the endpoint, unless that was just done. A silent endpoint is checked again when it answers, or after `retry_delay`.
     async fn condition(&self, retry_delay: Duration) -> Condition {
         let mut checked = self.checked.lock().await;
@@ -74,13 +77,16 @@ impl Remote {
         let connecting = self.connect();
         let asking = async {
             // After an error, the client's own connection fails too, and deactivates the endpoint.
-            let Ok(stream) = connecting.await else { return false };
-            withdrawal_check::ask(stream).await
+            let Ok(mut stream) = connecting.await else { return };
+
+            // The kernel accepts connections for a process that hangs, but only a running server closes an empty one.
+            if stream.shutdown().await.is_ok() {
+                let _ = stream.read_u8().await;
+            }
         };
         let mut task = tokio::spawn(timeout(retry_delay.max(CHECK_TIMEOUT), asking));
         let condition = match timeout(CHECK_TIMEOUT, &mut task).await {
-            Ok(Ok(Ok(true))) => Condition::Withdrawn,
-            Ok(Ok(Ok(false))) => Condition::Serving,
+            Ok(Ok(Ok(()))) => Condition::Serving,
             _ => Condition::Silent,
         };
         if condition != before {
@@ -140,15 +146,18 @@ impl Gateway {
     }
 
     async fn serve(&self, mut client: TcpStream) {
+        let Some(mut upstream) = self.connect().await else { return };
+        // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
+        let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
+        // An error only means that one side has closed the connection.
+        let _ = copy_bidirectional(&mut client, &mut upstream).await;
+    }
+
+    async fn connect(&self) -> Option<TcpStream> {
+        let mut skipped: Vec<_> = self.remotes.iter().filter(|remote| !remote.is_active.load(Relaxed)).collect();
         while let Some(remote) = self.pick_best().await {
             match remote.connect().await {
-                Ok(mut upstream) => {
-                    // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
-                    let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
-                    // An error only means that one side has closed the connection.
-                    let _ = copy_bidirectional(&mut client, &mut upstream).await;
-                    return;
-                }
+                Ok(upstream) => return Some(upstream),
                 Err(error) => {
                     remote.is_active.store(false, Relaxed);
                     tracing::warn!(
@@ -160,9 +169,19 @@ impl Gateway {
                 }
             }
         }
+
+        // A member that has closed its port opens it again when the others fail, so it cannot wait for the retry delay.
+        skipped.sort_by_key(|remote| remote.record.priority);
+        for remote in skipped {
+            if let Ok(upstream) = remote.connect().await {
+                remote.activate();
+                return Some(upstream);
+            }
+        }
+        None
     }
 
-    /// Picks an endpoint that serves. Without one, even a withdrawn member is picked, since it tells the client its reason.
+    /// Picks an endpoint that serves. Without one, even a silent one is picked, since it may only be slow.
     async fn pick_best(&self) -> Option<&Remote> {
         let mut avoided = Vec::new();
         while let Some(remote) = self.pick(&avoided) {
@@ -171,19 +190,18 @@ impl Gateway {
             }
             match remote.condition(self.retry_delay).await {
                 Condition::Serving => return Some(remote),
-                condition => avoided.push((condition, remote)),
+                Condition::Silent => avoided.push(remote),
             }
         }
 
-        let rank = |(condition, remote): &(Condition, &Remote)| (*condition, remote.record.priority);
-        let best = avoided.iter().map(rank).min()?;
-        avoided.retain(|other| rank(other) == best);
-        avoided.choose(&mut rand::rng()).map(|(_, remote)| *remote)
+        let best = avoided.iter().map(|remote| remote.record.priority).min()?;
+        avoided.retain(|remote| remote.record.priority == best);
+        avoided.choose(&mut rand::rng()).copied()
     }
 
     /// Picks one of the active endpoints with the best priority: by weight if they have weights, otherwise round robin.
-    fn pick(&self, avoided: &[(Condition, &Remote)]) -> Option<&Remote> {
-        let is_avoided = |remote: &Remote| avoided.iter().any(|(_, other)| std::ptr::eq(*other, remote));
+    fn pick(&self, avoided: &[&Remote]) -> Option<&Remote> {
+        let is_avoided = |remote: &Remote| avoided.iter().any(|other| std::ptr::eq(*other, remote));
         let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed) && !is_avoided(remote));
         let priority = active().map(|remote| remote.record.priority).min()?;
         let best = active().filter(|remote| remote.record.priority == priority);
@@ -200,10 +218,7 @@ impl Gateway {
             for remote in self.remotes.iter().filter(|remote| !remote.is_active.load(Relaxed)) {
                 let address = remote.address();
                 match remote.connect().await {
-                    Ok(_) => {
-                        remote.is_active.store(true, Relaxed);
-                        tracing::info!(address, "activated");
-                    }
+                    Ok(_) => remote.activate(),
                     Err(error) => tracing::warn!(
                         address,
                         error = error.to_string(),
@@ -264,6 +279,18 @@ mod tests {
             }
         };
         timeout(Duration::from_secs(60), until_serving).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_last_endpoint_is_tried_before_its_retry_delay_ends() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let remote = Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() });
+        remote.is_active.store(false, Relaxed);
+
+        let gateway = Gateway::new(vec![remote], Duration::from_secs(3_600));
+        assert!(gateway.connect().await.is_some());
+        assert!(gateway.pick(&[]).is_some());
     }
 
     #[test]

@@ -242,6 +242,7 @@ impl Server {
         let server = Arc::new(ServerState {
             api,
             handle: handle.clone(),
+            peers: peers.clone(),
             withdrawal: withdrawal.clone(),
             lag: member.lag().clone(),
             leader_priority: config.consensus.leader_priority,
@@ -260,7 +261,7 @@ impl Server {
         let (ready, readiness) = watch::channel(false);
         let mut clients = listeners.serve(&config, &member, &server, recovery_handler, &readiness, &stopped);
         if let Some(dns) = dns {
-            dns.start(&handle, server.metrics.clone(), readiness.clone())?;
+            dns.start(&handle, server.metrics.clone(), readiness.clone(), withdrawal.disconnects())?;
         }
 
         let served = std::mem::take(&mut clients.served);

@@ -4,6 +4,7 @@
 
 use crate::http as plain_http;
 use crate::state::ServerState;
+use crate::withdrawal::close_until;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_api_core::activity::Client;
@@ -14,73 +15,55 @@ use quorate_net::grpc::body::{ReplyBody, ResponseFuture, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
 use quorate_net::grpc::reply::{response, split_path, unknown};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::listen::{ConnectionLimit, Listener, accept_or_withdraw};
+use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
 use quorate_net::reply::refusal;
-use quorate_net::routes::{self, normalize_path};
 use quorate_net::tls::Accepted;
 use quorate_proto::method::{Method, service_exists};
 use std::future::ready;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Accepts clients until the server stops.
+/// Accepts clients from the time when the member is ready until the server stops. The port is closed while the member is
+/// withdrawn.
 pub(crate) async fn accept_clients(
-    listener: Listener,
+    mut listener: Listener,
     traffic: Traffic,
     server: Arc<ServerState>,
     limit: ConnectionLimit,
-    readiness: watch::Receiver<bool>,
+    mut readiness: watch::Receiver<bool>,
     stopped: watch::Receiver<bool>,
 ) {
-    let (threads, withdrawal) = (server.threads.clone(), server.withdrawal.clone());
-    let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone(), readiness.clone());
-    accept_or_withdraw(listener, limit, &threads, stopped, || withdrawal.reason().is_some(), serve).await;
-}
-
-/// Returns when the member serves clients, or turns them away.
-pub(crate) async fn until_ready_or_withdrawn(server: &ServerState, mut readiness: watch::Receiver<bool>) {
-    let mut disconnects = server.withdrawal.disconnects();
-    tokio::select! {
-        Ok(_) = readiness.wait_for(|is_ready| *is_ready) => {}
-        _ = disconnects.wait_for(|disconnects| *disconnects) => {}
-    }
-}
-
-/// Serves a connection to a withdrawn member.
-async fn turn_away(accepted: Accepted, traffic: Traffic, server: &Arc<ServerState>, reason: String, is_ready: bool) {
-    let (info, _registration) = ConnectionInfo::open(&accepted, traffic, &server.memory_pool);
-    let respond = |request: Request<Incoming>| -> Option<ResponseFuture> {
-        let path = normalize_path(request.uri().path());
-        let is_served = match path.split('/').nth(1).unwrap_or_default() {
-            "health" | "livez" | "readyz" | "metrics" => true,
-            // Clients of v2 try the next member after this status, but cannot repeat a write that got no answer.
-            "v2" => return Some(Box::pin(ready(refusal(StatusCode::SERVICE_UNAVAILABLE, reason.clone())))),
-            "dashboard" | "debug" | "version" | "" => is_ready,
-            // The dashboard needs these calls to show the member's state.
-            _ => {
-                is_ready
-                    && matches!(routes::find(&path), Some(Method::Status | Method::MemberList | Method::Authenticate))
+    let (threads, mut disconnects) = (server.threads.clone(), server.withdrawal.disconnects());
+    let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone());
+    loop {
+        let accepting = async {
+            if readiness.wait_for(|is_ready| *is_ready).await.is_ok() {
+                accept_all(&listener, limit.clone(), &threads, stopped.clone(), serve.clone()).await;
             }
         };
-        (is_served && traffic != Traffic::Grpc).then(|| plain_http::respond(server, &info, DrainingBody::wrap(request)))
-    };
-    connection::serve_withdrawn(accepted.stream, &reason, &respond).await;
+        tokio::select! {
+            () = accepting => return,
+            _ = disconnects.wait_for(|disconnects| *disconnects) => {}
+        }
+        if *stopped.borrow() {
+            return;
+        }
+
+        let until_back = async {
+            let _ = disconnects.wait_for(|disconnects| !*disconnects).await;
+        };
+        let mut stopping = stopped.clone();
+        listener = tokio::select! {
+            Some(reopened) = close_until(listener, until_back) => reopened,
+            _ = stopping.wait_for(|stopped| *stopped) => return,
+        };
+    }
 }
 
 /// Serves a connection until the client closes it, or until the member disconnects it and the calls in flight have finished.
-async fn serve_client(
-    accepted: Accepted,
-    traffic: Traffic,
-    shared: Arc<ServerState>,
-    readiness: watch::Receiver<bool>,
-) {
-    // The port also opens for a member that withdraws before it is ready.
-    until_ready_or_withdrawn(&shared, readiness.clone()).await;
-    let is_ready = *readiness.borrow();
-    if let Some(reason) = shared.withdrawal.reason() {
-        return Box::pin(turn_away(accepted, traffic, &shared, reason, is_ready)).await;
-    }
-    if !is_ready {
+async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerState>) {
+    // The member may have withdrawn during the TLS handshake.
+    if shared.withdrawal.reason().is_some() {
         return;
     }
 

@@ -5,7 +5,7 @@
 
 use crate::withdrawal::Withdrawal;
 use quorate_api_core::ApiState;
-use quorate_member::peer::Trust;
+use quorate_member::peer::{Transport, Trust};
 use quorate_member::{Lag, MemberHandle};
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
@@ -23,6 +23,8 @@ pub(crate) struct ServerState {
     pub(crate) api: Arc<ApiState>,
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) handle: MemberHandle,
+    /// The connections to the other members, over which the dashboard asks for those that have closed their client ports.
+    pub(crate) peers: Transport,
     pub(crate) withdrawal: Arc<Withdrawal>,
     /// How far this member is behind, if it is a replica.
     pub(crate) lag: Arc<Lag>,

@@ -1,33 +1,21 @@
 //! A member that cannot serve while others can *withdraws*: it makes its clients leave, as a dead member would.
 //!
 //! An error does not achieve that, because most clients stay with a member that answers, and Go's never repeats a write. So the
-//! member ends its connections. It closes its client port where it can, since only that fails the TCP check of a load balancer.
-//! An open port answers only questions about the member ([`serve_withdrawn`]).
+//! member ends its connections and closes its client ports, since only that fails the TCP check of a load balancer.
 //!
-//! | state | withdrawn | client port |
-//! |---|---|---|
-//! | superseded, or waits to join | always | closed |
-//! | waits for a takeover | always | open for liveness probes |
-//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy | open for probes and operators |
+//! | state | withdrawn |
+//! |---|---|
+//! | superseded, waits to join, or waits for a takeover | always |
+//! | displaced or quarantined | while others can serve, since it may otherwise hold the last copy |
 //!
 //! A member that only lacks a leader does not withdraw, and neither does etcd's.
 
-use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_member::peer::{Impairment, can_others_serve};
 use quorate_member::{CallError, RunningMember};
-use quorate_net::client_threads::ClientThreads;
-use quorate_net::connection::serve_withdrawn;
-use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
-use quorate_net::listen::{ConnectionLimit, Listener, accept_or_withdraw};
-use quorate_net::query::parameters;
-use quorate_net::reply::refusal;
+use quorate_net::listen::Listener;
+use quorate_net::log_throttle::LogThrottle;
 use quorate_net::ticker;
-use quorate_net::tls::Accepted;
-use serde_json::json;
-use std::borrow::Borrow;
-use std::future::ready;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -36,8 +24,6 @@ const QUARANTINED: &str = "quorate: this member is quarantined until it has repl
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// An impaired member takes clients again after so many checks in a row without a confirmation. One may fail by chance.
 const UNCONFIRMED_CHECKS_MAX: u32 = 2;
-/// The most connections to one port of a waiting member.
-const CONNECTIONS_MAX: u32 = 256;
 
 /// Whether a running member has withdrawn, and why.
 #[derive(Default)]
@@ -106,35 +92,24 @@ impl Withdrawal {
     }
 }
 
-/// Serves a client port of a member that waits for a takeover. Never returns.
-pub(crate) async fn serve_while_waiting(
-    listener: impl Borrow<Listener>,
-    reason: impl Fn() -> String + Clone + Send + 'static,
-) {
-    let serve = move |accepted: Accepted| {
-        let reason = reason();
-        async move {
-            let respond = |request: Request<Incoming>| {
-                answer_probe(&reason, &request).map(|response| -> ResponseFuture { Box::pin(ready(response)) })
-            };
-            serve_withdrawn(accepted.stream, &reason, &respond).await;
+/// Keeps a client port closed until `until` ends, and returns it as soon as it is open again.
+pub(crate) async fn close_until(listener: Listener, until: impl Future<Output = ()>) -> Option<Listener> {
+    let address = listener.address.to_string();
+    let closed = listener
+        .close()
+        .inspect_err(|error| tracing::error!(address, %error, "this client port stays closed until a restart"))
+        .ok()?;
+    until.await;
+
+    let errors = LogThrottle::new();
+    loop {
+        match closed.reopen() {
+            Ok(listener) => return Some(listener),
+            Err(error) if errors.is_due() => {
+                tracing::error!(address, %error, "cannot open this client port again; the member keeps trying");
+            }
+            Err(_) => {}
         }
-    };
-
-    let (_running, stopped) = watch::channel(false);
-    let (limit, threads) = (ConnectionLimit::fixed(CONNECTIONS_MAX), ClientThreads::current_only());
-    accept_or_withdraw(listener, limit, &threads, stopped, || true, serve).await;
-}
-
-/// Passes liveness probes, since a restart would not end the wait, and fails readiness probes.
-fn answer_probe(reason: &str, request: &Request<Incoming>) -> Option<Response<ReplyBody>> {
-    let is_serializable = parameters(request.uri().query().unwrap_or_default(), "serializable").next() == Some("true");
-    let (status, text) = match request.uri().path().split('/').nth(1)? {
-        "livez" => (StatusCode::OK, "ok\n".to_owned()),
-        "health" if is_serializable => (StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()),
-        "health" => (StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": reason}).to_string()),
-        "readyz" => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-        _ => return None,
-    };
-    Some(refusal(status, text))
+        ticker::tick(CHECK_INTERVAL).await;
+    }
 }

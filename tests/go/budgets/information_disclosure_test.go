@@ -468,16 +468,18 @@ func TestDeniedRequestsDiscloseNothingAtTheQuota(t *testing.T) {
 	same(t, full, roomy, denied, func(string, string) {})
 }
 
-// TestTheDashboardsHistoryNeedsAUser checks the one page of the dashboard that carries figures of the member.
+// TestTheDashboardsHistoryNeedsAUser checks the pages of the dashboard that carry the state of members.
 func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
 	t.Parallel()
 	s := member(t, "--bcrypt-cost=4")
 	check := func(who, token string, wanted int) {
 		t.Helper()
-		reply := page(t, t.Context(), "GET", s.ClientURL+"/dashboard/history", token, "")
-		reply.Body.Close()
-		if reply.StatusCode != wanted {
-			t.Errorf("%s: status %d instead of %d", who, reply.StatusCode, wanted)
+		for _, path := range []string{"/dashboard/history", "/dashboard/impaired"} {
+			reply := page(t, t.Context(), "GET", s.ClientURL+path, token, "")
+			reply.Body.Close()
+			if reply.StatusCode != wanted {
+				t.Errorf("%s at %s: status %d instead of %d", who, path, reply.StatusCode, wanted)
+			}
 		}
 	}
 	check("without authentication", "", http.StatusOK)

@@ -4,10 +4,11 @@ package cluster
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -29,7 +30,7 @@ type withdrawalScene func(t *testing.T) (members []*Server, impair func())
 
 func displacedLeader(t *testing.T) ([]*Server, func()) {
 	t.Parallel()
-	c := start(t)
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { withMetricsPort(t, s) })
 	s := c.Leader()
 	return append([]*Server{s}, c.Followers()...), func() {
 		Must(t, os.RemoveAll(s.DataDir))
@@ -52,6 +53,7 @@ func quarantinedFollower(t *testing.T) ([]*Server, func()) {
 		_, err := client.Txn(within(t)).Then(puts...).Commit()
 		Must(t, err)
 	}
+	withMetricsPort(t, s)
 	c.Change(s, syscall.SIGTERM, Programs(t).Server)
 	c.AwaitReady()
 
@@ -73,7 +75,7 @@ func quarantinedFollower(t *testing.T) ([]*Server, func()) {
 	}
 }
 
-// withMetricsPort is for the states in which the client port is closed.
+// withMetricsPort gives a member an address at which it tells why its client port is closed.
 func withMetricsPort(t *testing.T, s *Server) {
 	s.PagesURL = "http://" + Address(t)
 	s.AddFlags("--listen-metrics-urls=" + s.PagesURL)
@@ -97,6 +99,8 @@ func waitingForTakeover(t *testing.T) ([]*Server, func()) {
 	c := StartCluster(t, Programs(t).Peer, 3)
 	members := append(c.Followers(), c.Leader())
 	return members, func() {
+		withMetricsPort(t, members[0])
+		members[0].Environment = append(members[0].Environment, "KUBERNETES_SERVICE_HOST=")
 		c.Change(members[0], syscall.SIGKILL, Programs(t).Server)
 		if !members[0].Logs("change the next member") {
 			t.Fatal("the member does not wait")
@@ -130,6 +134,21 @@ func wantSettled(t *testing.T, what string, call func() error) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
+}
+
+// awaitClosed waits until an address fails the TCP check of a load balancer.
+func awaitClosed(t *testing.T, network, address string) {
+	t.Helper()
+	Eventually(t, ReadyLimit, "a refusal at "+address, func() error {
+		connection, err := net.Dial(network, address)
+		if err == nil {
+			connection.Close()
+		}
+		if !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, syscall.ENOENT) {
+			return Wanted("%v", err)
+		}
+		return nil
+	})
 }
 
 func putAsJSON(client *http.Client, url string) error {
@@ -175,6 +194,7 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 				<-watches[path]
 			}
 			impair()
+			awaitClosed(t, "tcp", s.Endpoint())
 
 			for path, endpoints := range paths {
 				wantSettled(t, path, func() error {
@@ -191,17 +211,15 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 			}
 			once := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 			wantSettled(t, "JSON through the gateway", func() error { return putAsJSON(once, "http://"+viaGateway) })
+			viaEtcd, _ := gateway(t, Programs(t).Peer, urls...)
+			wantSettled(t, "JSON through etcd's gateway", func() error { return putAsJSON(once, "http://"+viaEtcd) })
 
 			for _, page := range []string{"/health", "/readyz"} {
-				if code, text := Page(t, cmp.Or(s.PagesURL, s.ClientURL)+page); code != http.StatusServiceUnavailable || !strings.Contains(text, state.reason) {
+				if code, text := Page(t, s.PagesURL+page); code != http.StatusServiceUnavailable || !strings.Contains(text, state.reason) {
 					t.Errorf("%s: %d %s", page, code, text)
 				}
 			}
-			wanted := state.reason
-			if s.PagesURL != "" {
-				wanted = "connection refused"
-			}
-			if said, code := control(t, s, "health"); code == 0 || !strings.Contains(said, wanted) {
+			if said, code := control(t, s, "health"); code == 0 || !strings.Contains(said, "connection refused") {
 				t.Errorf("ctl health: %s", said)
 			}
 		})
@@ -221,9 +239,55 @@ func TestTheGatewayAvoidsAWithdrawnMemberWithTLS(t *testing.T) {
 
 	address, _ := gateway(t, Programs(t).Server, clientURLs(c.Members)...)
 	wantSettled(t, "puts", func() error { return putAsJSON(s.HTTP(), "https://"+address) })
-	// This client offers HTTP/2 as well.
-	if err := s.Healthy(); err == nil || !strings.Contains(err.Error(), "503") {
-		t.Errorf("/health: %v", err)
+}
+
+func TestEveryClientPortClosesAndOpensAgain(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	// The path of a socket must be short.
+	directory, err := os.MkdirTemp("", "ports")
+	Must(t, err)
+	t.Cleanup(func() { os.RemoveAll(directory) })
+	socket, second, pages := filepath.Join(directory, "client"), Address(t), Address(t)
+
+	c := start(t)
+	s := c.Followers()[0]
+	s.PagesURL = "http://" + pages
+	s.AddFlags("--listen-client-urls="+s.ClientURL+",http://"+second+",unix://"+socket, "--listen-client-http-urls="+s.PagesURL)
+	c.Change(s, syscall.SIGTERM, Programs(t).Server)
+	s.AwaitReady()
+	putThrough := func(endpoint string) {
+		t.Helper()
+		Eventually(t, ReadyLimit, "a put at "+endpoint, func() error {
+			if said, err := quorate(t, "ctl", "--endpoints="+endpoint, "put", "key", "value"); err != nil {
+				return Wanted("%s", said)
+			}
+			return nil
+		})
+	}
+
+	for range 2 {
+		Must(t, os.Rename(s.DataDir, s.DataDir+".aside"))
+		for _, address := range []string{s.Endpoint(), second, pages} {
+			awaitClosed(t, "tcp", address)
+			if thief, err := net.Listen("tcp", address); err == nil {
+				thief.Close()
+				t.Errorf("another process can take %s", address)
+			}
+		}
+		awaitClosed(t, "unix", socket)
+		other, err := net.Listen("unix", socket)
+		Must(t, err)
+
+		Must(t, os.Rename(s.DataDir+".aside", s.DataDir))
+		putThrough(s.ClientURL)
+		putThrough(second)
+		s.AwaitReady()
+
+		// The member leaves the socket to the process that has taken it.
+		s.AwaitLog("cannot open this client port again; the member keeps trying")
+		Must(t, other.Close())
+		putThrough("unix://" + socket)
 	}
 }
 

@@ -38,8 +38,16 @@ func TestADisplacedMemberIsShownAsFailed(t *testing.T) {
 
 	Must(t, os.RemoveAll(s.DataDir))
 	s.AwaitLog("this member withdraws from its clients, so that they use the other members")
-	p.await("#members .pill.bad", "cannot write")
-	p.await("#state", "1 of 3 cannot write")
+	shown := func() {
+		p.await("#members .pill.bad", "displaced")
+		p.await("#warnings", s.Name+" is displaced, and takes no clients")
+		p.await("#state", "1 of 3 unreachable")
+	}
+	shown()
+
+	// A page that has never reached the member must not take it for one whose URLs only the browser cannot use.
+	do(p, chromedp.Reload())
+	shown()
 	p.awaitTrue(`$("pause").offsetTop < $("state").offsetTop + $("state").offsetHeight`)
 
 	p.click("#to-clients")

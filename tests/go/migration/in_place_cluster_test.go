@@ -35,6 +35,11 @@ func waits(t *testing.T, c *Cluster, s *Server) {
 	}
 }
 
+// inPod makes a member believe that it runs in Kubernetes, where its client port answers probes during the takeover.
+func inPod(s *Server) {
+	s.Environment = append(s.Environment, "KUBERNETES_SERVICE_HOST=127.0.0.1")
+}
+
 // refuses starts a program on a stopped member, and wants that it exits with this text.
 func refuses(t *testing.T, c *Cluster, s *Server, binary, text string) {
 	t.Helper()
@@ -81,6 +86,7 @@ func TestATakeoverKeepsEverything(t *testing.T) {
 		first, second, last := c.Members[0], c.Members[1], c.Members[2]
 
 		// One changed member is a minority.
+		inPod(first)
 		waits(t, c, first)
 		untouched := files(t, filepath.Dir(first.DataDir))
 		for path, want := range map[string]string{
@@ -237,11 +243,28 @@ func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
 	Stop(c.Members[1])
 	Stop(c.Members[2])
 
+	inPod(late)
 	change(t, c, late)
 	late.AwaitLog("set the files of etcd aside, and gets the data from the leader")
 	Eventually(t, ReadyLimit, "answers to probes", func() error {
 		if live, ready := ask(t, late, "GET", "/livez"), ask(t, late, "GET", "/readyz"); live != "200 ok\n" || !strings.HasPrefix(ready, "503") {
 			return Wanted("/livez gives %q, and /readyz %q", live, ready)
+		}
+		return nil
+	})
+
+	// Outside a pod, only a closed port keeps the clients of a load balancer away.
+	late.Environment = append(late.Environment, "KUBERNETES_SERVICE_HOST=")
+	logged := len(late.LogText())
+	change(t, c, late)
+	Eventually(t, ReadyLimit, "a closed port", func() error {
+		if !strings.Contains(late.LogText()[logged:], "this member takes no clients yet") {
+			return Wanted("the reason in the log")
+		}
+		connection, err := net.Dial("tcp", late.Endpoint())
+		if err == nil {
+			connection.Close()
+			return Wanted("a refusal")
 		}
 		return nil
 	})

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -109,6 +111,8 @@ func TestAMemberAnswersWithoutAQuorumAndAfterARestart(t *testing.T) {
 	c.Members[1].Kill()
 	c.Members[2].Kill()
 	awaitAnswer(t, addresses[last], web, dns.TypeA, "10.0.0.1")
+	// Some clients discard the IPv4 addresses if this query fails.
+	awaitAnswer(t, addresses[last], web, dns.TypeAAAA, "")
 
 	last.Kill()
 	c.Start(last)
@@ -121,6 +125,77 @@ func TestAMemberAnswersWithoutAQuorumAndAfterARestart(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// startWithDNS starts three members, and returns the addresses of their DNS servers.
+func startWithDNS(t *testing.T) (*Cluster, map[*Server]string) {
+	addresses := map[*Server]string{}
+	c := StartClusterOf(t, Programs(t).Server, 3, func(member *Server) {
+		addresses[member] = Address(t)
+		member.AddFlags("--quorate-dns-listen=" + addresses[member])
+	})
+	for _, address := range addresses {
+		awaitAnswer(t, address, web, dns.TypeA, "NXDOMAIN")
+	}
+	return c, addresses
+}
+
+func TestAMemberThatIsCutOffDeniesNothing(t *testing.T) {
+	t.Parallel()
+	c, addresses := startWithDNS(t)
+	leader, followers := c.Leader(), c.Followers()
+	_, err := Client(t, leader).Put(t.Context(), "services/web/a", instance("10.0.0.1:80"))
+	Must(t, err)
+	awaitAnswer(t, addresses[leader], web, dns.TypeTXT, "")
+
+	// The first query arrives while the leader still believes that it leads.
+	for _, s := range followers {
+		s.Pause()
+	}
+	for _, network := range []string{"udp", "tcp"} {
+		for name, kind := range map[string]uint16{"api.quorate.internal": dns.TypeA, web: dns.TypeTXT} {
+			if got := lookUp(network, addresses[leader], name, kind); got != "SERVFAIL" {
+				t.Errorf("%s over %s: %q", name, network, got)
+			}
+		}
+	}
+
+	for _, s := range followers {
+		s.Signal(syscall.SIGCONT)
+	}
+	awaitAnswer(t, addresses[leader], "api.quorate.internal", dns.TypeA, "NXDOMAIN")
+}
+
+func TestAMemberThatLagsDeniesNoRegisteredName(t *testing.T) {
+	t.Parallel()
+	c, addresses := startWithDNS(t)
+	client, late := Client(t, c.Leader()), c.Followers()[0]
+	for number := range 20 {
+		late.Pause()
+		_, err := client.Put(t.Context(), fmt.Sprint("services/", number, "/a"), instance("10.0.0.1:80"))
+		Must(t, err)
+		_, err = client.Put(t.Context(), "outside", "the prefix")
+		Must(t, err)
+		late.Signal(syscall.SIGCONT)
+		if got := lookUp("udp", addresses[late], fmt.Sprint(number, ".quorate.internal"), dns.TypeA); got != "10.0.0.1" && got != "SERVFAIL" {
+			t.Errorf("service %d: %q", number, got)
+		}
+	}
+	awaitAnswer(t, addresses[late], web, dns.TypeA, "NXDOMAIN")
+}
+
+func TestAWithdrawnMemberLeavesQueriesToTheOthers(t *testing.T) {
+	t.Parallel()
+	c, addresses := startWithDNS(t)
+	s := c.Followers()[0]
+	_, err := Client(t, s).Put(t.Context(), "services/web/a", instance("10.0.0.1:80"))
+	Must(t, err)
+	awaitAnswer(t, addresses[s], web, dns.TypeA, "10.0.0.1")
+
+	Must(t, os.Rename(s.DataDir, s.DataDir+".aside"))
+	awaitAnswer(t, addresses[s], web, dns.TypeA, "SERVFAIL")
+	Must(t, os.Rename(s.DataDir+".aside", s.DataDir))
+	awaitAnswer(t, addresses[s], web, dns.TypeA, "10.0.0.1")
 }
 
 func TestLargeAnswersJunkAndIdleConnections(t *testing.T) {
@@ -193,8 +268,11 @@ func TestAMemberWithABoundOnTheAgeFailsWithoutAQuorum(t *testing.T) {
 	})
 	address, other := addresses[c.Members[0]], c.Members[1]
 	awaitAnswer(t, address, web, dns.TypeA, "NXDOMAIN")
+	_, err := Client(t, other).Put(t.Context(), "services/web/a", instance("10.0.0.1:80"))
+	Must(t, err)
+	awaitAnswer(t, address, web, dns.TypeA, "10.0.0.1")
 	other.Kill()
 	awaitAnswer(t, address, web, dns.TypeA, "SERVFAIL")
 	c.Start(other)
-	awaitAnswer(t, address, web, dns.TypeA, "NXDOMAIN")
+	awaitAnswer(t, address, web, dns.TypeA, "10.0.0.1")
 }

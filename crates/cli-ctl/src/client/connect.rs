@@ -46,8 +46,6 @@ pub(crate) async fn connect_any(
         match connect_first(&channels, HEAD_START).await {
             Ok(offset) => return Some(((preferred + offset) % channels.len(), channels[offset].clone())),
             Err(mut errors) => {
-                // A member's own reason says more than the error of a connection.
-                errors.sort_by_key(|(_, error)| matches!(error, DialError::Withdrawn(_)));
                 if !should_retry(errors.pop()?.1) {
                     return None;
                 }

@@ -364,7 +364,7 @@ impl Client {
         let connected = before(deadline, connecting).await;
         let (endpoint, channel) = match (connected, &self.unreachable) {
             (Ok(Some(connected)), _) => connected,
-            (_, Some(error)) if self.settings.is_quorate_ctl || matches!(error, DialError::Withdrawn(_)) => {
+            (_, Some(error)) if self.settings.is_quorate_ctl => {
                 return Err(no_answer(&self.route, error));
             }
             (_, error) => {
@@ -518,10 +518,7 @@ fn log_as_etcd(route: &Endpoints, what: &str, error: &str) {
 /// No endpoint answered, in words for people.
 fn no_answer(route: &Endpoints, error: &DialError) -> CallError {
     let endpoints = route.targets.iter().map(|target| target.name.as_str()).collect::<Vec<_>>().join(", ");
-    let reason = match error {
-        DialError::Withdrawn(_) => &error.to_string(),
-        _ => error.reason().rsplit(": ").next().unwrap_or_default(),
-    };
+    let reason = error.reason().rsplit(": ").next().unwrap_or_default();
     CallError { code: Code::DeadlineExceeded, message: format!("{NO_ANSWER} {endpoints}: {reason}") }
 }
 

@@ -11,7 +11,7 @@ mod records;
 mod tests;
 
 pub use hosts::{HostName, Hosts};
-pub use query::{QUERY_BYTES_MAX, Transport};
+pub use query::{QUERY_BYTES_MAX, Response, Transport};
 
 use crate::instance::{Host, Instance, Malformed, label};
 use hickory_proto::rr::{Name, RData, RecordType};

@@ -37,6 +37,15 @@ pub enum Transport {
     Tcp,
 }
 
+/// The response to a query.
+pub struct Response {
+    /// The encoded message.
+    pub bytes: Vec<u8>,
+    /// Whether it says that a name or its records do not exist, although a newer zone might have them. A resolver believes that,
+    /// and asks no other server.
+    pub is_denial: bool,
+}
+
 /// The meaning of a name in the zone.
 struct Located {
     path: String,
@@ -47,7 +56,7 @@ struct Located {
 impl Zone {
     /// Returns the response to a message, or `None` if it must get none. A zone that is not `is_current` reports a failure of the
     /// server, so that the client asks another one.
-    pub fn respond(&self, message: &[u8], transport: Transport, is_current: bool) -> Option<Vec<u8>> {
+    pub fn respond(&self, message: &[u8], transport: Transport, is_current: bool) -> Option<Response> {
         // A response to a response could begin an endless exchange between two servers.
         let Header { metadata, counts } = Header::read(&mut BinDecoder::new(message)).ok()?;
         if metadata.message_type != MessageType::Query {
@@ -63,7 +72,7 @@ impl Zone {
         let Some(request) = request.filter(|_| metadata.op_code == OpCode::Query) else {
             let is_query = metadata.op_code == OpCode::Query;
             response.metadata.response_code = if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp };
-            return response.to_vec().ok();
+            return Some(Response { bytes: response.to_vec().ok()?, is_denial: false });
         };
 
         let bytes_max = match transport {
@@ -89,11 +98,13 @@ impl Zone {
             self.answer(query, RECORDS_MAX.min(usize::from(bytes_max / RECORD_BYTES_MIN) + 1), &mut response)
         };
 
+        let is_denial = self.is_denial(query, &response);
+
         // The additional records are only a help. Their absence is no truncation (RFC 2181, section 9).
         let whole = encode(&response, bytes_max)?;
         let Header { metadata, counts } = Header::read(&mut BinDecoder::new(&whole)).ok()?;
         if !metadata.truncation || transport == Transport::Udp && response.additionals.is_empty() {
-            return Some(whole);
+            return Some(Response { bytes: whole, is_denial });
         }
         response.additionals.clear();
 
@@ -101,7 +112,31 @@ impl Zone {
         if transport == Transport::Tcp {
             response.answers.truncate(counts.answers.into());
         }
-        encode(&response, bytes_max)
+        Some(Response { bytes: encode(&response, bytes_max)?, is_denial })
+    }
+
+    /// Returns the value of [`Response::is_denial`].
+    fn is_denial(&self, query: &Query, response: &Message) -> bool {
+        // Only a negative response has a record in this section.
+        if response.authorities.is_empty() {
+            return false;
+        }
+        let name = response.answers.last().and_then(target_of).unwrap_or(&query.name);
+        let Some(located) = self.locate(name) else { return true };
+
+        // Resolvers ask for `_tcp` on their way to a service's name (RFC 9156). It never has records.
+        if located.is_service {
+            return query.query_type == RecordType::SRV;
+        }
+        match query.query_type {
+            // Clients ask for both families, and some fail the whole lookup if one query fails. So the lack of one family
+            // counts as a part of the answer for the other. The origin lies on the way to every name.
+            RecordType::A | RecordType::AAAA => {
+                let lacks = |kind| self.records(name, &located, kind, 1).is_empty();
+                !located.path.is_empty() && lacks(RecordType::A) && lacks(RecordType::AAAA)
+            }
+            kind => matches!(kind, RecordType::SRV | RecordType::TXT | RecordType::MX | RecordType::ANY),
+        }
     }
 
     fn is_served(&self, query: &Query) -> bool {

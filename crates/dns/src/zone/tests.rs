@@ -24,7 +24,7 @@ fn query(name: &str, kind: RecordType) -> Message {
 }
 
 fn send(zone: &Zone, query: &Message, transport: Transport) -> Message {
-    Message::from_vec(&zone.respond(&query.to_vec().unwrap(), transport, true).unwrap()).unwrap()
+    Message::from_vec(&zone.respond(&query.to_vec().unwrap(), transport, true).unwrap().bytes).unwrap()
 }
 
 fn texts(records: &[Record]) -> Vec<String> {
@@ -133,7 +133,7 @@ fn a_large_set_is_shuffled_and_truncated_to_the_clients_size() {
         let mut asked = query("web.@", kind);
         for (payload, bytes_max) in [(None, 512), (Some(100), 512), (Some(800), 800), (Some(2_048), 2_048)] {
             asked.edns = payload.map(|payload| Edns::new().set_max_payload(payload).clone());
-            let bytes = zone.respond(&asked.to_vec().unwrap(), Transport::Udp, true).unwrap();
+            let bytes = zone.respond(&asked.to_vec().unwrap(), Transport::Udp, true).unwrap().bytes;
             let response = Message::from_vec(&bytes).unwrap();
             assert!((bytes_max - 60..=bytes_max).contains(&bytes.len()), "{} of {bytes_max}", bytes.len());
             assert!(response.metadata.truncation && response.edns.is_some() == payload.is_some());
@@ -166,7 +166,7 @@ fn other_messages_get_their_code_or_no_response() {
     let code = |change: &dyn Fn(&mut Message), is_current| {
         let mut message = query("web.@", RecordType::A);
         change(&mut message);
-        let response = zone.respond(&message.to_vec().unwrap(), Transport::Udp, is_current)?;
+        let response = zone.respond(&message.to_vec().unwrap(), Transport::Udp, is_current)?.bytes;
         Some(u16::from(Message::from_vec(&response).unwrap().metadata.response_code))
     };
 
@@ -176,6 +176,28 @@ fn other_messages_get_their_code_or_no_response() {
     let newer = |message: &mut Message| message.edns = Some(Edns::new().set_version(1).clone());
     assert_eq!(code(&newer, true), Some(ResponseCode::BADVERS.into()));
     assert_eq!(code(&|message| *message = message.clone().into_response(), true), None);
+}
+
+#[test]
+fn a_negative_response_is_a_denial_if_a_newer_zone_could_give_the_client_what_it_needs() {
+    let zone = zone(&[("web/a", "10.0.0.1"), ("db/a", "gone.quorate.internal:5432")]);
+    for (name, kind, expected) in [
+        ("api.@", RecordType::A, true),
+        ("_canary.web.@", RecordType::A, true),
+        ("db.@", RecordType::A, true),
+        ("web.@", RecordType::SRV, true),
+        ("_web._tcp.@", RecordType::SRV, true),
+        ("web.@", RecordType::TXT, true),
+        ("web.@", RecordType::A, false),
+        ("web.@", RecordType::AAAA, false),
+        ("web.@", RecordType::HTTPS, false),
+        ("web.@", RecordType::NS, false),
+        ("_tcp.@", RecordType::A, false),
+        ("example.com", RecordType::A, false),
+    ] {
+        let response = zone.respond(&query(name, kind).to_vec().unwrap(), Transport::Udp, true).unwrap();
+        assert_eq!(response.is_denial, expected, "{kind} of {name}");
+    }
 }
 
 #[test]
@@ -194,7 +216,7 @@ fn damaged_queries_get_whole_responses() {
         }
         bytes.truncate(random.random_range(0..2 * whole.len()));
 
-        if let Some(response) = zone.respond(&bytes, Transport::Udp, true) {
+        if let Some(Response { bytes: response, .. }) = zone.respond(&bytes, Transport::Udp, true) {
             assert!(response[..2] == bytes[..2] && Message::from_vec(&response).is_ok(), "{bytes:?}");
         }
     }

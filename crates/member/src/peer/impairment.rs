@@ -6,6 +6,7 @@
 use super::config::PeerConfig;
 use super::transport::Transport;
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::client::http1::{Fetched, fetch};
@@ -30,7 +31,7 @@ impl Impairment {
         displaced.or_else(|| config.reader.health().is_quarantined().then_some(Self::Quarantined))
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Displaced => "displaced",
             Self::Quarantined => "quarantined",
@@ -62,6 +63,14 @@ pub async fn can_others_serve(transport: &Transport, own: Impairment) -> bool {
         }
     }
     false
+}
+
+/// Asks the connected members, and returns the IDs of those that report an impairment.
+pub async fn impaired_peers(transport: &Transport) -> Vec<(u64, Impairment)> {
+    let members = transport.config().reader.cluster().members();
+    let ask =
+        async |member: &Member| Some((member.id, Impairment::reported_in(&fetch_version(transport, member).await?)?));
+    join_all(members.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// A cluster serves if a quorum of its `voters` writes the log, and one of them has a sound store.

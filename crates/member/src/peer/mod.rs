@@ -36,7 +36,7 @@ pub use accept::timeline_of;
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
 pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
-pub use impairment::{Impairment, can_others_serve};
+pub use impairment::{Impairment, can_others_serve, impaired_peers};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;
 pub use release::Release;

@@ -11,9 +11,6 @@ use super::tls::Tls;
 use crate::socket::Socket;
 use crate::tls::{Stream, handshake_text};
 
-/// The beginning of the text of [`DialError::Withdrawn`].
-pub const WITHDRAWN: &str = "the member turns clients away";
-
 /// Why a server could not be reached. It displays as the error of etcd's client, because scripts compare that text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
@@ -26,9 +23,6 @@ pub enum DialError {
     /// The server's first bytes are not the greeting of HTTP/2.
     #[error("error reading server preface: {0}")]
     Preface(String),
-    /// The server has withdrawn from its clients, and gives this reason.
-    #[error("{WITHDRAWN}: {0}")]
-    Withdrawn(String),
     /// The connection broke while HTTP/2 started, or during a call.
     #[error("{0}")]
     Http2(String),
@@ -39,9 +33,9 @@ impl DialError {
         Self::Socket { address: go_address(target), reason: "i/o timeout".to_owned(), kind: io::ErrorKind::TimedOut }
     }
 
-    /// Returns whether no process listens at the address, or the process takes no clients.
+    /// Returns whether no process listens at the address.
     pub fn is_connection_refused(&self) -> bool {
-        matches!(self, Self::Socket { kind: io::ErrorKind::ConnectionRefused, .. } | Self::Withdrawn(_))
+        matches!(self, Self::Socket { kind: io::ErrorKind::ConnectionRefused, .. })
     }
 
     /// Returns whether one side refused the other in the TLS handshake.
@@ -54,7 +48,6 @@ impl DialError {
         let (Self::Socket { reason, .. }
         | Self::Handshake { reason, .. }
         | Self::Preface(reason)
-        | Self::Withdrawn(reason)
         | Self::Http2(reason)) = self;
         reason.strip_prefix("connect: ").unwrap_or(reason)
     }

@@ -16,14 +16,10 @@ use crate::tls::handshake_text;
 /// Reports whether the server has sent its greeting.
 type Greeting = oneshot::Sender<Result<(), DialError>>;
 
-/// The most bytes of the first frame that are examined.
-const HEAD_BYTES_MAX: usize = 4 << 10;
-const FRAME_HEAD_BYTES: usize = 9;
+/// The bytes of the first frame that are examined: its length and its kind.
+const HEAD_BYTES_MAX: usize = 4;
 /// The kind of frame that an HTTP/2 server begins with.
 const SETTINGS: u8 = 4;
-/// The kind of frame that a withdrawn member begins with, and the offset of its reason.
-const GO_AWAY: u8 = 7;
-const REASON_OFFSET: usize = FRAME_HEAD_BYTES + 8;
 
 /// A stream that reports whether the server's HTTP/2 greeting came first, or else the end of the stream, a TLS alert or
 /// an HTTP/1 response.
@@ -77,16 +73,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
 
 /// Judges the first bytes of a server. Returns `None` if more are needed.
 fn verdict(head: &[u8]) -> Option<Result<(), DialError>> {
-    let [high, middle, low, kind] = *head.first_chunk()?;
-    let end = FRAME_HEAD_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
-    Some(match kind {
-        SETTINGS => Ok(()),
-        GO_AWAY if (REASON_OFFSET..=HEAD_BYTES_MAX).contains(&end) => {
-            let reason = String::from_utf8_lossy(head.get(REASON_OFFSET..end)?);
-            Err(DialError::Withdrawn(reason.replace(char::is_control, " ")))
-        }
-        _ => Err(DialError::Preface("http2: frame too large".to_owned())),
-    })
+    let [.., kind] = *head.first_chunk::<HEAD_BYTES_MAX>()?;
+    Some(if kind == SETTINGS { Ok(()) } else { Err(DialError::Preface("http2: frame too large".to_owned())) })
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
@@ -129,7 +117,6 @@ mod tests {
             (vec![], preface("EOF")),
             (vec![&b"\0\0"[..], b"\x12\x04\0"], Ok(())),
             (vec![b"\x15\x03\x01\0\x02\x02\x46"], preface("http2: frame too large")),
-            (vec![b"\0\0\x0b\x07\0\0\0\0\0\0\0\0\0\0\0\0\0a", b"\nb"], Err(DialError::Withdrawn("a b".to_owned()))),
             (vec![b"HTTP/1.1 400 Bad Request"], preface("http2: frame too large")),
         ] {
             let (near, mut far) = tokio::io::duplex(64);

@@ -5,7 +5,7 @@ use super::chain::Presenter;
 use super::credential::{Credential, are_related};
 use super::failure::{FailureLog, Rejected};
 use super::files::{self, CertificateAuthorities, TlsError};
-use super::handshakes::{HANDSHAKE_TIMEOUT, HandshakeCancelled, Handshakes};
+use super::handshakes::{HandshakeCancelled, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
 use super::settings::{GeneratedCertificate, TlsSettings};
@@ -14,7 +14,6 @@ use super::stream::Stream;
 use super::verify::{ClientVerifier, verify};
 use super::{generated, suites};
 use crate::socket::{RemoteAddr, Socket};
-use crate::withdrawal_check;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -66,7 +65,7 @@ impl ListenerKind {
 
 /// The protocol that a client gets if it offers both.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Preference {
+pub enum Preference {
     Http2,
     Http1,
 }
@@ -334,18 +333,13 @@ impl Security {
         self.accept_preferring(Preference::Http2, socket, remote).await
     }
 
-    /// Works like [`Self::accept`] for a member that has withdrawn from its clients. It answers the gateway's check, and prefers
-    /// HTTP/1, in which it still serves health checks.
-    pub async fn accept_withdrawn(&self, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
-        let answering = withdrawal_check::answer(socket);
-        let socket = match self {
-            Self::Plain => tokio::time::timeout(HANDSHAKE_TIMEOUT, answering).await.ok()?,
-            Self::Tls(acceptor) | Self::Either(acceptor) => acceptor.handshakes.run(answering).await.ok()?,
-        };
-        self.accept_preferring(Preference::Http1, socket?, remote).await
-    }
-
-    async fn accept_preferring(&self, preference: Preference, socket: Socket, remote: RemoteAddr) -> Option<Accepted> {
+    /// Works like [`Self::accept`], but lets the caller choose the protocol of a client that offers both.
+    pub(crate) async fn accept_preferring(
+        &self,
+        preference: Preference,
+        socket: Socket,
+        remote: RemoteAddr,
+    ) -> Option<Accepted> {
         match self {
             Self::Plain => Some(Accepted::plain(socket, remote)),
             Self::Tls(acceptor) => acceptor.accept_preferring(preference, socket, remote).await,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// Maximum number of concurrent handshakes. A low limit of open files reduces it.
 const HANDSHAKES_MAX: u64 = 1024;
 /// A handshake takes no longer than this, as in etcd.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a handshake was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ pub mod test_certificates;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Accepted, ListenerKind, Security, TlsAcceptor};
+pub use accept::{Accepted, ListenerKind, Preference, Security, TlsAcceptor};
 pub use certificate::CertificateNames;
 pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer};

@@ -3,10 +3,10 @@
 use super::ready::{Served, is_published};
 use crate::auto;
 use crate::http::monitoring;
-use crate::port::{accept_clients, until_ready_or_withdrawn};
+use crate::port::accept_clients;
 use crate::state::ServerState;
 use crate::takeover;
-use crate::withdrawal::serve_while_waiting;
+use crate::withdrawal::close_until;
 use anyhow::Context;
 use quorate_api_v3::promotion;
 use quorate_datadir::adopt;
@@ -19,6 +19,7 @@ use quorate_net::tls::{ListenerKind, Protocol, TlsAcceptor, TlsDialer};
 use quorate_recovery_command::RecoveryHandler;
 use quorate_server_config::Config;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -100,6 +101,35 @@ fn trust(config: &Config, peer_tls: Option<Arc<TlsAcceptor>>, client_tls: Option
     }
 }
 
+/// Returns whether this process runs in a pod. There, the client ports answer health probes during a takeover, and are not closed.
+/// The liveness probes that were written for etcd often ask those ports, and a restart would prolong the pause of the whole
+/// cluster. A Service follows the readiness probe, so it needs no closed port.
+fn is_in_kubernetes() -> bool {
+    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some_and(|host| !host.is_empty())
+}
+
+/// Turns clients away until a member whose takeover is decided is ready, and then returns the port.
+async fn await_takeover(listener: Listener, mut readiness: watch::Receiver<bool>) -> Option<Listener> {
+    let mut until_ready = pin!(async move {
+        let _ = readiness.wait_for(|is_ready| *is_ready).await;
+    });
+    if tokio::time::timeout(BACKLOG_TIMEOUT, &mut until_ready).await.is_ok() {
+        return Some(listener);
+    }
+
+    tracing::warn!(address = listener.address.to_string(), reason = RECEIVING, "this member takes no clients yet");
+    if !is_in_kubernetes() {
+        return close_until(listener, until_ready).await;
+    }
+
+    // A snapshot may take longer than a liveness probe allows, and a restart would only begin it again.
+    tokio::select! {
+        () = until_ready => {}
+        () = takeover::Ports::answer_probes(&listener, || RECEIVING.to_owned()) => {}
+    }
+    Some(listener)
+}
+
 /// Sockets that are bound to the member's addresses, and do not listen yet.
 pub(super) struct Claims {
     clients: Vec<BoundSocket>,
@@ -135,8 +165,11 @@ impl Claims {
 
     /// Opens the ports on which a member answers while it waits for the other members of its etcd cluster.
     pub(super) fn during_takeover(config: &Config, tls: &Tls) -> anyhow::Result<takeover::Ports> {
-        let Listeners { clients, http, peers, metrics } = Self::each(config, tls)?.listen()?;
-        Ok(takeover::Ports { peers, probes: [clients, http, metrics].into_iter().flatten().collect() })
+        let Self { clients, http, peers, metrics: mut probes } = Self::each(config, tls)?;
+        if is_in_kubernetes() {
+            probes.extend(clients.into_iter().chain(http));
+        }
+        Ok(takeover::Ports { peers: listen_all(peers)?, probes: listen_all(probes)? })
     }
 
     pub(super) fn listen(self) -> anyhow::Result<Listeners> {
@@ -225,16 +258,11 @@ impl Listeners {
             let (server, limit, readiness, stopped) =
                 (server.clone(), limit.clone(), readiness.clone(), stopped.clone());
             tokio::spawn(async move {
-                // A snapshot may take longer than a liveness probe allows, and a restart would only begin it again.
-                let answer_probes = async {
-                    tokio::time::sleep(BACKLOG_TIMEOUT).await;
-                    serve_while_waiting(&listener, || RECEIVING.to_owned()).await;
-                };
-                tokio::select! {
-                    () = until_ready_or_withdrawn(&server, readiness.clone()) => {}
-                    () = answer_probes, if is_taking_over => {}
+                let listener =
+                    if is_taking_over { await_takeover(listener, readiness.clone()).await } else { Some(listener) };
+                if let Some(listener) = listener {
+                    accept_clients(listener, traffic, server, limit, readiness, stopped).await;
                 }
-                accept_clients(listener, traffic, server, limit, readiness, stopped).await;
             });
         }
 

@@ -96,6 +96,7 @@ impl ZoneUpdater<'_> {
         zone.hosts.inherit(&self.state.zone.lock().hosts);
         *self.state.zone.lock() = zone;
         self.state.is_current.store(true, Relaxed);
+        self.note_progress(reply.revision);
         Ok(reply.revision)
     }
 
@@ -119,16 +120,20 @@ impl ZoneUpdater<'_> {
         stream.create(spec).map_err(|refused| anyhow!("the watch is refused: {refused:?}"))?;
 
         while self.state.is_current() && self.full_since.is_none_or(|since| since.elapsed() < FULL_INTERVAL) {
-            let deliveries = stream.next(BATCH_BYTES);
+            let mut deliveries = stream.next(BATCH_BYTES);
             if deliveries.is_empty() {
-                let _ = timeout(CHECK_INTERVAL, woken.notified()).await;
+                tokio::select! {
+                    _ = timeout(CHECK_INTERVAL, woken.notified()) => {}
+                    () = self.state.confirmation.wants_progress.notified() => deliveries.extend(stream.request_progress()),
+                }
             }
 
             for delivery in deliveries {
                 match delivery {
                     Delivery::Events { revision, events, .. } => self.apply(revision, events)?,
                     Delivery::Compacted { .. } | Delivery::Unreadable { .. } => return Ok(()),
-                    Delivery::Progress { .. } | Delivery::WatcherProgress { .. } => {}
+                    Delivery::Progress { revision } => self.note_progress(revision),
+                    Delivery::WatcherProgress { .. } => {}
                 }
             }
             yield_now().await;
@@ -145,7 +150,15 @@ impl ZoneUpdater<'_> {
         }
 
         self.announce(&mut zone, revision);
+        self.note_progress(revision);
         Ok(())
+    }
+
+    fn note_progress(&self, revision: i64) {
+        self.state
+            .confirmation
+            .zone_revision
+            .send_if_modified(|reached| std::mem::replace(reached, revision) != revision);
     }
 
     fn apply_change(&mut self, zone: &mut Zone, change: EventType, pair: &KeyValue) {

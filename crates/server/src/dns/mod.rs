@@ -1,9 +1,10 @@
 //! The member's DNS server (`--quorate-dns-listen`), which publishes the instances below one prefix of keys.
 //!
 //! It has a thread of its own with a low priority, and its own copy of the zone, which a watch keeps current. A query never touches
-//! the store, so it needs no quorum, and an overload of queries takes no lock that other clients need.
+//! the store, so an overload of queries takes no lock that other clients need. Only a response that denies a name needs a quorum.
 
 mod age;
+mod confirmation;
 mod follow;
 mod hosts;
 mod tcp;
@@ -11,8 +12,9 @@ mod udp;
 
 use age::Age;
 use anyhow::Context;
+use confirmation::Confirmation;
 use parking_lot::Mutex;
-use quorate_dns::{Transport, Zone};
+use quorate_dns::{Response, Transport, Zone};
 use quorate_member::MemberHandle;
 use quorate_net::listen::listen_tcp;
 use quorate_net::thread::spawn_low_priority;
@@ -21,6 +23,7 @@ use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Instant;
 use tokio::sync::{Notify, watch};
 
 /// The sockets of the DNS server, before it serves them.
@@ -38,6 +41,9 @@ struct DnsState {
     /// Wakes the tasks that look up new host names.
     changed: Notify,
     age: Option<Arc<Age>>,
+    confirmation: Arc<Confirmation>,
+    /// True while the member is withdrawn. Its zone then falls behind, and other members can answer.
+    withdrawn: watch::Receiver<bool>,
     member: MemberHandle,
     reader: StoreReader,
     metrics: Arc<Metrics>,
@@ -61,6 +67,7 @@ impl DnsServer {
         member: &MemberHandle,
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<bool>,
+        withdrawn: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
         let Self { settings, tcp, udp } = self;
         tracing::info!(address = tcp.local_addr()?.to_string(), "serving DNS");
@@ -77,6 +84,8 @@ impl DnsServer {
             is_current: AtomicBool::new(false),
             changed: Notify::new(),
             age: settings.max_age.map(|max| Age::start(member.clone(), max)),
+            confirmation: Confirmation::start(member.clone()),
+            withdrawn,
             member: member.clone(),
             reader: member.reader().clone(),
             metrics,
@@ -92,11 +101,23 @@ impl DnsServer {
 }
 
 impl DnsState {
-    fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    /// Answers from the zone as it is. A denial must not be sent, but replaced by [`Self::respond_confirmed`].
+    fn respond(&self, message: &[u8], transport: Transport) -> Option<Response> {
         self.metrics.counts.dns_queries.increment();
-        let is_recent =
-            self.age.as_ref().is_none_or(|age| age.is_within_bound()) && !self.member.status().is_superseded;
-        self.zone.lock().respond(message, transport, self.is_current() && is_recent)
+        self.zone.lock().respond(message, transport, self.may_answer())
+    }
+
+    /// Answers once the zone has every write that was acknowledged before the query `arrived`, or else with SERVFAIL.
+    async fn respond_confirmed(&self, message: &[u8], transport: Transport, arrived: Instant) -> Option<Vec<u8>> {
+        let is_current = self.confirmation.confirm(arrived).await && self.may_answer();
+        Some(self.zone.lock().respond(message, transport, is_current)?.bytes)
+    }
+
+    fn may_answer(&self) -> bool {
+        self.is_current()
+            && self.age.as_ref().is_none_or(|age| age.is_within_bound())
+            && !self.member.status().is_superseded
+            && !*self.withdrawn.borrow()
     }
 
     /// Returns whether the zone can be trusted. The zone must be read again if its store turned out wrong.

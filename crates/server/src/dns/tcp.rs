@@ -6,7 +6,7 @@ use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, yield_now};
@@ -58,7 +58,11 @@ async fn exchange(stream: &mut TcpStream, state: &DnsState) -> io::Result<()> {
     let query = buffer.get_mut(..length).ok_or(io::ErrorKind::InvalidData)?;
     stream.read_exact(query).await?;
 
-    let response = state.respond(query, Transport::Tcp).ok_or(io::ErrorKind::InvalidData)?;
+    let response = match state.respond(query, Transport::Tcp) {
+        Some(response) if response.is_denial => state.respond_confirmed(query, Transport::Tcp, Instant::now()).await,
+        response => response.map(|response| response.bytes),
+    };
+    let response = response.ok_or(io::ErrorKind::InvalidData)?;
     let length = u16::try_from(response.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &response].concat()).await
 }

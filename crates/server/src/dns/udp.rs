@@ -12,11 +12,15 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
+use tokio::sync::Semaphore;
 
 /// The buffer size for the control message with a datagram's destination address.
 const CONTROL_BYTES: usize = 128;
+/// The most queries that wait for the confirmation of a denial. Each takes less than 3 KiB. Further ones get SERVFAIL.
+const WAITING_MAX: usize = 2_048;
 
 /// The metadata of a received datagram.
 struct Datagram {
@@ -43,6 +47,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
 
 /// Answers queries until the process ends. The kernel drops queries when its buffer is full.
 pub(super) async fn serve(socket: UdpSocket, state: Arc<DnsState>) {
+    let (socket, places) = (Arc::new(socket), Arc::new(Semaphore::new(WAITING_MAX)));
     // The additional byte shows that a query is too long.
     let mut query = [0; QUERY_BYTES_MAX + 1];
     loop {
@@ -50,8 +55,20 @@ pub(super) async fn serve(socket: UdpSocket, state: Arc<DnsState>) {
         if let Ok(datagram) = received
             && let Some(response) = state.respond(&query[..datagram.length], Transport::Udp)
         {
-            // A response that cannot be sent is lost like any datagram, and the client asks again.
-            let _ = send(&socket, &response, datagram);
+            let query = &query[..datagram.length];
+            if !response.is_denial {
+                send(&socket, &response.bytes, datagram);
+            } else if let Ok(place) = places.clone().try_acquire_owned() {
+                let (socket, state, query, arrived) = (socket.clone(), state.clone(), query.to_vec(), Instant::now());
+                tokio::spawn(async move {
+                    if let Some(response) = state.respond_confirmed(&query, Transport::Udp, arrived).await {
+                        send(&socket, &response, datagram);
+                    }
+                    drop(place);
+                });
+            } else if let Some(failure) = state.zone.lock().respond(query, Transport::Udp, false) {
+                send(&socket, &failure.bytes, datagram);
+            }
         }
 
         // Under overload, this task must still yield to the TCP connections and to the updates of the zone.
@@ -66,7 +83,7 @@ fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<Datagram> {
     Ok(Datagram { length: message.bytes, client: message.address, destination: message.cmsgs()?.next() })
 }
 
-fn send(socket: &UdpSocket, response: &[u8], Datagram { client, mut destination, .. }: Datagram) -> nix::Result<usize> {
+fn send(socket: &UdpSocket, response: &[u8], Datagram { client, mut destination, .. }: Datagram) {
     // The route chooses the interface, since it may differ from the one at which the query arrived.
     let source = match &mut destination {
         Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
@@ -79,5 +96,8 @@ fn send(socket: &UdpSocket, response: &[u8], Datagram { client, mut destination,
         }
         _ => None,
     };
-    sendmsg(socket.as_raw_fd(), &[IoSlice::new(response)], source.as_slice(), MsgFlags::empty(), client.as_ref())
+
+    // A response that cannot be sent is lost like any datagram, and the client asks again.
+    let _ =
+        sendmsg(socket.as_raw_fd(), &[IoSlice::new(response)], source.as_slice(), MsgFlags::empty(), client.as_ref());
 }

@@ -21,13 +21,16 @@ use http::header::{
 use http::{Method, Response, StatusCode};
 use quorate_api_core::{Freshness, Origin, Request};
 use quorate_go_compat::json::Escapes;
+use quorate_member::peer::impaired_peers;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{HTML, JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
 use quorate_store::auth::AuthAction;
 use ring::digest::{SHA256, digest};
+use serde_json::Value;
 use std::sync::{Arc, LazyLock};
+use tokio::sync::Mutex;
 
 const PATH: &str = "/dashboard";
 
@@ -36,6 +39,9 @@ const HISTORY_PATH: &str = "/dashboard/history";
 
 /// The state of the continuous backup, and the times that it can restore.
 const BACKUP_PATH: &str = "/dashboard/backup";
+
+/// The other members that are displaced or quarantined. They may have closed their client ports, so the page cannot ask them.
+const IMPAIRED_PATH: &str = "/dashboard/impaired";
 
 const PAGE: &str = concat!(
     "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<style>\n",
@@ -121,7 +127,7 @@ pub(super) fn respond(
     match path {
         _ if !server.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
-        PATH | HISTORY_PATH | BACKUP_PATH if !matches!(*method, Method::GET | Method::HEAD) => {
+        PATH | HISTORY_PATH | BACKUP_PATH | IMPAIRED_PATH if !matches!(*method, Method::GET | Method::HEAD) => {
             Some(method_not_allowed(Some("GET")))
         }
         PATH => Some(page()),
@@ -129,8 +135,8 @@ pub(super) fn respond(
     }
 }
 
-/// Answers a request for the member's measurements or the backup's restore points, both of which need authorization. Returns
-/// `None` for other requests.
+/// Answers a request for the member's measurements, the backup's restore points or the impaired members, all of which need
+/// authorization. Returns `None` for other requests.
 pub(super) fn data<'a, B>(
     server: &'a ServerState,
     origin: Origin,
@@ -147,8 +153,25 @@ pub(super) fn data<'a, B>(
         BACKUP_PATH => {
             Some(backup::respond(server, origin, request.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
         }
+        IMPAIRED_PATH => {
+            Some(impaired(server, Request::new(&server.api, origin, request.headers(), false)).boxed().right_future())
+        }
         _ => None,
     }
+}
+
+/// Maps the decimal ID of each impaired member to its impairment. It needs the same permission as the member's status.
+async fn impaired(server: &ServerState, request: Arc<Request>) -> Response<ReplyBody> {
+    // Clients must not be able to use up the connections of the other members' peer ports.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+    if let Err(status) = request.authorize(AuthAction::Call(ApiMethod::Status), Freshness::Applied).await {
+        return json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required));
+    }
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let found = impaired_peers(&server.peers).await;
+    let by_id: Value = found.into_iter().map(|(id, impairment)| (id.to_string(), impairment.name())).collect();
+    content(JSON, by_id.to_string())
 }
 
 /// The measurements need the same permission as the member's status.
