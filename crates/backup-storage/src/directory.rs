@@ -1,7 +1,10 @@
 //! A backup destination that is a directory. `object_store` writes its files, but its listing would hide half-written ones and
 //! fail at `lost+found`.
+//!
+//! Invariant: a directory without a series is unreachable, not empty, unless the caller says that it may be new. A mount point
+//! without its file system looks the same. The start of a backup creates the directory of its series, which serves as the marker.
 
-use crate::{Purpose, errors};
+use crate::{Contents, Purpose, errors, fstab};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use quorate_backup::names::{NOTICES, series_id_of};
@@ -24,13 +27,18 @@ pub(crate) enum Forbidden {
 
 pub(crate) struct Directory {
     root: PathBuf,
+    contents: Contents,
     /// Counts the files that listings have examined, so that a slow listing can be told from one that hangs.
     progress: AtomicU64,
 }
 
 impl Directory {
     /// To write, the directory must be empty or hold backups: a user who may start a backup must not fill any other directory.
-    pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
+    pub(crate) fn open(
+        path: &str,
+        purpose: Purpose,
+        contents: Contents,
+    ) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
             return Err(StorageError::RelativePath { path: path.to_owned() });
         }
@@ -40,13 +48,28 @@ impl Directory {
             return Err(StorageError::SeriesDirectory { parent: parent.to_owned(), series: last.to_owned() });
         }
 
+        if !has_series(&names)
+            && let Some(mount_point) = fstab::missing_mount(Path::new(path))
+        {
+            return Err(StorageError::NotMounted { mount_point: mount_point.display().to_string() });
+        }
+
         let is_ours = |name: &String| name == "lost+found" || name == NOTICES || series_id_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
             return Err(StorageError::ForeignDirectory { path: path.to_owned() });
         }
 
         let store = LocalFileSystem::new_with_prefix(path).map_err(|error| errors::from_object_store(path, &error))?;
-        Ok((Self { root: path.into(), progress: AtomicU64::new(0) }, store.with_fsync(true)))
+        Ok((Self { root: path.into(), contents, progress: AtomicU64::new(0) }, store.with_fsync(true)))
+    }
+
+    /// Returns the names in the destination. Fails if it is gone, which can happen between any two calls.
+    fn reach(&self) -> Result<Vec<String>, StorageError> {
+        let names = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
+        if self.contents == Contents::Backup && !has_series(&names) {
+            return Err(StorageError::NoBackup { path: self.root.display().to_string() });
+        }
+        Ok(names)
     }
 
     pub(crate) fn progress(&self) -> u64 {
@@ -55,6 +78,7 @@ impl Directory {
 
     /// Makes the uppermost directory of an object. It is closed to other users, like a member's data.
     pub(crate) fn prepare(&self, name: &str) -> Result<(), StorageError> {
+        self.reach()?;
         let Some((series, _)) = name.split_once('/') else { return Ok(()) };
         match DirBuilder::new().mode(0o700).create(self.root.join(series)) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed("cannot write", series, &error)),
@@ -66,13 +90,15 @@ impl Directory {
         let mut bytes = Vec::new();
         let read = File::open(self.root.join(name)).and_then(|file| file.take(SMALL_BYTES_MAX).read_to_end(&mut bytes));
         let read = unless_absent(read).map_err(|error| self.failed("cannot read", name, &error))?;
+        if read.is_none() {
+            self.reach()?;
+        }
         Ok(read.map(|_| bytes.into()))
     }
 
     /// The files below a directory (empty: below those of all series).
     pub(crate) fn list(&self, directory: &str, forbidden: Forbidden) -> Result<Vec<ObjectInfo>, StorageError> {
-        // A destination that is gone is not an empty one.
-        let all_series = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
+        let all_series = self.reach()?;
         let mut listed = Vec::new();
         if !directory.is_empty() {
             self.list_into(directory, &mut listed).map_err(|error| self.failed("cannot list", directory, &error))?;
@@ -107,6 +133,7 @@ impl Directory {
 
     /// Removes files, and the directories that this leaves empty.
     pub(crate) fn remove(&self, names: &[String]) -> Result<(), StorageError> {
+        self.reach()?;
         for name in names {
             let removed = unless_absent(fs::remove_file(self.root.join(name)));
             removed.map_err(|error| self.failed("cannot remove", name, &error))?;
@@ -121,6 +148,10 @@ impl Directory {
     fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
         errors::from_io(&format!("{what} {}", self.root.join(name).display()), error)
     }
+}
+
+fn has_series(names: &[String]) -> bool {
+    names.iter().any(|name| series_id_of(name).is_some())
 }
 
 /// Reads a path that may have been removed meanwhile. A link to nothing is an error, since its volume may only be unmounted.
@@ -150,16 +181,34 @@ fn unless_absent<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
 mod tests {
     use super::*;
 
+    const SERIES: &str = "2026-01-02T03-04-05.000-0000000000000001";
+
+    #[test]
+    fn every_call_fails_while_the_directory_holds_no_series() {
+        let root = std::env::temp_dir().join(format!("quorate-bare-{}", std::process::id()));
+        fs::create_dir_all(root.join(NOTICES)).unwrap();
+        let directory = |contents| Directory { root: root.clone(), contents, progress: AtomicU64::new(0) };
+        let (existing, name) = (directory(Contents::Backup), format!("{SERIES}/manifest"));
+        let calls = || {
+            let (read, listed) = (existing.get(&name).map(drop), existing.list("", Forbidden::Fail).map(drop));
+            [read, listed, existing.prepare(&name), existing.remove(&[])]
+        };
+        assert!(calls().iter().all(|outcome| matches!(outcome, Err(StorageError::NoBackup { .. }))));
+
+        directory(Contents::MayBeEmpty).prepare(&name).unwrap();
+        assert!(calls().iter().all(Result::is_ok));
+        fs::remove_dir_all(&root).unwrap();
+    }
+
     #[test]
     fn a_link_to_an_unmounted_volume_is_no_empty_series() {
-        const SERIES: &str = "2026-01-02T03-04-05.000-0000000000000001";
         assert!(series_id_of(SERIES).is_some());
 
         let root = std::env::temp_dir().join(format!("quorate-dangling-{}", std::process::id()));
         for link in [root.join(SERIES), root.join(SERIES).join(KINDS[0])] {
             fs::create_dir_all(link.parent().unwrap()).unwrap();
             std::os::unix::fs::symlink(root.join("unmounted"), &link).unwrap();
-            let directory = Directory { root: root.clone(), progress: AtomicU64::new(0) };
+            let directory = Directory { root: root.clone(), contents: Contents::Backup, progress: AtomicU64::new(0) };
             assert!(directory.list("", Forbidden::Fail).is_err(), "{}", link.display());
             assert!(directory.list("", Forbidden::Skip).unwrap().is_empty());
             fs::remove_dir_all(&root).unwrap();

@@ -7,6 +7,7 @@
 mod cloud;
 mod directory;
 mod errors;
+mod fstab;
 mod http_client;
 mod listing;
 mod watchdog;
@@ -53,10 +54,20 @@ impl Purpose {
     }
 }
 
+/// What a destination that is a directory must hold. An empty bucket is always just empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contents {
+    /// At least one series.
+    Backup,
+    /// Nothing, as before the first backup.
+    MayBeEmpty,
+}
+
 /// A client for the backup destination at one URL.
 pub struct DestinationClient {
     url: String,
     purpose: Purpose,
+    contents: Contents,
     /// `None` after a failure. The next call opens the storage again, and so reads credentials that were replaced.
     session: Mutex<Option<Session>>,
 }
@@ -75,9 +86,9 @@ struct Destination {
     directory: Option<Directory>,
 }
 
-/// Opens a destination. It sends no request yet, but checks that a directory exists.
+/// Opens a destination in which a backup was started. It sends no request yet, but checks that a directory exists.
 pub fn open(url: &str, purpose: Purpose) -> Result<DestinationClient, StorageError> {
-    let objects = DestinationClient::new(url, purpose);
+    let objects = DestinationClient::existing(url, purpose);
     objects.session()?;
     Ok(objects)
 }
@@ -107,9 +118,23 @@ async fn catch_panics<T: Send + 'static>(
 }
 
 impl DestinationClient {
-    /// Creates a client that opens the destination at its first call.
+    /// Creates a client for a destination that may be new, and so may be empty. It opens the destination at its first call.
     pub fn new(url: &str, purpose: Purpose) -> Self {
-        Self { url: url.to_owned(), purpose, session: Mutex::default() }
+        Self { url: url.to_owned(), purpose, contents: Contents::MayBeEmpty, session: Mutex::default() }
+    }
+
+    /// The same for a destination in which a backup was started. Its calls fail while a directory holds no series.
+    pub fn existing(url: &str, purpose: Purpose) -> Self {
+        Self { contents: Contents::Backup, ..Self::new(url, purpose) }
+    }
+
+    /// Creates the directory of a series that is about to begin, so that the members can tell the destination from a bare mount
+    /// point. An object store needs none.
+    pub fn create_series(&self, directory: &str) -> Result<(), StorageError> {
+        let name = format!("{directory}/");
+        self.call(
+            |destination| async move { destination.directory.as_ref().map_or(Ok(()), |files| files.prepare(&name)) },
+        )
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Session>> {
@@ -123,9 +148,10 @@ impl DestinationClient {
 
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(CONTAINED).enable_all().build();
         let runtime = runtime.map_err(|error| errors::from_io("cannot start a thread", &error))?;
-        let (url, purpose) = (self.url.clone(), self.purpose);
+        let (url, purpose, contents) = (self.url.clone(), self.purpose, self.contents);
         let runtime = Arc::new(runtime);
-        let opened = self.block_on(&runtime, None, catch_panics(async move { Destination::open(&url, purpose) }))?;
+        let opened =
+            self.block_on(&runtime, None, catch_panics(async move { Destination::open(&url, purpose, contents) }))?;
         Ok(self.lock().insert(Session { runtime, destination: Arc::new(opened?) }).clone())
     }
 
@@ -187,6 +213,10 @@ impl ObjectStorage for DestinationClient {
         self.call(|destination| async move { destination.list("", Forbidden::Skip).await })
     }
 
+    fn may_be_unmounted(&self) -> bool {
+        directory_path(&self.url).is_some()
+    }
+
     fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         let Session { runtime, destination } = match self.session() {
             Ok(session) => session,
@@ -223,9 +253,9 @@ fn write_error(error: object_store::Error) -> StorageError {
 }
 
 impl Destination {
-    fn open(url: &str, purpose: Purpose) -> Result<Self, StorageError> {
+    fn open(url: &str, purpose: Purpose, contents: Contents) -> Result<Self, StorageError> {
         if let Some(path) = directory_path(url) {
-            let (directory, store) = Directory::open(path, purpose)?;
+            let (directory, store) = Directory::open(path, purpose, contents)?;
             return Ok(Self { store: Arc::new(store), root: Path::default(), directory: Some(directory) });
         }
 

@@ -22,6 +22,12 @@ pub enum SeriesError {
     /// The member that received the request cannot use the destination.
     #[error("this member cannot use the destination: {}", with_advice(&.0.to_string()))]
     OwnCheckFailed(DestinationError),
+    /// The directory to which the cluster has uploaded holds no backup.
+    #[error(
+        "{path} holds no backup, although this cluster has uploaded there: mount its file system. If the backup was destroyed, add \
+         --new-destination"
+    )]
+    BackupAbsent { path: String },
     /// A member has failed the preflight check. `problem` is the text of its report.
     #[error("member {member} cannot use the destination: {}", with_advice(problem))]
     MemberCheckFailed { member: String, problem: String },
@@ -39,6 +45,11 @@ pub enum SeriesError {
     /// The request asks for no encryption, but members with a key always encrypt.
     #[error("the members have a key: start them without --quorate-backup-key-file")]
     KeyUnwanted,
+    /// The key is to change by itself, but the series may be another cluster's.
+    #[error(
+        "the backup's manifest is missing, or another cluster has written it; `quorate ctl backup start` changes the key anyway"
+    )]
+    ManifestUnknown,
     /// There is no backup to stop.
     #[error("no backup is running")]
     NotRunning,

@@ -116,9 +116,10 @@ impl BackupService {
         loop {
             tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
             let (url, timeline) = (url.clone(), self.timeline());
-            let read =
-                spawn_blocking(move || fence_notice::read(&DestinationClient::new(&url, Purpose::Upload), timeline))
-                    .await;
+            let read = spawn_blocking(move || {
+                fence_notice::read(&DestinationClient::existing(&url, Purpose::Upload), timeline)
+            })
+            .await;
             if matches!(read, Ok(Ok(certainty)) if certainty != Some(Certainty::Unconfirmed)) {
                 return;
             }

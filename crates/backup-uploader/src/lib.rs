@@ -101,6 +101,7 @@ impl BackupService {
     /// Runs for as long as the member does.
     pub async fn run(self: Arc<Self>, log: LogHold, free_bytes: fn(&Path) -> u64) {
         tokio::spawn(series::follow_flag(self.clone()));
+        tokio::spawn(series::follow_key(self.clone()));
         let (mut retained, mut last_preflight_id) = ((0, 0), 0);
         loop {
             let view = self.handle.reader().backup();

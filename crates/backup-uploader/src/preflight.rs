@@ -7,7 +7,7 @@ use super::series_rules::PreflightReports;
 use quorate_backup::key::id_of;
 use quorate_backup::preflight::{self, PreflightError};
 use quorate_backup::storage::ObjectStorage;
-use quorate_backup_storage::{Purpose, open};
+use quorate_backup_storage::{DestinationClient, Purpose};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPreflight, BackupReport};
@@ -108,5 +108,6 @@ async fn with_storage(
     work: impl FnOnce(&dyn ObjectStorage, &BackupPreflight) -> Result<(), PreflightError> + Send + 'static,
 ) -> Result<(), DestinationError> {
     let preflight = preflight.clone();
-    Ok(tokio::task::spawn_blocking(move || work(&open(&preflight.url, Purpose::Upload)?, &preflight)).await??)
+    Ok(tokio::task::spawn_blocking(move || work(&DestinationClient::new(&preflight.url, Purpose::Upload), &preflight))
+        .await??)
 }

@@ -1,20 +1,22 @@
-//! Starts, changes and stops a backup series, at the request of a client or of `--quorate-backup-to`.
+//! Starts, changes and stops a backup series, at the request of a client, of `--quorate-backup-to`, or of a new key.
 //!
 //! `series_rules` decides. This module runs the preflight checks, lists the destination and waits.
 
 use super::error::{DestinationError, SeriesError, Shortfall};
 use super::series_rules::{self, Start, StopStep, common_key, successor, unchecked_members, with_first_key};
 use super::{BackupService, POLL_INTERVAL, preflight};
-use quorate_backup::catalog::{self, StoredSeries};
-use quorate_backup::key::id_of;
-use quorate_backup::names;
-use quorate_backup_storage::{Purpose, open};
+use quorate_backup::catalog;
+use quorate_backup::key::{describe, id_of};
+use quorate_backup::storage::StorageError;
+use quorate_backup::{manifest, names};
+use quorate_backup_storage::{DestinationClient, Purpose, open};
 use quorate_member::CallError;
 use quorate_member::require_feature_level;
 use quorate_net::ticker;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 use quorate_store::meta::feature_level::FeatureLevel;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,9 @@ const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause after the destination of `--quorate-backup-to` has failed its preflight check.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// The pause after an attempt to change the backup's key, which fails while the members' keys differ.
+const KEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The series to propose, and a problem that the caller must report although the change is made.
 pub(crate) type SeriesChange = (BackupSeries, Option<Shortfall>);
@@ -51,23 +56,43 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
         return Ok((series, None));
     }
 
+    // This comes before the preflight check, which would write to a bare mount point.
+    if start.expects_backup() {
+        let (url, directory) = (start.url().to_owned(), start.preflight_directory());
+        let listed = blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await;
+        listed.map_err(|error| match error {
+            DestinationError::Storage(StorageError::NoBackup { path }) => SeriesError::BackupAbsent { path },
+            error => SeriesError::OwnCheckFailed(error),
+        })?;
+    }
+
     let reports = preflight::run_on_all_members(backup, start.url(), start.preflight_directory()).await;
     let reports = reports.map_err(SeriesError::OwnCheckFailed)?;
     let key_id = common_key(&reports)?;
-    let stored = list(start.url()).await.map_err(SeriesError::OwnCheckFailed)?;
+    let storage = DestinationClient::new(start.url(), Purpose::Upload);
+    let stored = blocking(move || catalog::list_permitted(&storage)).await.map_err(SeriesError::OwnCheckFailed)?;
     let is_shared = start.has_uploader_moved(&reports) || start.is_overtaken(&stored);
     let series = start.series(key_id, is_shared)?;
 
     if start.is_new_destination() {
         backup.withdraw_notice(start.url()).await.map_err(SeriesError::OwnCheckFailed)?;
     }
+    if !start.expects_backup() {
+        create(&series).await.map_err(SeriesError::OwnCheckFailed)?;
+    }
     Ok((series, unchecked_members(&reports)))
 }
 
-async fn list(url: &str) -> Result<Vec<StoredSeries>, DestinationError> {
-    let url = url.to_owned();
-    let listed = tokio::task::spawn_blocking(move || catalog::list_permitted(&open(&url, Purpose::Upload)?)).await;
-    listed?.map_err(DestinationError::Storage)
+/// Creates the directory of a new series, without which the members take an empty destination for a bare mount point.
+async fn create(series: &BackupSeries) -> Result<(), DestinationError> {
+    let (storage, directory) = (DestinationClient::new(&series.url, Purpose::Upload), names::directory(series));
+    blocking(move || storage.create_series(&directory)).await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+) -> Result<T, DestinationError> {
+    tokio::task::spawn_blocking(work).await?.map_err(DestinationError::Storage)
 }
 
 /// The series for `ctl backup stop`, once the changes so far are uploaded.
@@ -173,6 +198,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
 
         // The uploader reports a destination that does not work.
         let _ = backup.withdraw_notice(url).await;
+        let _ = create(&series).await;
 
         tracing::info!(url = url.as_str(), "starting a continuous backup");
         series = with_first_key(series, &outcome.unwrap_or_default(), id_of(backup.member.key.as_ref()));
@@ -184,4 +210,57 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
         backup.handle.propose(None, Operation::BackupSeries(Box::new(series))).await?;
     }
     Ok(())
+}
+
+/// Makes the leader begin a new series once the uploads have stopped because all members that answer have the same new key.
+pub(super) async fn follow_key(backup: Arc<BackupService>) {
+    let Some(key) = &backup.member.key else { return };
+    loop {
+        ticker::tick(POLL_INTERVAL).await;
+        let is_due = || {
+            let last = current(&backup);
+            series_rules::is_new_key(&last, key.for_id(last.key_id).id())
+                && backup.handle.backup_health(&backup.handle.reader().backup()).problem.is_some()
+        };
+        if !backup.handle.is_leader() || !is_due() || backup.handle.read_barrier().await.is_err() || !is_due() {
+            continue;
+        }
+
+        match change_key(&backup).await {
+            Ok(ControlFlow::Continue(())) => {}
+            Ok(ControlFlow::Break(())) => return,
+            Err(error) => {
+                tracing::warn!(error = error.to_string(), "the backup cannot change to this member's key yet")
+            }
+        }
+        tokio::time::sleep(KEY_RETRY_PAUSE).await;
+    }
+}
+
+/// Breaks if only an operator may change the key.
+async fn change_key(backup: &BackupService) -> Result<ControlFlow<()>, SeriesError> {
+    let (last, mark) = series_rules::current(backup.handle.reader().backup().state);
+    let (storage, directory) = (DestinationClient::new(&last.url, Purpose::Upload), names::directory(&last));
+    let manifest = blocking(move || manifest::read(&storage, &directory)).await.map_err(SeriesError::OwnCheckFailed)?;
+    if !series_rules::is_sole_writer(&mark, manifest.as_ref()) {
+        return Err(SeriesError::ManifestUnknown);
+    }
+
+    let (started, _) = start(backup, BackupRequest::default()).await?;
+
+    // A change that a client has made meanwhile takes precedence.
+    if current(backup) != last {
+        return Ok(ControlFlow::Continue(()));
+    }
+    let Some(series) = series_rules::key_change(&last, started) else {
+        tracing::warn!(
+            "this cluster may be a copy, so its backup changes to the new key only with `quorate ctl backup start`"
+        );
+        return Ok(ControlFlow::Break(()));
+    };
+
+    tracing::info!(key = describe(series.key_id), "the backup continues with the members' new key");
+    backup.handle.propose(None, Operation::BackupSeries(Box::new(series))).await?;
+    backup.wake();
+    Ok(ControlFlow::Continue(()))
 }

@@ -6,7 +6,7 @@ use super::error::{SeriesError, Shortfall, UploadDelay};
 use quorate_backup::catalog::StoredSeries;
 use quorate_backup::upload::is_contested;
 use quorate_backup::{names, retention};
-use quorate_proto::quoratepb::{BackupMark, BackupReport, BackupRequest, BackupSeries, BackupState};
+use quorate_proto::quoratepb::{BackupManifest, BackupMark, BackupReport, BackupRequest, BackupSeries, BackupState};
 use quorate_store::meta::backup::{self, BackupView};
 
 /// Each member's name, and its report on a preflight check unless it did not answer.
@@ -22,6 +22,33 @@ pub(super) fn current(state: BackupState) -> (BackupSeries, BackupMark) {
 pub(super) fn successor(last: &BackupSeries, url: &str, series_id: u64, unix_s: i64) -> BackupSeries {
     let next = backup::successor(last, series_id, unix_s);
     BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
+}
+
+/// Whether the members may take an empty directory for the destination of `series`. That is so only until a cluster's first backup
+/// has uploaded anything: `--quorate-backup-to` starts it even if the directory does not exist yet.
+pub(super) fn may_find_nothing(series: &BackupSeries, mark: &BackupMark) -> bool {
+    let is_first = names::lineage(series) == series.series_id && series.ancestors.is_empty();
+    is_first && mark.series_id == series.series_id && mark.revision == 0 && mark.base_index == 0
+}
+
+/// Whether a member whose key is `own_key_id` has a new key for the running series. Encryption never ends by itself, and a series
+/// of release 0.2.0 does not say which key it has.
+pub(super) fn is_new_key(series: &BackupSeries, own_key_id: u64) -> bool {
+    let is_unnamed = series.encrypted && series.key_id == 0;
+    series.series_id != 0 && series.lineage != 0 && !is_unnamed && own_key_id != 0 && own_key_id != series.key_id
+}
+
+/// Whether the destination shows no other writer of the series than the cluster with this mark. An uploader with the wrong key does
+/// not check that, and a clone must not begin a series that passes for its original's newest.
+pub(super) fn is_sole_writer(mark: &BackupMark, manifest: Option<&BackupManifest>) -> bool {
+    manifest.map_or(mark.revision == 0, |manifest| mark.tokens.contains(&manifest.token))
+}
+
+/// Returns the series with which the backup changes its key, given what `ctl backup start` would make of `last`. Anything else that
+/// the command does, such as beginning a separate backup for a clone, needs an operator.
+pub(super) fn key_change(last: &BackupSeries, started: BackupSeries) -> Option<BackupSeries> {
+    let is_wanted = is_new_key(last, started.key_id) && started.lineage == last.lineage;
+    is_wanted.then(|| BackupSeries { flag_url: last.flag_url.clone(), ..started })
 }
 
 fn with_key(series: BackupSeries, key_id: u64) -> BackupSeries {
@@ -67,6 +94,12 @@ impl Start {
     /// Whether the backup does not run at that destination yet.
     pub(super) fn is_new_destination(&self) -> bool {
         self.last.series_id == 0 || self.last.url != self.url()
+    }
+
+    /// Whether the destination must hold a backup already, because this cluster has uploaded there.
+    pub(super) fn expects_backup(&self) -> bool {
+        let place = |url: &str| url.trim_start_matches("file://").trim_end_matches('/').to_owned();
+        place(&self.last.url) == place(self.url()) && !may_find_nothing(&self.last, &self.mark)
     }
 
     fn may_continue(&self) -> bool {
@@ -149,8 +182,8 @@ pub(super) fn unchecked_members(reports: &PreflightReports) -> Option<Shortfall>
     (!members.is_empty()).then_some(Shortfall::Unchecked { members })
 }
 
-/// Encrypts a series that `--quorate-backup-to` starts, if any member has a key. Only `ctl backup start` replaces a key or ends
-/// the encryption.
+/// Encrypts a series that `--quorate-backup-to` starts, if any member has a key. It neither replaces a key nor ends the
+/// encryption.
 pub(super) fn with_first_key(series: BackupSeries, reports: &PreflightReports, own_key_id: u64) -> BackupSeries {
     let reported = reports.iter().filter_map(|(_, report)| Some(report.as_ref()?.key_id));
     match reported.chain([own_key_id]).find(|&key_id| key_id != 0) {

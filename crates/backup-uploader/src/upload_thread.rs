@@ -2,6 +2,7 @@
 
 use super::BackupService;
 use super::background::BackgroundJobs;
+use super::series_rules::may_find_nothing;
 use parking_lot::{Condvar, Mutex};
 use quorate_backup::upload::{SeriesWorker, StopReason, TickInput, TickOutput};
 use quorate_backup_storage::{DestinationClient, Purpose};
@@ -53,7 +54,8 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
     let (root, name) = backup.directories.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
     let mut worker = SeriesWorker::new(backup.member.clone(), series, log, rand::make_rng::<StdRng>());
-    let storage = DestinationClient::new(&url, Purpose::Upload);
+    let (new, existing) =
+        (DestinationClient::new(&url, Purpose::Upload), DestinationClient::existing(&url, Purpose::Upload));
     let (mut jobs, mut last_mark, mut pause) = (BackgroundJobs::default(), None, Duration::ZERO);
     let (mut watcher, mut has_had_leader) = (backup.fence_watcher_for(&url), false);
 
@@ -64,11 +66,12 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
         }
         let view = reader.backup();
         let mark = view.state.mark.clone().unwrap_or_default();
+        let storage = if may_find_nothing(worker.series(), &mark) { &new } else { &existing };
         let input = tick_input(backup, &mark, begun);
         let reason = stopping.or((!worker.is_series_running(&view)).then_some(StopReason::SeriesEnded));
 
         // This comes before any upload, which would make a replaced timeline look alive.
-        if reason.is_none() && !backup.poll_fence_watcher(&mut watcher, input.now_ms, &storage) {
+        if reason.is_none() && !backup.poll_fence_watcher(&mut watcher, input.now_ms, storage) {
             return StopReason::Superseded;
         }
 
@@ -79,7 +82,7 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
             (None, true) => continue,
             (Some(reason), false) => {
                 let final_reason = if worker.is_series_running(&view) { reason } else { StopReason::SeriesEnded };
-                if let Err(error) = worker.finish(final_reason, input, &view, &storage) {
+                if let Err(error) = worker.finish(final_reason, input, &view, storage) {
                     tracing::warn!(error = error.to_string(), "cannot upload the last changes to the backup");
                 }
                 return reason;
@@ -95,7 +98,7 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
 
         log_change(backup.member.id, last_mark.as_ref(), &mark);
         last_mark = Some(mark);
-        let TickOutput { proposal, is_behind } = worker.tick(input, &view, &storage);
+        let TickOutput { proposal, is_behind } = worker.tick(input, &view, storage);
         if let Some(operation) = proposal {
             // If the proposal is lost, a later tick repeats it.
             let handle = backup.handle.clone();

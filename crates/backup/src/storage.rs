@@ -41,6 +41,12 @@ pub enum StorageError {
     /// A directory that is to be written is neither empty nor a backup destination.
     #[error("{path}: this directory holds other things; make an empty one for backups")]
     ForeignDirectory { path: String },
+    /// A directory holds no series, although a backup was started there. A mount point without its file system looks like this.
+    #[error("{path} holds no backup; if it is a mount point, mount its file system")]
+    NoBackup { path: String },
+    /// A directory lies on a file system that is configured, but not mounted.
+    #[error("{mount_point} is not mounted, although /etc/fstab lists it")]
+    NotMounted { mount_point: String },
     /// The path names one series instead of the destination that holds it.
     #[error("{parent}/{series} is one series of a backup: name the directory {parent}, and add --order={series}")]
     SeriesDirectory { parent: String, series: String },
@@ -104,6 +110,11 @@ pub trait ObjectStorage: Send + Sync {
     /// Lists all objects, but leaves out the series that belong to another user. So it cannot prove that a series is absent.
     fn list_permitted(&self) -> Result<Vec<ObjectInfo>, StorageError> {
         self.list("")
+    }
+
+    /// Whether the URL may lead to another place at times, as a directory's path does while its file system is not mounted.
+    fn may_be_unmounted(&self) -> bool {
+        false
     }
 
     /// Reads parts, in order. The following ones may be fetched while one is used.

@@ -3,7 +3,9 @@
 use super::error::StepError;
 use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::key::{has_id, id_of};
+use quorate_backup::names;
 use quorate_backup::restore_plan::{Selector, describe_owner};
+use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_backup::target::Target;
 use quorate_backup_storage::{DestinationClient, Purpose, is_file, open};
 use quorate_consensus::wal::LogReader;
@@ -18,7 +20,7 @@ use quorate_go_compat::counted;
 use quorate_member::peer::Token;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{
-    BackupManifest, DataSummary, Destination, EntrySample, LivenessRequest, RecoveryPlan, RecoverySource,
+    BackupManifest, BackupSeries, DataSummary, Destination, EntrySample, LivenessRequest, RecoveryPlan, RecoverySource,
 };
 use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
 use quorate_recovery_rules::{liveness, plan, votes};
@@ -125,7 +127,12 @@ pub(super) fn probe_destinations(config: &Config, probe_request: &LivenessReques
         .urls
         .iter()
         .map(|url| {
-            liveness::probe_destination(&DestinationClient::new(url, Purpose::Inspect), url, probe_request, &is_own)
+            liveness::probe_destination(
+                &DestinationClient::existing(url, Purpose::Inspect),
+                url,
+                probe_request,
+                &is_own,
+            )
         })
         .collect()
 }
@@ -277,6 +284,20 @@ pub(super) fn placeholder(invited: &Member) -> Member {
     votes::placeholder(invited, rand::random::<u64>().max(1))
 }
 
+/// Checks that the members will find the directory in which `series` continues the backup. It may be empty only if the member's
+/// flag names another one than the old cluster's did.
+fn reach_destination(config: &Config, series: &BackupSeries) -> Result<(), StorageError> {
+    let is_new = series.url == config.backup.to && !series.flag_url.is_empty() && series.flag_url != series.url;
+    let directory = names::directory(series);
+    if is_new {
+        return DestinationClient::new(&series.url, Purpose::Inspect).create_series(&directory);
+    }
+
+    // Only a directory can be a bare mount point, and the probe has reported on any other destination.
+    let storage = DestinationClient::existing(&series.url, Purpose::Inspect);
+    if storage.may_be_unmounted() { storage.list(&directory).map(drop) } else { Ok(()) }
+}
+
 fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String> {
     let checkpoint = &built.checkpoint;
     let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
@@ -295,7 +316,14 @@ fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String
     }
     let series = checkpoint.backup.as_ref().and_then(|backup| backup.series.as_ref());
     lines.push(match series {
-        Some(series) if series.series_id != 0 => format!("Backup: goes on in {}, with its retention", series.url),
+        Some(series) if series.series_id != 0 => match reach_destination(config, series) {
+            Err(StorageError::NoBackup { path }) => format!(
+                "Backup: waits, because {path} holds no backup. Mount its file system, or run `quorate ctl backup start \
+                 --new-destination` afterwards"
+            ),
+            Err(error) => format!("Backup: waits for {}: {error}", series.url),
+            Ok(()) => format!("Backup: goes on in {}, with its retention", series.url),
+        },
         _ if !config.backup.to.is_empty()
             && series.is_none_or(|series| series.url.is_empty() && series.flag_url.is_empty()) =>
         {
@@ -328,7 +356,7 @@ mod tests {
             inspected(RecoverySource { revision: 5, ..source_at(&file) }),
             Err(StepError::TargetOfSnapshotFile)
         ));
-        assert_eq!(inspected(source_at(&backup)).unwrap_err().to_string(), "there is no whole copy of a store");
+        assert!(inspected(source_at(&backup)).unwrap_err().to_string().contains("holds no backup"));
     }
 
     #[test]

@@ -124,24 +124,23 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	})
 	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "get", "secret-name"), 1, "user name is empty")
 	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "backup", "status"), 0, "There is no backup")
+	expect(RunTool(t, dir, link, "ctl", "--endpoints", restored.ClientURL, "--user", "root:r", "health"), 0, "restored from one with a continuous backup")
 }
 
-func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
+func TestTheBackupFollowsANewKeyButEndsItsEncryptionOnlyWhenAsked(t *testing.T) {
 	p := newPlace(t)
 	old, newer := keyFile(t, "a"), keyFile(t, "b")
 	s := Single(t, Programs(t).Server)
 	p.start(s, "--keep-daily=87600h")
 
 	restart(s, "--quorate-backup-key-file", old)
-	p.await(s, 1, "but the backup is not encrypted")
+	p.await(s, 0, "encrypted with key")
 	p.start(s, "--keep=240h")
 	before := p.write(s, "before")
 	oldID := regexp.MustCompile(`key [0-9a-f]{16}`).FindString(p.await(s, 0, "everything for 240h, each hour for 720h, each day for 87600h"))
 
 	restart(s, "--quorate-backup-key-file", newer)
 	PutKey(t, s, "k", "between")
-	p.await(s, 1, "but the backup is encrypted with "+oldID)
-	p.start(s)
 	p.write(s, "after")
 	p.await(s, 0, "Kept moments also need: "+oldID)
 	p.expect(p.value("--key-file", newer), 0, "after")
@@ -149,7 +148,23 @@ func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
 	p.expect(p.value("--key-file", newer, "--at", before), 1, "it needs "+oldID)
 
 	restart(s, "--quorate-backup-key-file=")
+	p.await(s, 1, "it has no key")
 	p.expect(p.ctl(s, "backup", "start"), 1, "--unencrypted")
 	p.start(s, "--unencrypted")
 	p.expect(p.value(), 0, "after")
+}
+
+func TestTheKeyChangesWhenTheLastMemberHasTheNewOne(t *testing.T) {
+	p := newPlace(t)
+	old, newer := keyFile(t, "a"), keyFile(t, "b")
+	c := StartCluster(t, Programs(t).Server, 3, "--quorate-backup-to", p.path, "--quorate-backup-key-file", old)
+	for _, s := range c.Members {
+		p.write(s, "before "+s.Name)
+		p.expect(p.value("--key-file", old), 0, "before "+s.Name)
+		s.AddFlags("--quorate-backup-key-file", newer)
+		c.Change(s, syscall.SIGTERM, Programs(t).Server)
+		c.AwaitReady()
+	}
+	p.write(c.Leader(), "after")
+	p.expect(p.value("--key-file", newer), 0, "after")
 }

@@ -43,8 +43,7 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 		t.Error("the metric shows no problem")
 	}
 	Must(t, os.Mkdir(p.path, 0o700))
-	p.await(s, 0, "Everything is uploaded.")
-	p.expect(p.value(), 0, "fourth")
+	p.await(s, 1, lacksBackup)
 }
 
 func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {

@@ -50,7 +50,7 @@ func backupGoesOn(t *testing.T, earlier string) {
 	old := p.write(s, "old")
 
 	s.Install(Programs(t).Server)
-	restart(s, "--quorate-backup-key-file", keyFile(t, "b"))
+	restart(s, "--quorate-backup-key-file=")
 	p.await(s, 1, "but the backup is encrypted with ")
 	restart(s, "--quorate-backup-key-file", key)
 	p.write(s, "new")

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_backup::upload::UploadError;
-use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupRetention};
+use quorate_proto::quoratepb::{BackupCopy, BackupRetention};
 use quorate_store::meta::backup::Boundary;
 
 const LINEAGE: u64 = 2;
@@ -241,4 +241,50 @@ fn a_stop_waits_for_the_last_changes_until_a_problem_or_the_timeout() {
         shortfall(&BackupMark { index: 20, verified_base: None, problem: "full".to_owned(), ..behind }, false),
         "the backup has stopped, but it lacks a copy of the store: full"
     );
+}
+
+#[test]
+fn only_a_first_series_without_uploads_may_find_an_empty_directory() {
+    let first = BackupSeries { series_id: RUNNING, lineage: RUNNING, ..BackupSeries::default() };
+    let fresh = BackupMark { series_id: RUNNING, ..BackupMark::default() };
+    assert!(may_find_nothing(&first, &fresh));
+
+    assert!(!may_find_nothing(&first, &BackupMark { revision: 1, ..fresh.clone() }));
+    assert!(!may_find_nothing(&first, &BackupMark { series_id: NEW, ..fresh.clone() }));
+    assert!(!may_find_nothing(&BackupSeries { lineage: LINEAGE, ..first.clone() }, &fresh));
+    assert!(!may_find_nothing(&BackupSeries { ancestors: vec![LINEAGE], ..first }, &fresh));
+}
+
+#[test]
+fn a_start_expects_the_backup_in_the_last_destination_however_that_is_spelled() {
+    for state in [running(), changed(|series, _| series.series_id = 0)] {
+        let expects = ["", "/old", "file:///old/", "/new"].map(|url| start(state.clone(), to(url)).expects_backup());
+        assert_eq!(expects, [true, true, true, false]);
+    }
+}
+
+#[test]
+fn a_manifest_that_is_lost_or_has_an_unknown_token_may_mean_another_writer() {
+    let mark = BackupMark { revision: 2, tokens: vec![7], ..BackupMark::default() };
+    let manifests =
+        [Some(7), Some(8), None].map(|token| token.map(|token| BackupManifest { token, ..Default::default() }));
+    assert_eq!(manifests.map(|manifest| is_sole_writer(&mark, manifest.as_ref())), [true, false, false]);
+    assert!(is_sole_writer(&BackupMark::default(), None));
+}
+
+#[test]
+fn the_key_changes_by_itself_only_to_another_key_and_within_the_lineage() {
+    let changes = |state: BackupState, key_id, is_shared| {
+        let started = Start::new(state.clone(), to(""), "/flag", NEW, 2_000).unwrap().series(key_id, is_shared);
+        key_change(&current(state).0, started.ok()?).map(|series| (series.series_id, series.key_id, series.flag_url))
+    };
+    let encrypted = changed(|series, _| (series.encrypted, series.key_id) = (true, KEY));
+    assert_eq!(changes(running(), KEY, false), Some((NEW, KEY, String::new())));
+    assert_eq!(changes(encrypted.clone(), KEY + 1, false), Some((NEW, KEY + 1, String::new())));
+
+    assert_eq!(changes(encrypted.clone(), KEY, false), None);
+    assert_eq!(changes(encrypted.clone(), 0, false), None);
+    assert_eq!(changes(encrypted, KEY + 1, true), None);
+    assert_eq!(changes(changed(|series, _| series.series_id = 0), KEY, false), None);
+    assert_eq!(changes(changed(|_, mark| mark.has_foreign_writer = true), KEY, false), None);
 }

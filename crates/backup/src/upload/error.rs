@@ -18,7 +18,13 @@ pub type BaseFailure = Box<dyn Error + Send + Sync>;
 pub enum UploadError {
     /// A call to the storage failed.
     #[error(transparent)]
-    Storage(#[from] StorageError),
+    Storage(StorageError),
+    /// The destination is a directory that lacks the series, or has only an old copy of it.
+    #[error(
+        "the directory lacks this backup: mount its file system. If the backup was destroyed, run `quorate ctl backup start \
+         --new-destination`"
+    )]
+    Absent,
     /// The member's write-ahead log cannot be read.
     #[error("cannot read the member's own log: {0}")]
     OwnLog(#[from] DiskError),
@@ -28,8 +34,8 @@ pub enum UploadError {
     /// The member has another key than the backup. An id of 0 stands for no key, and `needed` is `None` if release 0.2.0 did not
     /// record the id.
     #[error(
-        "it has {} (--quorate-backup-key-file), but the backup {}. Give all members the same key; if it is a new one, run \
-         `quorate ctl backup start`",
+        "it has {} (--quorate-backup-key-file), but the backup {}. Give all members the same key. The backup changes to a \
+         new key once all of them have it. If it does not, run `quorate ctl backup start`",
         describe(*own),
         describe_encryption(*needed)
     )]
@@ -70,6 +76,12 @@ pub enum UploadError {
     /// The storage lists objects that it fails to return. `first` is the error of the first of them.
     #[error("the storage does not give {}, so some older moments cannot be restored now: {first}", counted(*count, "object"))]
     UnreadableObjects { count: u64, first: StorageError },
+}
+
+impl From<StorageError> for UploadError {
+    fn from(error: StorageError) -> Self {
+        if matches!(error, StorageError::NoBackup { .. }) { Self::Absent } else { Self::Storage(error) }
+    }
 }
 
 fn describe_encryption(key_id: Option<u64>) -> String {

@@ -5,6 +5,7 @@
 //! - An entry counts as uploaded only after the storage has accepted its object. Every member keeps its log until then.
 //! - All members of a cluster upload the same content, so two uploaders at once do no harm.
 //! - A cluster writes only while it owns the series (see `ownership`).
+//! - A directory that has lost the series gets no upload, because it may be a mount point without its file system.
 
 mod error;
 mod inventory;

@@ -52,6 +52,18 @@ pub(super) fn read_own_manifest(context: &Context<'_>, mark: &BackupMark) -> Res
     }
 }
 
+/// Checks that a destination whose manifest is missing or outdated is still the one to which the cluster has uploaded. A directory
+/// that also lacks the newest uploads may be what a mount had covered. A new base there would pass for a backup.
+pub(super) fn check_mounted(context: &Context<'_>, mark: &BackupMark) -> Result<(), UploadError> {
+    if !context.storage.may_be_unmounted() || mark.revision == 0 {
+        return Ok(());
+    }
+
+    let listing = catalog::list_series(context.storage, context.directory)?;
+    let has_base = mark.base_index == 0 || listing.bases.iter().any(|base| base.index == mark.base_index);
+    if has_base && listing.end() >= mark.index { Ok(()) } else { Err(UploadError::Absent) }
+}
+
 /// Checks that the uploaded entries after `index` match this member's log, as those of the cluster's former uploader
 /// do.
 pub(super) fn compare_logs(context: &mut Context<'_>, listing: &StoredSeries, index: u64) -> Result<(), UploadError> {

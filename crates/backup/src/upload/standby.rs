@@ -101,6 +101,7 @@ impl Standby {
                 not_shared()
             }
             Err(UploadError::NotOwned) => not_shared(),
+            Err(UploadError::Absent) if !self.expected_manifest => None,
             // The uploader deals with another cluster.
             Ok(_) | Err(UploadError::TakenOver) => None,
             Err(error) => Some(error),
@@ -119,7 +120,7 @@ impl Standby {
 
     /// Whether this member reaches the destination, but does not find there what the uploader wrote.
     fn sees_other_destination(&self) -> bool {
-        matches!(self.problem, Some(UploadError::NotShared))
+        matches!(self.problem, Some(UploadError::NotShared | UploadError::Absent))
     }
 
     fn should_take_over(&self, context: &mut Context<'_>, mark: &BackupMark, waited_ms: u64) -> bool {

@@ -341,6 +341,7 @@ impl Uploader {
             Some(Ok(manifest)) => manifest.damaged,
             Some(Err(UploadError::NotOwned)) => {
                 self.owns_series = false;
+                ownership::check_mounted(context, mark)?;
                 Vec::new()
             }
             Some(Err(failure)) => return Err(failure),
@@ -454,7 +455,8 @@ impl Uploader {
         has_ended: bool,
     ) -> Result<(), UploadError> {
         match ownership::read_own_manifest(context, mark) {
-            Ok(_) | Err(UploadError::NotOwned) => {}
+            Ok(_) => {}
+            Err(UploadError::NotOwned) => ownership::check_mounted(context, mark)?,
             Err(failure) => return Err(failure),
         }
 

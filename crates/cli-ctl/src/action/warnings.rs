@@ -111,6 +111,10 @@ fn backup(reports: &[Report]) -> Vec<String> {
     let state = status.state.clone().unwrap_or_default();
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     let url = series.url.escape_debug();
+    if series.url.is_empty() && !series.ancestors.is_empty() {
+        let text = "this cluster was restored from one with a continuous backup, but has none: `quorate ctl backup start URL` starts one";
+        return vec![text.to_owned()];
+    }
     if series.series_id == 0 {
         let text = format!("the backup to {url} is stopped: `quorate ctl backup start` starts it again");
         return (!series.url.is_empty()).then_some(text).into_iter().collect();

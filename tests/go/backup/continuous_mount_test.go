@@ -1,0 +1,203 @@
+package backup
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	. "quorate/tests/fixtures"
+	. "quorate/tests/harness"
+)
+
+const lacksBackup = "the directory lacks this backup: mount its file system"
+
+// volume is a place that each member mounts in a namespace of its own. Outside of those, the mount point stays bare.
+type volume struct {
+	*place
+	point string
+}
+
+func newVolume(t *testing.T) *volume {
+	if os.Geteuid() != 0 {
+		t.Fatal("a mount needs root")
+	}
+	return &volume{newPlace(t), t.TempDir()}
+}
+
+// attach gives a member the mount at its next starts.
+func (v *volume) attach(s *Server) {
+	s.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" "$1"; shift; exec "$@"`, v.path, v.point}
+}
+
+// detach lets a member start without the mount, which it can get later.
+func (v *volume) detach(s *Server) { s.Wrapper = []string{"unshare", "--mount"} }
+
+func (v *volume) mount(members ...*Server) {
+	for _, s := range members {
+		Succeed(v.t, "", "nsenter", "--mount", "--target", fmt.Sprint(s.PID()), "mount", "--bind", v.path, v.point)
+	}
+}
+
+func (v *volume) unmount(members ...*Server) {
+	for _, s := range members {
+		Succeed(v.t, "", "nsenter", "--mount", "--target", fmt.Sprint(s.PID()), "umount", "--lazy", v.point)
+	}
+}
+
+func (v *volume) staysBare() {
+	v.t.Helper()
+	if written, err := os.ReadDir(v.point); err != nil || len(written) > 0 {
+		v.t.Errorf("the bare mount point holds %v: %v", written, err)
+	}
+}
+
+// hasNoGap checks that the volume holds one series with every revision.
+func (v *volume) hasNoGap() {
+	v.t.Helper()
+	if list := v.backup("list"); list.Code != 0 || strings.Count(list.Stdout, "any moment from") != 1 {
+		v.t.Errorf("%+v", list)
+	}
+}
+
+func TestABackupWaitsForItsMount(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "mounted")
+
+	v.unmount(s)
+	unmounted := fmt.Sprint(PutKey(t, s, "k", "unmounted"))
+	v.await(s, 1, lacksBackup)
+	if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_backup_problem 1\n") {
+		t.Error("the metric shows no problem")
+	}
+	v.expect(v.ctl(s, "health"), 0, lacksBackup)
+
+	v.detach(s)
+	restart(s)
+	PutKey(t, s, "k", "restarted")
+	for _, words := range [][]string{{}, {v.point}, {"file://" + v.point + "/"}} {
+		v.expect(v.ctl(s, append([]string{"backup", "start"}, words...)...), 1, "If the backup was destroyed, add --new-destination")
+	}
+	for _, words := range [][]string{{"list"}, {"verify"}, {"prune"}, {"restore", "--data-dir", filepath.Join(t.TempDir(), "new")}} {
+		v.expect(RunTool(t, "", v.quorate, append(append([]string{"backup"}, words...), v.point)...), 1, "mount its file system")
+	}
+	v.await(s, 1, lacksBackup)
+
+	v.mount(s)
+	v.await(s, 0, "Everything is uploaded.")
+	v.expect(v.value(), 0, "restarted")
+	v.expect(v.value("--at", unmounted), 0, "unmounted")
+	v.hasNoGap()
+	v.staysBare()
+}
+
+func TestAMemberWithTheMountTakesTheUploadOver(t *testing.T) {
+	v := newVolume(t)
+	c := StartClusterOf(t, Programs(t).Server, 3, v.attach)
+	leader := c.Leader()
+	v.expect(v.ctl(leader, "backup", "start", v.point), 0, "running since")
+	v.write(leader, "all")
+
+	// The followers are the first to upload, and the first to take over.
+	followers := c.Followers()
+	v.unmount(followers...)
+	PutKey(t, leader, "k", "one")
+	Eventually(t, noticeLimit, "the upload", func() error {
+		if got := v.value(); got.Stdout != "one\n" {
+			return Wanted("%+v", got)
+		}
+		return nil
+	})
+	v.await(leader, 1, "could not take over: "+lacksBackup)
+
+	v.mount(followers...)
+	v.write(leader, "again")
+	v.hasNoGap()
+	v.staysBare()
+}
+
+func TestADirectoryOfTheLastReleaseIsKnownDuringAndAfterAnUpgrade(t *testing.T) {
+	v := newVolume(t)
+	c := StartClusterOf(t, Earlier(t, LastRelease), 3, v.attach)
+	first := c.Members[0]
+	v.expect(v.ctl(first, "backup", "start", v.point), 0, "running since")
+	for _, s := range c.Members {
+		v.write(first, "before "+s.Name)
+		c.Change(s, syscall.SIGTERM, Programs(t).Server)
+		c.AwaitReady()
+	}
+	v.write(first, "upgraded")
+
+	v.unmount(c.Members...)
+	PutKey(t, first, "k", "unmounted")
+	v.await(first, 1, "cannot upload: "+lacksBackup)
+	v.mount(c.Members...)
+	v.await(first, 0, "Everything is uploaded.")
+	v.expect(v.value(), 0, "unmounted")
+	v.hasNoGap()
+	v.staysBare()
+}
+
+// Earlier releases have left series in bare mount points.
+func TestAnotherSeriesInTheMountPointIsNotTakenForTheBackup(t *testing.T) {
+	v := newVolume(t)
+	Must(t, os.Mkdir(filepath.Join(v.point, "2020-01-01T00-00-00.000-0123456789abcdef"), 0o700))
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "mounted")
+
+	v.unmount(s)
+	PutKey(t, s, "k", "unmounted")
+	v.await(s, 1, lacksBackup)
+	v.mount(s)
+	v.await(s, 0, "Everything is uploaded.")
+	v.hasNoGap()
+}
+
+func TestNoBackupBeginsInAMountPointThatFstabLists(t *testing.T) {
+	v := newVolume(t)
+	table := filepath.Join(t.TempDir(), "fstab")
+	Must(t, os.WriteFile(table, []byte("tmpfs "+v.point+" tmpfs defaults 0 0\n"), 0o600))
+	s := NewServer(t, Programs(t).Server, "m")
+	s.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/fstab; exec "$@"`, table}
+	v.expect(v.ctl(Begun(s), "backup", "start", v.point), 1, v.point+" is not mounted")
+
+	Succeed(t, "", "nsenter", "--mount", "--target", fmt.Sprint(s.PID()), "mount", v.point)
+	v.expect(v.ctl(s, "backup", "start", v.point), 0, "running since")
+	v.write(s, "mounted")
+	v.staysBare()
+}
+
+func TestARecoveredBackupWaitsForItsMount(t *testing.T) {
+	v := newVolume(t)
+	flags := []string{"--initial-cluster-token=mount", "--quorate-backup-to=" + v.point}
+	s := NewServer(t, Programs(t).Server, "m", flags...)
+	members := "m=" + s.PeerURL
+	v.attach(s)
+	s.Start(members, "auto")
+	s.AwaitReady()
+	v.write(s, "mounted")
+	v.unmount(s)
+
+	recovery := func(words ...string) Output {
+		own := []string{"recover", "--yes", "--name=m", "--initial-advertise-peer-urls", s.PeerURL, "--initial-cluster", members}
+		return RunTool(t, "", v.quorate, slices.Concat(own, flags, words)...)
+	}
+	fence := regexp.MustCompile(`--fence=[0-9a-f]+`).FindString(recovery("--from=m").Stderr)
+	v.expect(recovery("--from=backup", fence), 1, "mount its file system")
+	v.expect(recovery("--from=m", fence), 0, "Backup: waits, because "+v.point+" holds no backup")
+
+	s.CloseConn()
+	PutKey(t, s, "k", "recovered")
+	v.await(s, 1, lacksBackup)
+	v.mount(s)
+	v.await(s, 0, "Everything is uploaded.")
+	v.expect(v.value(), 0, "recovered")
+	v.staysBare()
+}
