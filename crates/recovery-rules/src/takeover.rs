@@ -133,8 +133,8 @@ pub struct Takeover {
     vote: Option<Candidate>,
     import: Option<Import>,
     comparison: Comparison,
-    /// Whether a voter that does not answer may be about to start.
-    awaits_silent_voters: bool,
+    /// The voters that the operator has named as lost.
+    lost: Vec<u64>,
     peers: Vec<Peer>,
 }
 
@@ -142,14 +142,8 @@ impl Takeover {
     /// `vote` is the one that an earlier process has recorded.
     pub fn new(own: EtcdMember, vote: Option<Candidate>) -> Self {
         let members = own.members.clone();
-        let mut takeover = Self {
-            own,
-            vote,
-            import: None,
-            comparison: Comparison::default(),
-            awaits_silent_voters: true,
-            peers: Vec::new(),
-        };
+        let mut takeover =
+            Self { own, vote, import: None, comparison: Comparison::default(), lost: Vec::new(), peers: Vec::new() };
         takeover.add_peers(members);
         takeover
     }
@@ -198,13 +192,15 @@ impl Takeover {
         self.comparison.hashed(span, hash);
     }
 
-    /// Says whether to wait for the data of voters that do not answer. They get a short time after a majority has come together.
-    pub fn await_silent_voters(&mut self, awaits: bool) {
-        self.awaits_silent_voters = awaits;
+    /// Takes the operator's order not to wait for the data of these voters, which are given by name or by hexadecimal id. A voter that
+    /// gives its data all the same is compared like any other.
+    pub fn set_lost(&mut self, names: &[String]) {
+        let is_named = |voter: &&Member| names.contains(&voter.name) || names.contains(&format!("{:x}", voter.id));
+        self.lost = self.voters().filter(is_named).map(|voter| voter.id).collect();
     }
 
     /// Returns whether this member's data is needed, because a majority runs Quorate. Its own member table may be outdated.
-    pub fn is_comparing(&self) -> bool {
+    fn is_comparing(&self) -> bool {
         let id = self.own.log.member_id;
         let has_begun = |state: &TakeoverWaiting| state.comparison.as_ref().is_some_and(|it| it.summary.is_some());
         is_voter(&self.own.members, id) && self.has_majority(|_| true)
@@ -274,18 +270,13 @@ impl Takeover {
     /// Returns how a voter's data relates to this member's. A finding outlasts that voter's process.
     fn finding(&self, id: u64) -> Finding {
         let state = self.waiting().find(|(report, _)| report.member_id == id).map(|(_, state)| state);
-        let runs_etcd = self.peers.iter().any(|peer| peer.member.id == id && peer.runs_etcd());
-        match (self.comparison.finding(id), state) {
+        let may_answer = |peer: &Peer| peer.member.id == id && (peer.reply.is_none() || peer.runs_etcd());
+        let finding = match (self.comparison.finding(id), state) {
             (Finding::Pending, Some(TakeoverWaiting { comparison: None, .. })) => Finding::OldRelease,
-            (Finding::Pending | Finding::NoHash(_), None) if !runs_etcd => {
-                if self.awaits_silent_voters {
-                    Finding::Pending
-                } else {
-                    Finding::Silent
-                }
-            }
+            (Finding::Pending | Finding::NoHash(_), None) if !self.peers.iter().any(may_answer) => Finding::Silent,
             (finding, _) => finding,
-        }
+        };
+        if finding.is_unknown() && self.lost.contains(&id) { Finding::Lost } else { finding }
     }
 
     /// Decides about joining members that already run.

@@ -137,6 +137,13 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             },
             initial_cluster_token: flags.text("initial-cluster-token").to_owned(),
             is_replica: flags.boolean("quorate-replica"),
+            lost_members: flags
+                .text("quorate-lost-members")
+                .split(',')
+                .map(str::trim)
+                .filter(|name| !name.is_empty())
+                .map(str::to_owned)
+                .collect(),
             strict_reconfig_check: flags.boolean("strict-reconfig-check"),
             max_learners: usize::try_from(flags.number("max-learners")).unwrap_or(0),
             force_new_cluster: flags.boolean("force-new-cluster"),

@@ -29,6 +29,8 @@ pub struct ClusterSettings {
     pub initial_cluster_token: String,
     /// `--quorate-replica`. It counts only when the member joins.
     pub is_replica: bool,
+    /// `--quorate-lost-members`. It counts only in a takeover from etcd.
+    pub lost_members: Vec<String>,
     /// `--strict-reconfig-check`.
     pub strict_reconfig_check: bool,
     /// `--max-learners`.

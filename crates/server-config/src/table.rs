@@ -243,6 +243,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "downgrade-check-time", Kind::Duration, "5s", Support::Served, "Interval of the check whether a downgrade is complete; 0: never."),
     flag(Section::Features, "snapshot-catchup-entries", Kind::Uint, "5000", Support::Served, "Below 5000, the leader keeps only 16 MiB of its log for a voter that lags. Otherwise it keeps up to an eighth of its memory."),
     flag(Section::Unsafe, "force-new-cluster", Kind::Bool, "false", Support::Served, "Makes a one-member cluster of this member's data. If the other members still run, this can cause a split brain."),
+    flag(Section::Unsafe, "quorate-lost-members", Kind::Text, "", Support::Served, "Names or IDs of voters, comma separated, that a migration from etcd does not wait for. It then accepts the newest data without a full comparison."),
     flag(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false", Support::Served, "Disables fsync: a crash of the machine loses acknowledged writes."),
 ];
 

@@ -41,7 +41,7 @@ pub enum Plant {
     IgnoreValues,
     /// Members do not compare their users.
     IgnoreUsers,
-    /// A member that lags confirms the data before the other voters have started.
+    /// A voter that has not started yet counts as lost, without the operator's order.
     Hurry,
 }
 
@@ -226,6 +226,8 @@ impl World {
         if self.divergence == Divergence::AtEnd {
             self.machines.iter_mut().for_each(|machine| machine.program = Program::Stopped);
             self.diverge();
+            let late = self.any();
+            self.change_all_but(Some(late));
         }
         let lacks_witnesses = !self.majority_has_committed_log();
         if self.divergence != Divergence::Never || lacks_witnesses {
@@ -256,8 +258,15 @@ impl World {
     }
 
     fn change_all(&mut self) {
+        self.change_all_but(None);
+    }
+
+    fn change_all_but(&mut self, late: Option<usize>) {
         for _ in 0..CALM_EVENTS {
             let index = self.any();
+            if Some(index) == late {
+                continue;
+            }
             if !matches!(self.machines[index].program, Program::Quorate(_)) {
                 self.start_quorate(index);
             }

@@ -36,7 +36,7 @@ fn each_planted_bug_is_found_by_its_checker() {
         (Plant::ForgetFollowers, "once", 0),
         (Plant::IgnoreValues, "majority", 0),
         (Plant::IgnoreUsers, "majority", 0),
-        (Plant::Hurry, "majority", 6_939),
+        (Plant::Hurry, "majority", 602),
     ] {
         let is_found = |seed| run(seed, Some(plant)).violation.is_some_and(|(broken, _)| broken == guarantee);
         let seed = (first_seed..first_seed + 20_000).find(|&seed| is_found(seed));

@@ -30,6 +30,7 @@ func TestTakeoverUnderTraffic(t *testing.T) {
 				s.Signal(syscall.SIGKILL)
 			}
 			for _, s := range order[:2] {
+				s.AddFlags("--quorate-lost-members=" + order[2].Name)
 				f.Change(s, syscall.SIGKILL, Programs(f.t).Server)
 			}
 			f.traffic.goesOn("a takeover without the leader's log", 5*enough)

@@ -71,6 +71,17 @@ func changeTogether(t *testing.T, c *Cluster, members ...*Server) {
 	change(t, c, members...)
 }
 
+// nameAsLost lets the next start of each member take over without these voters. etcd ignores the variable.
+func nameAsLost(c *Cluster, lost ...*Server) {
+	var names []string
+	for _, s := range lost {
+		names = append(names, s.Name)
+	}
+	for _, s := range c.Members {
+		s.Environment = append(s.Environment, "ETCD_QUORATE_LOST_MEMBERS="+strings.Join(names, ","))
+	}
+}
+
 func TestADivergedMemberIsNamedAndPassedOver(t *testing.T) {
 	t.Parallel()
 	for number, fault := range []struct {
@@ -135,6 +146,67 @@ func TestADivergedMemberWithTheNewestLogClosesNothing(t *testing.T) {
 	}
 }
 
+// withoutThirdVoter changes a member, writes a key that this member lacks, and then changes a second member while the third is down.
+// The second member's data file gets an edit before that.
+func withoutThirdVoter(t *testing.T, edit func(*bbolt.Tx) error) (c *Cluster, third *Server, want string) {
+	c = StartCluster(t, Programs(t).Peer, 3, quickElections...)
+	first, second, third := c.Followers()[0], c.Followers()[1], c.Leader()
+	waits(t, c, first)
+	PutKey(t, second, "key", "right")
+	want = state(t, second)
+
+	Stop(second)
+	third.Kill()
+	db, err := bbolt.Open(dataFile(second), 0o600, nil)
+	Must(t, err)
+	Must(t, cmp.Or(db.Update(edit), db.Close()))
+
+	change(t, c, second)
+	for _, s := range []*Server{first, second} {
+		if !s.Logs("--quorate-lost-members="+third.Name+",") || strings.Contains(s.LogText(), closedMessage) {
+			t.Fatalf("%s does not wait for %s with an open directory", s.Name, third.Name)
+		}
+	}
+	return c, third, want
+}
+
+func TestADivergedMemberDoesNotWinWhileTheSoundOneIsDown(t *testing.T) {
+	t.Parallel()
+	c, sound, want := withoutThirdVoter(t, changeLastValue)
+
+	// Two logs have the write, with different values, so no majority can tell which one is right.
+	change(t, c, sound)
+	for _, s := range c.Members {
+		if !s.Logs("the members' data differs") || strings.Contains(s.LogText(), closedMessage) {
+			t.Fatalf("%s does not wait with an open directory", s.Name)
+		}
+	}
+	for _, s := range c.Members {
+		c.Change(s, syscall.SIGTERM, Programs(t).Peer)
+	}
+	sound.AwaitReady()
+	SameText(t, "the data", state(t, sound), want)
+}
+
+func TestATakeoverGoesOnWithoutAVoterThatIsNamedAsLost(t *testing.T) {
+	t.Parallel()
+	c, lost, want := withoutThirdVoter(t, func(*bbolt.Tx) error { return nil })
+
+	remaining := slices.DeleteFunc(slices.Clone(c.Members), func(s *Server) bool { return s == lost })
+	for _, s := range remaining {
+		s.AddFlags("--quorate-lost-members=" + lost.Name)
+		change(t, c, s)
+	}
+	for _, s := range remaining {
+		s.AwaitReady()
+		SameText(t, "the data", state(t, s), want)
+	}
+
+	// The member that was given up can still join.
+	change(t, c, lost)
+	lost.AwaitReady()
+}
+
 func TestMembersThatCannotCompareWaitAndTheRemedyWorks(t *testing.T) {
 	t.Parallel()
 	etcd := Programs(t).Peer
@@ -155,6 +227,7 @@ func TestMembersThatCannotCompareWaitAndTheRemedyWorks(t *testing.T) {
 	c.Change(stale, syscall.SIGTERM, etcd)
 	c.Change(newest, syscall.SIGTERM, etcd)
 	stale.AwaitReady()
+	nameAsLost(c, lost)
 	changeTogether(t, c, stale, newest)
 	stale.AwaitReady()
 	SameText(t, "the data", state(t, stale), want)

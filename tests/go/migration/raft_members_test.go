@@ -51,6 +51,7 @@ func TestZombiesGetNoVote(t *testing.T) {
 			for _, s := range c.Members {
 				s.Kill()
 			}
+			nameAsLost(c, c.Members[2])
 			change(t, c, c.Members[:2]...)
 			first.AwaitReady()
 			PutKey(t, first, "key", "written by two of three")

@@ -7,9 +7,10 @@
 //! A voter that agrees at or after the end of this member's data file confirms all of its data, since the rest follows from the log.
 //! Except just after a membership change, a majority has every applied entry, so sound voters on Quorate confirm the newest log.
 //!
-//! Any other agreement is partial, and the fault may lie in the part that was not compared. It counts only when all voters that
-//! answer have been compared, and only if its voter also differs from each one that contradicts this member. A voter that agrees with
-//! both sides decides nothing.
+//! Any other agreement is partial, and the fault may lie in the part that was not compared. It counts only when all voters have
+//! been compared, and only if its voter also differs from each one that contradicts this member. A voter that agrees with both sides
+//! decides nothing. A voter that gives no data may be the only one that would contradict, so no timeout ends the wait for it. Only
+//! the operator does, by naming it as lost.
 
 use super::PEERS_MAX;
 use quorate_proto::quoratepb::{TakeoverComparison, TakeoverHash, TakeoverPoint as Point, TakeoverSummary as Summary};
@@ -43,11 +44,20 @@ pub(super) enum Finding {
     Pending,
     /// One member has compacted beyond the other's revision.
     Compacted,
-    /// The voter runs etcd, and the request for its hash has failed with this error.
+    /// The voter runs etcd, and gives no hash that can be compared, for this reason.
     NoHash(String),
     /// The voter's release of Quorate does not compare.
     OldRelease,
     Silent,
+    /// The voter gives no data, and the operator has named it as lost.
+    Lost,
+}
+
+impl Finding {
+    /// Returns whether the voter's data stays unknown until the voter runs this program.
+    pub(super) fn is_unknown(&self) -> bool {
+        matches!(self, Self::NoHash(_) | Self::OldRelease | Self::Silent)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +172,7 @@ impl Comparison {
         let settles_all_doubts = |witness: u64| {
             voters.iter().all(|(id, finding)| match finding {
                 Finding::Differs(_) | Finding::Ahead => self.names(witness, *id) || self.names(*id, witness),
-                finding => *finding != Finding::Pending,
+                finding => *finding != Finding::Pending && !finding.is_unknown(),
             })
         };
         let confirming = voters.iter().filter(|(id, finding)| {
@@ -226,7 +236,9 @@ impl Comparison {
         if newest.span.revision > end(own).revision || is_replaced {
             return earlier.map(compare).filter(|it| matches!(it, Finding::Differs(_))).unwrap_or(Finding::Ahead);
         }
-        finding
+
+        // etcd hashes only from its own compaction on. Quorate on the same files can hash from this member's.
+        if finding == Finding::Compacted { Finding::NoHash("it lacks a compaction".to_owned()) } else { finding }
     }
 
     fn compare_keys(&self, own: &Summary, span: Span, theirs: Option<u32>) -> Finding {

@@ -1,7 +1,8 @@
 //! Tells the operator what a member waits for in a takeover, and how to go on or back.
 
 use super::comparison::{Difference, Finding};
-use super::{Peer, Takeover, is_voter};
+use super::{Peer, Takeover, is_voter, rank};
+use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::takeover_report::State;
 
 const UNCHANGED: &str = "etcd's files are unchanged, so etcd can run here again";
@@ -63,7 +64,22 @@ impl Takeover {
             || others().any(|finding| matches!(finding, Finding::Differs(_)));
 
         let has_source = self.vote.is_some() || self.preference().is_some_and(|best| best != self.own.log);
-        if has_source || self.import.is_none() || others().any(|finding| finding == Finding::Pending) {
+        let is_under_way = self.import.is_none() || others().any(|finding| finding == Finding::Pending);
+
+        // The data of the remaining voters is all that is missing if a majority agrees as far as it can.
+        let agreeing = others().filter(|finding| matches!(finding, Finding::Equal | Finding::PartlyEqual)).count();
+        let is_partly_confirmed = agreeing + 1 > self.voters().count() / 2
+            && self.vote.is_none()
+            && self.preference() != self.candidates(|_| true).max_by_key(rank);
+
+        if is_partly_confirmed && !is_under_way && !is_disputed && others().any(|finding| finding.is_unknown()) {
+            format!(
+                "but they can compare only a part of the newest data, and wait for {}. Start Quorate there. If that is impossible, \
+                 restart the waiting members with --quorate-lost-members={}, which accepts the newest data without a full comparison",
+                self.names_of_voters(Finding::is_unknown),
+                self.names_of_voters(|finding| finding.is_unknown() || *finding == Finding::Lost)
+            )
+        } else if has_source || is_under_way {
             "which compare their data and choose the newest log. They must all reach each other".to_owned()
         } else if is_disputed {
             format!("but the members' data differs, and no majority confirms that of the newest log. {REMEDY}")
@@ -72,6 +88,13 @@ impl Takeover {
                 "but no majority has confirmed the data of the newest log yet. They must all reach each other. {REMEDY}"
             )
         }
+    }
+
+    /// Lists the other voters whose finding meets a condition, as `--quorate-lost-members` takes them.
+    fn names_of_voters(&self, condition: impl Fn(&Finding) -> bool) -> String {
+        let name = |voter: &Member| if voter.name.is_empty() { format!("{:x}", voter.id) } else { voter.name.clone() };
+        let others = self.voters().filter(|voter| voter.id != self.own.log.member_id);
+        others.filter(|voter| condition(&self.finding(voter.id))).map(name).collect::<Vec<_>>().join(",")
     }
 
     fn state_of(&self, peer: &Peer) -> String {
@@ -103,6 +126,7 @@ fn describe(finding: Finding) -> Option<String> {
         Finding::Differs(Difference::Leases) => "its leases differ from this member's",
         Finding::Ahead => "it has writes that this member lacks",
         Finding::Compacted => "a compaction has left no revision at which to compare its data",
+        Finding::Lost => "--quorate-lost-members names it, so its data is not compared",
         Finding::OldRelease => "it must be upgraded from Quorate 0.6.0 to compare its data",
         Finding::NoHash(error) => return Some(format!("it gives no hash of its data ({error})")),
     };

@@ -202,7 +202,7 @@ fn a_lagging_member_decides_only_a_difference_that_it_can_see() {
 }
 
 #[test]
-fn a_lagging_member_confirms_once_the_others_had_time_to_start() {
+fn a_lagging_member_confirms_only_if_the_voter_without_data_is_named_as_lost() {
     let later = TakeoverSummary {
         auth_index: 7,
         auth_revision: 2,
@@ -211,10 +211,51 @@ fn a_lagging_member_confirms_once_the_others_had_time_to_start() {
         change_indexes: vec![5, 6],
         ..data(9, 10)
     };
+    let third_voters: [fn(&mut Takeover); 4] = [
+        |member| member.receive(1, Err(PeerError::NoUrl)),
+        |member| {
+            member.receive(1, Err(PeerError::UnexpectedStatus("404 Not Found".to_owned())));
+            member.receive_etcd_hash(1, 0, Err("timed out".to_owned()));
+        },
+        |member| {
+            tell(member, Takeover::new(EtcdMember { has_corrupt_alarm: true, ..etcd(log(3, 1, 9), 3) }, None).report())
+        },
+        |member| {
+            let state = Some(State::Waiting(TakeoverWaiting { own: Some(log(3, 1, 2)), ..TakeoverWaiting::default() }));
+            tell(member, TakeoverReport { cluster_id: CLUSTER, member_id: 3, members: table(3), state });
+        },
+    ];
+
+    for third_voter in third_voters {
+        let mut members = compared(&[(data(4, 5), SOUND), (later.clone(), SOUND)]);
+        for member in &mut members {
+            third_voter(member);
+            assert!(member.reason().contains("--quorate-lost-members=m3,"), "{}", member.reason());
+        }
+        for (name, is_confirmed) in [("m1", false), ("m3", true), ("3", true)] {
+            members[1].set_lost(&[name.to_owned()]);
+            assert_eq!(members[1].is_confirmed(), is_confirmed, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_voter_that_is_named_as_lost_is_asked_and_counts_if_it_answers() {
+    let unasked = &mut compared(&[(data(4, 5), SOUND), (data(9, 10), 8)])[1];
+    let contradicted = &mut compared(&[(data(4, 5), SOUND), (data(9, 10), 8), (data(9, 10), SOUND)])[1];
+    for diverged in [unasked, contradicted] {
+        diverged.set_lost(&["m3".to_owned()]);
+        assert!(!diverged.is_confirmed());
+    }
+}
+
+#[test]
+fn an_etcd_that_lacks_a_compaction_settles_no_doubt() {
+    let later = TakeoverSummary { compact_revision: 4, ..data(9, 10) };
     let newest = &mut compared(&[(data(4, 5), SOUND), (later, SOUND)])[1];
+    newest.receive(1, Err(PeerError::UnexpectedStatus("404 Not Found".to_owned())));
+    newest.receive_etcd_hash(1, 0, Ok(EtcdHash { span: Span { revision: 9, compact_revision: 0 }, hash: 0 }));
     assert!(!newest.is_confirmed());
-    newest.await_silent_voters(false);
-    assert!(newest.is_confirmed());
 }
 
 #[test]
@@ -224,7 +265,6 @@ fn a_running_etcd_confirms_or_contradicts() {
     {
         let later = TakeoverSummary { compact_revision, ..data(9, 10) };
         let newest = &mut compared(&[(data(4, 5), SOUND), (later, SOUND)])[1];
-        newest.await_silent_voters(false);
         newest.receive(1, Err(PeerError::UnexpectedStatus("404 Not Found".to_owned())));
         assert_eq!((newest.is_confirmed(), newest.etcd_question(1)), (false, Some(0)));
 
@@ -255,6 +295,6 @@ fn a_password_differs_only_from_one_that_a_majority_shares() {
     for (passwords, wanted) in [([[1, 4], [2, 5], [3, 6]], 3), ([[1, 4], [2, 4], [3, 6]], 2)] {
         let all = passwords.map(|own| (TakeoverSummary { passwords: own.to_vec(), ..data(9, 10) }, SOUND));
         assert_eq!(source(&compared(&all)), Some(wanted));
-        assert_eq!(source(&compared(&all[1..])), None, "the third voter gets time to start");
+        assert_eq!(source(&compared(&all[1..])), None, "the members wait for the third voter");
     }
 }

@@ -44,8 +44,9 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
         if is_alone || config.cluster.force_new_cluster {
             return import_alone(config, adoption).map(|()| adopted(Role::Source));
         }
+        let lost = &config.cluster.lost_members;
         runtime
-            .block_on(async { takeover::run(adoption, Claims::during_takeover(config, tls)?, &tls.dialer).await })
+            .block_on(async { takeover::run(adoption, lost, Claims::during_takeover(config, tls)?, &tls.dialer).await })
             .map(adopted)
     };
 

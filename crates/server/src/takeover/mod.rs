@@ -24,15 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The pause between two polls of the same member. A takeover needs about seven rounds, and no write succeeds meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after etcd has answered.
 const ETCD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time that voters get to start, once a majority has. It delays only a takeover that could not compare all of its data.
-const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WAITING: &str = "this member waits for the other members of its etcd cluster to change to Quorate";
 
@@ -45,9 +43,11 @@ pub(crate) enum Role {
     Follower,
 }
 
-/// Waits, without a timeout, until this member's new files are committed.
-pub(crate) async fn run(adoption: Adoption, ports: Ports, dialer: &TlsDialer) -> anyhow::Result<Role> {
-    let takeover = Arc::new(Mutex::new(Takeover::new(adoption.member().clone(), adoption.earlier_vote()?)));
+/// Waits, without a timeout, until this member's new files are committed. `lost` has the voters that the operator has given up.
+pub(crate) async fn run(adoption: Adoption, lost: &[String], ports: Ports, dialer: &TlsDialer) -> anyhow::Result<Role> {
+    let mut takeover = Takeover::new(adoption.member().clone(), adoption.earlier_vote()?);
+    takeover.set_lost(lost);
+    let takeover = Arc::new(Mutex::new(takeover));
     let server = ports.serve(&takeover);
 
     // `systemctl restart` must return, because the operator changes the next member only then.
@@ -59,7 +59,6 @@ pub(crate) async fn run(adoption: Adoption, ports: Ports, dialer: &TlsDialer) ->
         role = carry_out(adoption, &takeover, &polled) => role,
         never = poll_peers(&takeover, dialer, &polled) => never,
         never = etcd_hash::ask_peers(&takeover, cluster_id, dialer, &polled) => never,
-        never = time_silent_voters(&takeover) => never,
         never = log_wait(WAITING, Duration::ZERO, || takeover.lock().reason()) => never,
     };
     server.stop().await;
@@ -126,19 +125,6 @@ fn log_comparison(takeover: &Mutex<Takeover>) {
     let findings = takeover.lock().findings();
     if !findings.is_empty() {
         tracing::warn!(findings, "compared the data with that of the other voters");
-    }
-}
-
-/// Ends the wait for silent voters when the comparison has lasted for [`START_TIMEOUT`].
-async fn time_silent_voters<Never>(takeover: &Mutex<Takeover>) -> Never {
-    let mut began = Instant::now();
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let mut takeover = takeover.lock();
-        if !takeover.is_comparing() {
-            began = Instant::now();
-        }
-        takeover.await_silent_voters(began.elapsed() < START_TIMEOUT);
     }
 }
 

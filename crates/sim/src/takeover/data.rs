@@ -24,7 +24,7 @@ pub(super) enum Divergence {
     Never,
     /// Its keys differ from the first entry on, so every comparison shows it.
     AtStart,
-    /// It differs in its last applied entry when all members change together. Those that lag agree with both sides.
+    /// It differs in its last applied entry when all members change, one of them late. Those that lag agree with both sides.
     AtEnd,
 }
 

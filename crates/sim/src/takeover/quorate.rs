@@ -68,8 +68,10 @@ impl World {
             self.poll(index, peer, has_faults);
         }
 
+        // A careless operator names all voters as lost. That may pass a fault in the last entries, but must break no other guarantee.
         if has_faults && self.random.permille(100) || self.plant == Some(Plant::Hurry) {
-            self.process(index).takeover.await_silent_voters(false);
+            let all: Vec<String> = (1..=self.machines.len()).map(|id| format!("{id:x}")).collect();
+            self.process(index).takeover.set_lost(&all);
         }
 
         let mut step = self.process(index).takeover.step();
