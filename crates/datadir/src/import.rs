@@ -169,7 +169,10 @@ impl EtcdFiles {
             records = taken.records;
             let mut checkpoint = checkpoint_of(content, taken);
             for lease in &mut checkpoint.leases {
-                lease.remaining_s = tail.lease_remainders_s.get(&lease.id).copied().unwrap_or(lease.remaining_s);
+                // etcd's leader confirms a renewal even if it cannot commit the end of the lease's checkpoint. So only the files of a
+                // single voter prove the remaining time, and 0 gives the lease its full TTL.
+                let logged = tail.lease_remainders_s.get(&lease.id).copied();
+                lease.remaining_s = if has_other_voters { 0 } else { logged.unwrap_or(lease.remaining_s) };
             }
             checkpoint.applied_term = checkpoint.applied_term.max(1);
             checkpoint.applied_index = checkpoint.applied_index.max(1);

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
@@ -74,4 +75,29 @@ func TestARestartAfterATakeoverKeepsALeaseThatEtcdStillRenews(t *testing.T) {
 		ClusterOf(t, changed...).AwaitReady()
 		change(t, c, changed...)
 	})
+}
+
+// etcd's leader may have confirmed a renewal that no log has, so a lease's checkpoint proves nothing in a cluster of several voters.
+func TestACheckpointedLeaseOfSeveralVotersGetsItsFullTTL(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Peer, 3, quickElections...)
+	grant(t, c.Members[0], 7, 5_000)
+	c.Equal()
+	for _, s := range append(c.Followers(), c.Leader()) {
+		Stop(s)
+		checkpointLease(t, dataFile(s), 7, 1_000)
+	}
+
+	imported := NewServer(t, Programs(t).Server, "imported")
+	Succeed(t, "", Programs(t).Utility, append([]string{"import", c.Members[0].DataDir}, RestoreFlags(imported)...)...)
+	change(t, c, c.Members...)
+	c.AwaitReady()
+	for _, s := range []*Server{c.Members[0], Begun(imported)} {
+		client, ctx := Connect(t, s)
+		lease, err := client.TimeToLive(ctx, 7)
+		Must(t, err)
+		if lease.TTL < 4_000 {
+			t.Errorf("%s: the lease has %d of %d s left", s.Name, lease.TTL, lease.GrantedTTL)
+		}
+	}
 }
