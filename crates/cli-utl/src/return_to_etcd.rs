@@ -35,7 +35,9 @@ pub(super) fn return_to_etcd(values: &Values) -> Result<(), Failure> {
     for directory in aside.into_iter().flat_map(|aside| [aside.data].into_iter().chain(aside.wal)) {
         println!("Quorate's files are kept in {}.", directory.display());
     }
-    println!("Return every other member too, then start etcd, and restart the clients.");
+    println!(
+        "Return every other member too. Then give the services etcd's own program again, start them, and restart the clients."
+    );
     Ok(())
 }
 

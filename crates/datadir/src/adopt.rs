@@ -13,14 +13,15 @@ mod checks;
 mod summary;
 pub mod way_back;
 
-pub use checks::{check_unlocked, space_needed};
+pub use checks::{check_unlocked, space_needed_beside};
 
 use crate::build::build_empty;
 use crate::disk::{Durability, create_directory_durably};
 use crate::import::{EtcdFiles, Imported};
 use crate::initial_cluster::NewCluster;
-use crate::layout::{DataDirectories, KEPT_OF_ETCD, PLACEHOLDER_TEXT, STORE, is_vacant};
+use crate::layout::{DataDirectories, KEPT_OF_ETCD, STORE, is_vacant};
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
+use crate::placeholder;
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
 use checks::{data_bytes, ensure_free_space, ensure_usable, lock_out};
@@ -42,6 +43,8 @@ use summary::Recorder;
 const WORK: &str = "etcd-import";
 /// The file in the work directory that holds the member's vote in a takeover.
 const VOTE: &str = "vote";
+/// The name in the work directory under which the placeholder is made.
+const NEW_PLACEHOLDER: &str = "placeholder";
 /// The amount by which a takeover raises the term. An etcd 3.4 that is left alone raises its own about once a second, and some
 /// clients refuse a term below one that they have seen.
 const TERM_BUMP: u64 = 1_000_000;
@@ -118,6 +121,8 @@ impl Adoption {
     }
 
     fn read(directories: DataDirectories, file: PathBuf, began: Timestamp, lock: File) -> anyhow::Result<Self> {
+        way_back::ensure_etcd_has_run(&directories)?;
+
         let log = directories.wal_directory();
         let source = EtcdFiles::open(&file, &directories.snapshots(), &log).with_context(|| {
             format!(
@@ -260,7 +265,11 @@ impl Adoption {
     }
 
     fn close(&self) -> anyhow::Result<()> {
-        self.replace(&self.directories.etcd_db_path(), PLACEHOLDER_TEXT.as_bytes())
+        // Any placeholder keeps etcd out. The member reports a missing link when it is ready.
+        let (path, temporary) = (self.directories.etcd_db_path(), self.work().join(NEW_PLACEHOLDER));
+        placeholder::write_link(&path, &temporary)
+            .or_else(|_| placeholder::write_text(&path, &temporary))
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Replaces a file atomically and durably.
@@ -307,7 +316,10 @@ pub fn finish(directories: &DataDirectories) -> anyhow::Result<bool> {
         if directories.has_store() && work.exists() {
             let DataDirectories { data, wal } = committed(directories);
             wal.iter().chain([&data]).try_for_each(|directory| unless_absent(fs::remove_dir_all(directory)))?;
-            unless_absent(fs::remove_file(work.join(VOTE)))?;
+            unless_absent(fs::remove_file(directories.member().join(way_back::RETURNED)))?;
+            for name in [VOTE, NEW_PLACEHOLDER] {
+                unless_absent(fs::remove_file(work.join(name)))?;
+            }
             if is_vacant(&work) {
                 fs::remove_dir(&work)?;
             }

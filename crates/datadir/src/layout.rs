@@ -2,6 +2,7 @@
 
 use crate::disk::{RESERVE, RESTART_BYTES, create_marker};
 use crate::lock::LOCK;
+use crate::placeholder;
 use anyhow::{Context, bail};
 use quorate_consensus::wal::WalConfig;
 use quorate_go_compat::Timestamp;
@@ -25,10 +26,6 @@ pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
 pub(crate) const KEPT_BY_RETURN: &str = "before-return-";
 /// The beginning of the name under which a recovery keeps the member's earlier data.
 pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
-
-/// The text of the file `member/snap/db`.
-pub(crate) const PLACEHOLDER_TEXT: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
-                                and a copy of it is no backup: use `etcdctl snapshot save`.\n";
 
 /// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
 /// and two spares, apart from the segments that followers may need.
@@ -134,7 +131,7 @@ impl DataDirectories {
 
     /// Returns whether our placeholder is at the path of etcd's data file.
     pub(crate) fn has_placeholder(&self) -> bool {
-        is_placeholder(&self.etcd_db_path())
+        placeholder::is_at(&self.etcd_db_path())
     }
 
     /// Writes a placeholder at the path of etcd's data file. Start scripts treat a directory without that file as empty, and
@@ -145,15 +142,28 @@ impl DataDirectories {
             return Ok(());
         }
 
-        let directory = path.parent().expect("it lies in the member's directory");
-        let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, PLACEHOLDER_TEXT));
+        // This also replaces a link that leads nowhere on this system.
+        let written = std::fs::create_dir_all(self.snapshots())
+            .and_then(|()| placeholder::write_text(&path, &path.with_extension("new")));
         written.with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Makes a copy of the placeholder fail, so that a backup job for etcd does not report success. A tool that has followed the link
+    /// leaves an empty file in its copy of the directory.
+    pub fn make_placeholder_unreadable(&self) -> anyhow::Result<()> {
+        let path = self.etcd_db_path();
+        let holds_no_data = self.has_placeholder() || path.metadata().is_ok_and(|file| file.len() == 0);
+        if !holds_no_data || placeholder::is_link(&path) {
+            return Ok(());
+        }
+        placeholder::write_link(&path, &path.with_extension("new"))
+            .with_context(|| format!("cannot make {} unreadable", path.display()))
     }
 
     /// Removes the placeholder from a directory that is given up.
     pub(crate) fn unmark_for_scripts(&self) {
         let path = self.etcd_db_path();
-        if is_placeholder(&path) && std::fs::remove_file(&path).is_ok() {
+        if self.has_placeholder() && std::fs::remove_file(&path).is_ok() {
             // A directory that holds something else stays.
             let _ = std::fs::remove_dir(self.snapshots());
         }
@@ -192,7 +202,7 @@ impl DataDirectories {
     /// The data file of a real etcd's directory, if it is one.
     pub fn etcd_file(&self) -> Option<PathBuf> {
         let path = self.etcd_db_path();
-        (path.is_file() && !is_placeholder(&path)).then_some(path)
+        (path.is_file() && !self.has_placeholder()).then_some(path)
     }
 
     /// Whether a real etcd wrote here: its data file or its log is there.
@@ -275,7 +285,7 @@ impl DataDirectories {
 
 /// Refuses the placeholder for etcd's data file, which scripts for etcd may have copied as a backup.
 pub fn ensure_not_placeholder(path: &Path) -> anyhow::Result<()> {
-    if is_placeholder(path) {
+    if placeholder::is_at(path) {
         bail!(
             "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data directory \
              with `quorate utl recover`",
@@ -290,11 +300,6 @@ fn is_kept(name: &OsStr) -> bool {
     let stamp = |prefix| name.to_str()?.strip_prefix(prefix);
     stamp(KEPT_OF_ETCD).is_some_and(Timestamp::is_for_file_name)
         || stamp(KEPT_BY_RECOVERY).or(stamp(KEPT_BY_RETURN)).is_some()
-}
-
-fn is_placeholder(path: &Path) -> bool {
-    let is_as_long = path.metadata().is_ok_and(|file| file.len() == PLACEHOLDER_TEXT.len() as u64);
-    is_as_long && std::fs::read(path).is_ok_and(|content| content == PLACEHOLDER_TEXT.as_bytes())
 }
 
 fn has_file(directory: &Path, is_wanted: fn(&str) -> bool) -> bool {

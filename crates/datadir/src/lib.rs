@@ -18,6 +18,7 @@ pub mod initial_cluster;
 pub mod layout;
 pub mod lock;
 pub mod member_ids;
+mod placeholder;
 pub mod reading_disk;
 pub mod recover;
 pub mod restore;

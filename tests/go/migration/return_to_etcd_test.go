@@ -48,6 +48,9 @@ func TestTheWayBackToEtcdsFiles(t *testing.T) {
 		SameText(t, "the files", outline(s.DataDir, true)+outline(log, true), before)
 
 		goBack(t, s, log)
+		if serves(t, s, Programs(t).Server) || !s.Logs("Make the service start etcd's own program again") {
+			t.Fatal("a service that still starts Quorate undoes the return")
+		}
 		become(s, binary)
 		SameText(t, "etcd's ids", ids(t, s), wantIDs)
 		SameText(t, "etcd's data", state(t, s), want)

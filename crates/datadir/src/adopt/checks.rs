@@ -15,6 +15,8 @@ use std::path::Path;
 
 /// The disk space that a new log and its spare segments take.
 const LOG_BYTES: u64 = 3 * WAL_SEGMENT_BYTES;
+/// The most by which etcd's data file is longer than its `dbSize`. bbolt extends it by 16 MiB beyond the next page.
+const FILE_GROWTH_BYTES: u64 = (16 << 20) + (64 << 10);
 
 /// Takes the lock on etcd's data file, which keeps etcd from starting. Returns `None` if etcd or another adoption runs.
 pub(super) fn lock_out(file: &Path, wal_directory: &Path) -> anyhow::Result<Option<File>> {
@@ -89,8 +91,13 @@ pub(super) fn data_bytes(source: &EtcdFiles) -> anyhow::Result<u64> {
     Ok(usage.leaves.used_bytes + usage.inline.used_bytes + logged as u64)
 }
 
+/// Returns the most free space that [`check_unlocked`] asks for beside an etcd whose status has this `dbSize`.
+pub fn space_needed_beside(db_size: u64) -> u64 {
+    space_needed(db_size + FILE_GROWTH_BYTES)
+}
+
 /// Returns the free space that an adoption of so much data needs in the data directory.
-pub fn space_needed(data_bytes: u64) -> u64 {
+fn space_needed(data_bytes: u64) -> u64 {
     data_bytes + data_bytes / 10 + LOG_BYTES
 }
 

@@ -8,10 +8,11 @@
 
 use super::checks::lock_out;
 use super::{WORK, committed, finish, is_closed, is_pending, kept, source_file};
-use crate::disk::{Durability, create_directory_durably};
+use crate::disk::{Durability, create_directory_durably, create_marker};
 use crate::import::EtcdFiles;
 use crate::layout::{DataDirectories, KEPT_BY_RETURN, KEPT_OF_ETCD, STORE};
 use crate::lock::{LOCK, ensure_unused, lock_directory};
+use crate::placeholder;
 use crate::recover::open_stopped;
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, bail, ensure};
@@ -22,6 +23,8 @@ use std::path::Path;
 
 /// The directory among the kept files that collects Quorate's. It exists only while a return is unfinished.
 const RETURNING: &str = "returning";
+/// The empty file in the member's directory whose modification time is that of the return.
+pub(super) const RETURNED: &str = "returned-to-etcd";
 
 /// How far the migration of a directory has come.
 pub enum Stage {
@@ -109,6 +112,21 @@ pub fn ensure_not_returning(directories: &DataDirectories) -> anyhow::Result<()>
     Ok(())
 }
 
+/// Refuses a directory on which etcd has not run since its return. Its service still starts Quorate, and would undo the return.
+pub(super) fn ensure_etcd_has_run(directories: &DataDirectories) -> anyhow::Result<()> {
+    // etcd writes its data file at each start.
+    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    let marker = directories.member().join(RETURNED);
+    let times = modified(&marker).zip(directories.etcd_file().and_then(|file| modified(&file)));
+    ensure!(
+        times.is_none_or(|(returned, written)| returned < written),
+        "it was returned to etcd, which has not run on it since. Make the service start etcd's own program again. To migrate \
+         again instead, delete {}",
+        marker.display()
+    );
+    Ok(())
+}
+
 /// Returns the kept files from which an unfinished return takes.
 fn unfinished(directories: &DataDirectories) -> Option<DataDirectories> {
     kept(directories).filter(|kept| below(kept, RETURNING).data.is_dir())
@@ -151,8 +169,10 @@ fn move_back(directories: &DataDirectories, kept: &DataDirectories) -> io::Resul
 /// Puts etcd's data file in the place of our placeholder.
 fn reopen(file: &Path, directories: &DataDirectories) -> io::Result<()> {
     if is_closed(directories) {
+        create_marker(&directories.member().join(RETURNED))?;
         fs::rename(file, directories.etcd_db_path())?;
     }
+    placeholder::remove_notice(&directories.etcd_db_path())?;
     sync(&directories.snapshots())
 }
 

@@ -129,8 +129,8 @@ fn plan(surveyed: &[Surveyed]) -> String {
         _ => format!("3. Change the program on {}. etcd goes on serving.\n4. {last}", minority.join(", then ")),
     };
 
-    let sizes = surveyed.iter().filter_map(|each| each.answer.as_ref().ok()).map(|answer| answer.status.db_size_in_use);
-    let needed = quorate_datadir::adopt::space_needed(sizes.max().unwrap_or(0).cast_unsigned());
+    let sizes = surveyed.iter().filter_map(|each| each.answer.as_ref().ok()).map(|answer| answer.status.db_size);
+    let needed = quorate_datadir::adopt::space_needed_beside(sizes.max().unwrap_or(0).cast_unsigned());
     format!(
         "All voters have the same data. The cluster can migrate in place (docs/migration.md):\n\
          1. Save a snapshot.\n\
@@ -161,6 +161,14 @@ mod tests {
     fn the_leader_changes_last() {
         assert!(problems(&healthy(), &Comparison::default(), &[]).is_empty());
         assert!(plan(&healthy()).contains("on m2. etcd goes on serving.\n4. Kill etcd on m3 and m1 with"));
+    }
+
+    #[test]
+    fn the_space_covers_the_whole_data_file_as_the_next_check_does() {
+        let mut surveyed = healthy();
+        let status = &mut surveyed[1].answer.as_mut().unwrap().status;
+        (status.db_size, status.db_size_in_use) = (100_000_000, 1_000_000);
+        assert!(plan(&surveyed).contains("needs 179 MB of free space"), "{}", plan(&surveyed));
     }
 
     #[test]
