@@ -35,6 +35,11 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	s.refuses("quorate deploy new --bootstrap", "a member runs there with its data in /var/lib/etcd/default")
 	s.refuses("(. pki/env; quorate adopt prod 10.0.0.1 10.0.0.2)", "also has the member m3")
 
+	// Debian's package deletes the directory that has the data.
+	s.succeeds("echo 'rm -rf /var/lib/etcd || true' | install -D /dev/stdin $MACHINES/10.0.0.2/lib/dpkg/info/etcd-server.postrm")
+	s.refuses("(. pki/env; quorate adopt prod 10.0.0.1 10.0.0.2 10.0.0.3)", "would delete the member's data in /var/lib/etcd/default")
+	s.succeeds("rm $MACHINES/10.0.0.2/lib/dpkg/info/etcd-server.postrm")
+
 	before := s.succeeds(machineState)
 	s.prints(shellBlock(t, "adoption.md", "Adopt a cluster"), "m2 runs on 10.0.0.2 under etcd.service as etcd", "lacks Nice=1")
 	if after := s.succeeds(machineState); after != before {

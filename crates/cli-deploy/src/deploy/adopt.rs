@@ -27,8 +27,12 @@ use quorate_cli_common::survey::Survey;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{io_text, user_file};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 const PEER_URLS: &str = "initial-advertise-peer-urls";
+/// The directory that Debian's package of etcd deletes when it is purged, and the script that does so.
+const ETCD_HOME: &str = "/var/lib/etcd";
+const ETCD_PURGE_SCRIPT: &str = "/var/lib/dpkg/info/etcd-server.postrm";
 
 pub(crate) fn adopt(values: &Values) -> Result<(), Failure> {
     if values.words.len() < 2 {
@@ -145,9 +149,7 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
         let deployed = machine.read(&format!("{}/{}", unit::DROP_INS, unit::PATHS_DROP_IN))?;
         adoption.restart = unit::restart_directives(&String::from_utf8_lossy(&deployed));
     }
-    if data_directories(config).any(|path| path.starts_with("/var/lib/etcd")) {
-        warnings.push("the data stays in /var/lib/etcd, which a purge of etcd's package deletes".to_owned());
-    }
+    ensure_safe_from_purge(&machine, config)?;
 
     let directories: Vec<&str> = data_directories(config).chain(backup_directory(config)).collect();
     others.retain(|path| !copies.contains(path) && !directories.contains(&path.as_str()));
@@ -155,6 +157,19 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
         warnings.push(format!("these files stay in use on the machine, and are not copied: {}", others.join(", ")));
     }
     Ok(member)
+}
+
+/// Refuses data that a purge of etcd's package would delete. After the adoption nothing needs that package, so the purge is likely.
+fn ensure_safe_from_purge(machine: &Machine, config: &Document) -> anyhow::Result<()> {
+    let Some(directory) = data_directories(config).find(|path| Path::new(path).starts_with(ETCD_HOME)) else {
+        return Ok(());
+    };
+    ensure!(
+        !String::from_utf8_lossy(&machine.read(ETCD_PURGE_SCRIPT)?).contains(ETCD_HOME),
+        "a purge of the package etcd-server would delete the member's data in {directory}. First move it out of {ETCD_HOME}, \
+         as \"Move the data out of Debian's directory\" in docs/migration.md shows"
+    );
+    Ok(())
 }
 
 /// A loopback address of another machine would lead to this one.
