@@ -2,6 +2,7 @@
 # Changes the image of kubeadm's etcd on this node, and waits until the new member has started. Run it as root.
 #
 #   set-etcd-image.sh [--kill] IMAGE
+#   set-etcd-image.sh --unpin
 #
 # --kill stops the old member with SIGKILL, for the members that cost etcd its quorum. docs/kubernetes.md has the procedures.
 #
@@ -9,12 +10,15 @@
 # has just lost its store. So this script writes the UID of the running pod into the manifest, and the kubelet replaces only the
 # container. The UID is a hash of the first manifest, so the script removes it when that manifest's image returns. Otherwise
 # `kubeadm upgrade` would wait for a new UID that never comes.
+#
+# With a UID in the manifest, the kubelet does not notice other edits. So each procedure ends with --unpin, which removes the UID, and
+# waits until the kubelet has replaced the pod.
 set -eu
 
 manifest=/etc/kubernetes/manifests/etcd.yaml
 # The kubelet reads every file beside the manifest, so the new one is written elsewhere.
 draft=/etc/kubernetes/etcd.yaml.new
-start_limit_s=120
+start_limit_s=240
 
 fail() {
   echo "$(uname -n): $*" >&2
@@ -54,15 +58,19 @@ await_new_member() {
 }
 
 kills=
+unpins=
 if [ "${1:-}" = --kill ]; then
   kills=yes
   shift
+elif [ "$*" = --unpin ]; then
+  unpins=yes
 fi
 image=${1:-}
-case "$#:$image" in
+case "$unpins$#:$image" in
+  yes*) ;;
   1:*[!A-Za-z0-9._/:@-]* | 1:-* | 1:) fail "\"$image\" is not the name of an image" ;;
   1:*) ;;
-  *) fail "usage: set-etcd-image.sh [--kill] IMAGE" ;;
+  *) fail "usage: set-etcd-image.sh [--kill] IMAGE, or set-etcd-image.sh --unpin" ;;
 esac
 
 [ -w "$manifest" ] || fail "cannot write $manifest. Run this as root on a control plane node"
@@ -73,9 +81,19 @@ copies=$(grep -lsx '  name: etcd' "${manifest%/*}"/* | grep -vx "$manifest" || t
 peer_port=$(setting ' *- --listen-peer-urls=[^ ]*:')
 [ -n "$peer_port" ] || fail "$manifest has no --listen-peer-urls"
 
-# A repeated command must not kill the new member.
 old_image=$(setting '[ -]*image: ')
 old_pid=$(member_pid)
+if [ -n "$unpins" ]; then
+  if grep -q '^  uid: ' "$manifest"; then
+    uid='' image=$old_image first_image=$old_image
+    write_manifest
+    await_new_member
+  fi
+  echo "$(uname -n): the manifest has no UID, so edits take effect"
+  exit 0
+fi
+
+# A repeated command must not kill the new member.
 if [ "$old_image" = "$image" ]; then
   [ -n "$old_pid" ] || fail "the manifest names $image already, but no member listens at port $peer_port"
   echo "$(uname -n): the manifest names $image already. Check that the running member is that image's"
@@ -99,3 +117,6 @@ if [ -n "$kills" ] && [ -n "$old_pid" ]; then
 fi
 await_new_member
 echo "$(uname -n): $image has started in place of $old_image"
+if grep -q '^  uid: ' "$manifest"; then
+  echo "$(uname -n): when all members serve, finish with --unpin, one node at a time"
+fi

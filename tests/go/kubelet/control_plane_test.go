@@ -83,6 +83,7 @@ func TestAControlPlane(t *testing.T) {
 			p.follow(kubernetesPage, "Upgrade Quorate in a control plane", "may-stop")
 			p.finish(p.quorate)
 		})
+		p.unpin(p.quorate)
 	})
 }
 
@@ -132,7 +133,7 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 	p.step("UndoAWrongImage", func() {
 		// The script may or may not see etcd at its port before that exits on Quorate's data.
 		p.serve("wrong-image", "set_image node1 --kill $old_image")
-		p.await("invalid database", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
+		p.await("member/snap/db: ", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
 		p.await("has started", "set_image node1 $image")
 		p.awaitHealthy()
 	})
@@ -159,6 +160,21 @@ func (p *controlPlane) migrate(target image) {
 
 	if BoundsTime() && (pause >= pauseAim || !keptLeases) {
 		p.t.Errorf("the pause must be shorter than %s, and the leases must stay with %s", pauseAim, holders)
+	}
+	p.unpin(target)
+}
+
+// unpin ends a procedure, and checks that no manifest keeps a UID, with which the kubelet would ignore edits.
+func (p *controlPlane) unpin(target image) {
+	if p.nodeCount > 1 {
+		p.follow(kubernetesPage, migrateControlPlane, "--unpin")
+	} else {
+		p.run("%s", kubernetesPage.inline(p.t, "set_image $nodes --unpin"))
+	}
+	p.awaitHealthy()
+	p.expectImage(target)
+	if pinned := p.run("for node in $nodes; do ssh $node cat /etc/kubernetes/manifests/etcd.yaml; done"); strings.Contains(pinned, "uid:") {
+		p.t.Errorf("a manifest still has a UID:\n%s", pinned)
 	}
 }
 
