@@ -161,6 +161,7 @@ const EDGES: [(&str, &[&str]); 39] = [
             "quorate-dns",
             "quorate-store",
             "quorate-backup",
+            "quorate-recovery-rules",
         ],
     ),
     (

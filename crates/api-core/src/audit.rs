@@ -151,6 +151,7 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
         }),
 
         Method::MemberAdd => with!(|it: pb::MemberAddRequest| name("peer_urls", without_userinfo(&it.peer_urls))),
+        Method::MemberAllow => with!(|it: own::MemberAllowRequest| name("target", it.names.join(","))),
         Method::MemberRemove => with!(|it: pb::MemberRemoveRequest| name("target", format!("{:x}", it.id))),
         Method::MemberUpdate => with!(|it: pb::MemberUpdateRequest| {
             subjects.extend([("target", format!("{:x}", it.id)), ("peer_urls", without_userinfo(&it.peer_urls))]);

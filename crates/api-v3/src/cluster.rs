@@ -9,24 +9,28 @@ use quorate_api_core::Authorized;
 use quorate_consensus::api::Refusal;
 use quorate_datadir::member_ids::added_member_id;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::CallError;
+use quorate_member::{CallError, require_feature_level};
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
-use quorate_net::grpc::status::Status;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     ResponseHeader,
 };
-use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
+use quorate_proto::quoratepb::{MemberAllow, MemberAllowRequest, MemberAllowResponse, MemberChange};
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::error::Error;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A peer counts as connected once its connection has lasted this long, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// One request of `member allow` can fill only a part of the table that also holds the removed names.
+const ALLOWED_NAMES_MAX: usize = 64;
+const ALLOWED_NAME_BYTES_MAX: usize = 255;
 
 /// The reason why a change of the members failed. The errors that callers tell apart have their own variants.
 #[derive(Debug, PartialEq, Eq)]
@@ -182,6 +186,20 @@ pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, MemberCha
             Ok(call.reader().cluster().members().into_iter().filter(|member| member.id != id).collect())
         }
     }
+}
+
+pub(super) async fn member_allow(call: &Authorized, request: MemberAllowRequest) -> Result<Bytes, Status> {
+    let MemberAllowRequest { names } = request;
+    if names.len() > ALLOWED_NAMES_MAX || names.iter().any(|name| name.len() > ALLOWED_NAME_BYTES_MAX) {
+        let limits =
+            format!("quorate: a request allows at most {ALLOWED_NAMES_MAX} names of {ALLOWED_NAME_BYTES_MAX} bytes");
+        return Err(Status::new(Code::InvalidArgument, limits));
+    }
+
+    let operation = Operation::MemberAllow(MemberAllow { names });
+    require_feature_level(call.member(), call.peers(), FeatureLevel::of(&operation)).await?;
+    call.propose(operation).await?;
+    Ok(framed(&MemberAllowResponse { header: header(call) }))
 }
 
 pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {

@@ -74,6 +74,7 @@ pub(super) async fn handle(request: &Arc<Request>, method: Method, bytes: Bytes)
 
         Method::MemberList => handle!(cluster::member_list),
         Method::MemberAdd => handle!(cluster::member_add),
+        Method::MemberAllow => handle!(cluster::member_allow),
         Method::MemberRemove => handle!(cluster::member_remove),
         Method::MemberUpdate => handle!(cluster::member_update),
         Method::MemberPromote => handle!(cluster::member_promote),

@@ -71,7 +71,7 @@ macro_rules! by_method {
 by_method!(Applied: pb::MemberListRequest, pb::MemberRemoveRequest, pb::MemberUpdateRequest, pb::MemberPromoteRequest);
 by_method!(Applied: pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest);
 by_method!(Applied: pb::MoveLeaderRequest, pb::DowngradeRequest, BackupRequest, pb::AuthenticateRequest);
-by_method!(Applied: own::ActivityRequest, own::KillRequest, own::UsageRequest, own::LimitRequest);
+by_method!(Applied: own::ActivityRequest, own::KillRequest, own::UsageRequest, own::LimitRequest, own::MemberAllowRequest);
 by_method!(Linearizable: pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest);
 by_method!(Provisional: pb::CompactionRequest, pb::AuthEnableRequest, pb::AuthDisableRequest);
 by_method!(Provisional: pb::AuthUserDeleteRequest, pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest);

@@ -97,12 +97,6 @@ impl BackupService {
                 "this replica has no room for the second copy of its data that `quorate recover` builds".to_owned(),
             );
         }
-        if !self.settings.can_rejoin {
-            warnings.push(
-                "this replica could not join a recovered cluster, because it lacks --initial-cluster-state=auto"
-                    .to_owned(),
-            );
-        }
         warnings
     }
 

@@ -91,6 +91,23 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     Ok(Some(Persist { number: 0, hard_state: Some(hard_state), entries, snapshot }))
 }
 
+/// Returns the members that a log may have at its end. A removal counts only if it is known to be committed.
+pub fn members_at_end(recovered: &Recovered, store: &Position) -> Vec<Member> {
+    let mut members = store.members.to_vec();
+    for entry in recovered.entries.iter().filter(|entry| entry.index > store.applied_index) {
+        let Some(change) = change_of(entry) else { continue };
+        let Some(changed) = &change.member else { continue };
+        match (change.action(), members.iter_mut().find(|member| member.id == changed.id)) {
+            (Action::Add, None) => members.push(changed.clone()),
+            (Action::Promote, Some(member)) => member.is_learner = false,
+            (Action::Update, Some(member)) => member.peer_urls.clone_from(&changed.peer_urls),
+            _ => {}
+        }
+        members.retain(|member| entry.index > recovered.hard_state.commit || !removes_member(entry, member.id));
+    }
+    members
+}
+
 /// Returns whether the entry removes or replaces the member `id`.
 fn removes_member(entry: &LogEntry, id: u64) -> bool {
     change_of(entry).is_some_and(|change| match change.action() {
@@ -111,6 +128,7 @@ fn change_to(change: Option<(u64, Action)>, index: u64, term: u64) -> LogEntry {
     let change = MemberChange {
         member: Some(Member { id: member, ..Member::default() }),
         action: action as i32,
+        may_return: true,
         ..MemberChange::default()
     };
     let command = Command { id: 0, operation: Some(Operation::MemberChange(change)), ..Command::default() };

@@ -20,5 +20,5 @@ mod tests;
 pub mod wal;
 pub mod wire;
 
-pub use force_new_cluster::force_new_cluster;
+pub use force_new_cluster::{force_new_cluster, members_at_end};
 pub use node::Node;

@@ -100,6 +100,36 @@ impl DataDirectories {
         Ok(())
     }
 
+    /// The marker file that says that a recovery has set the member's data aside. It means nothing once the member has begun.
+    pub(crate) fn set_aside(&self) -> PathBuf {
+        self.member().join("set-aside")
+    }
+
+    /// Returns whether the member has no data because it is to join a recovered cluster.
+    pub fn is_set_aside(&self) -> bool {
+        self.set_aside().exists() && !self.has_begun()
+    }
+
+    /// The marker file that says that each start has had `--force-new-cluster` since the flag last had an effect.
+    fn forced(&self) -> PathBuf {
+        self.member().join("forced")
+    }
+
+    /// Returns whether `--force-new-cluster` has not been removed since it last had an effect.
+    pub fn is_forced(&self) -> bool {
+        self.forced().exists()
+    }
+
+    /// Records the result of [`Self::is_forced`] for the next start.
+    pub fn set_forced(&self, is_forced: bool) -> anyhow::Result<()> {
+        let changed = match (self.is_forced(), is_forced) {
+            (false, true) => create_marker(&self.forced()).map(drop),
+            (true, false) => std::fs::remove_file(self.forced()),
+            _ => Ok(()),
+        };
+        changed.with_context(|| format!("cannot write {}", self.forced().display()))
+    }
+
     /// The file that says that a recovery has replaced the member's cluster.
     fn superseded(&self) -> PathBuf {
         self.member().join(SUPERSEDED)

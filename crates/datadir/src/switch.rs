@@ -95,6 +95,10 @@ pub fn apply_scheduled(directories: &DataDirectories) -> anyhow::Result<bool> {
             create_marker(&switch.join(VACATED))?;
         }
         move_in(directories)?;
+        if !directories.has_store() && !directories.is_set_aside() {
+            create_directory_durably(&directories.member(), Durability::Synced)?;
+            create_marker(&directories.set_aside())?;
+        }
         fs::remove_file(switch.join(&name))?;
         sync(&switch)
     };

@@ -69,8 +69,8 @@ impl Removal {
 pub(crate) fn log_own_removal() {
     tracing::warn!(error = REMOVED, "server error");
     tracing::warn!(
-        "data-dir used by this member must be removed, but disable its service first, as `quorate retire` does: with \
-         --initial-cluster-state=auto, a member without data joins the cluster again"
+        "data-dir used by this member must be removed before it can join again. Keep a copy until you have seen that the cluster \
+         has your data"
     );
 }
 

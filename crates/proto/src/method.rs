@@ -150,6 +150,7 @@ methods! {
     Usage "quoratepb.Maintenance" "Usage" Unary Root [ReadOnly Learner] FLAT at "quorate/usage";
     History "quoratepb.Maintenance" "History" Unary ByRequest [ReadOnly] FLAT at "quorate/history";
     Browse "quoratepb.Maintenance" "Browse" Unary ByRequest [ReadOnly] FLAT at "quorate/browse";
+    MemberAllow "quoratepb.Maintenance" "MemberAllow" Unary Root [] FLAT at "quorate/member/allow";
     AuthEnable "etcdserverpb.Auth" "AuthEnable" Unary Root [] FLAT at "auth/enable";
     AuthDisable "etcdserverpb.Auth" "AuthDisable" Unary Root [] FLAT at "auth/disable";
     AuthStatus "etcdserverpb.Auth" "AuthStatus" Unary Anonymous [ReadOnly] FLAT at "auth/status";

@@ -399,8 +399,10 @@ impl Recovery {
             print_line(&format!("Still joining: {}. Their logs say what they wait for.", names(waiting, ", ")));
         }
         print_lines(summary::absent(reports, &voters));
-        if !serving.is_auto() && reports.len() > 1 {
-            print_line("Members can only join by themselves if all run with --initial-cluster-state=auto.");
+        if !serving.can_rejoin() && reports.len() > 1 {
+            print_line(
+                "With this release, members can only join by themselves if all run with --initial-cluster-state=auto.",
+            );
         }
         Ok(())
     }

@@ -102,9 +102,7 @@ pub(super) enum StepError {
     NotPrepared,
     #[error("its log has changed meanwhile. Repeat this command")]
     LogChanged,
-    #[error("it cannot join by itself: restart it with --initial-cluster-state=auto")]
-    NotAuto,
-    #[error("it is no member of a recovered cluster with --initial-cluster-state=auto")]
+    #[error("it is no member of a recovered cluster")]
     CannotInvite,
     /// The peer URL of an invited member is invalid. The text is the URL parser's.
     #[error("{0}")]

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
 use quorate_proto::quoratepb::{RecoveryReply, RecoveryRequest, RecoverySource};
 use quorate_recovery_rules::flags::RecoveryFlags;
-use quorate_recovery_rules::member_report::MemberReport;
+use quorate_recovery_rules::member_report::{MemberReport, without_removed};
 use quorate_recovery_rules::peer_error::PeerError;
 use quorate_server_config::Config;
 use quorate_store::meta::members::share_url;
@@ -112,7 +112,7 @@ impl RecoveryClient {
                 }
             }
         }
-        reports
+        without_removed(reports)
     }
 }
 

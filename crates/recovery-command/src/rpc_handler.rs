@@ -21,7 +21,7 @@ use quorate_proto::quoratepb::{
 };
 use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::member_report::{applied_index_of, fence_id};
-use quorate_server_config::{Config, InitialClusterState};
+use quorate_server_config::Config;
 use quorate_store::error::Error;
 use quorate_telemetry::logging::FATAL;
 use std::os::unix::process::CommandExt;
@@ -140,7 +140,7 @@ impl RecoveryHandler {
         let done = match request.step {
             None => Ok(()),
             Some(Step::Begin(false)) => self.cancel(request.run),
-            Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
+            Some(Step::Invite(member)) => invite(handle, member).await,
             Some(_) if reply.has_leader && !may_be_stopped => Err(StepError::HasLeader),
             // The member has reported the data in its open files, but these steps would use what is now at the path.
             Some(Step::Prepare(_) | Step::Begin(true) | Step::SetDataAside(_))
@@ -186,7 +186,8 @@ impl RecoveryHandler {
             is_superseded: status.is_superseded,
             leader_priority: config.consensus.leader_priority,
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
-            is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
+            can_rejoin: true,
+            removed_names: handle.map(|handle| handle.reader().cluster().admissions().removed()).unwrap_or_default(),
             supports_probe: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
             ..backup_report(series, &config.backup.to)
@@ -248,9 +249,6 @@ impl RecoveryHandler {
 
     fn set_data_aside(&self, keep: Keep) -> Result<String, StepError> {
         let mut state = self.state.lock();
-        if self.config.cluster.initial_cluster_state != InitialClusterState::Auto {
-            return Err(StepError::NotAuto);
-        }
         if state.is_switching || state.job.as_ref().is_some_and(Job::is_running) {
             return Err(StepError::Busy);
         }
@@ -361,12 +359,11 @@ mod tests {
     use crate::testing::TempDirectory;
 
     const RUN: u64 = 5;
-    const AUTO: &str = "--initial-cluster-state=auto";
 
     /// Returns a handler with a job of [`RUN`] that began at the log index 10. Its data directory cannot be created, so that no test
     /// can schedule a switch, which would restart the process.
-    fn handler_with_job(directory: &TempDirectory, flags: &str, is_ready: bool) -> Arc<RecoveryHandler> {
-        let config = directory.config(flags);
+    fn handler_with_job(directory: &TempDirectory, is_ready: bool) -> Arc<RecoveryHandler> {
+        let config = directory.config("");
         std::fs::write(&config.directories.data, "").unwrap();
 
         let handler = RecoveryHandler::new(&config);
@@ -397,10 +394,10 @@ mod tests {
     #[test]
     fn a_switch_needs_the_finished_job_of_the_same_run_and_an_unchanged_log() {
         let directory = TempDirectory::new("begin");
-        let running = handler_with_job(&directory, AUTO, false);
+        let running = handler_with_job(&directory, false);
         assert!(matches!(running.begin(RUN, Some(10), Keep::Always), Err(StepError::NotPrepared)));
 
-        let ready = handler_with_job(&directory, AUTO, true);
+        let ready = handler_with_job(&directory, true);
         assert!(matches!(ready.begin(RUN + 1, Some(10), Keep::Always), Err(StepError::NotPrepared)));
         assert!(matches!(ready.begin(RUN, Some(11), Keep::Always), Err(StepError::LogChanged)));
         assert!(matches!(ready.begin(RUN, Some(10), Keep::Always), Err(StepError::DataDirectory(_))));
@@ -410,27 +407,15 @@ mod tests {
     #[test]
     fn a_job_keeps_other_runs_out_until_its_own_run_cancels_it() {
         let directory = TempDirectory::new("cancel");
-        let running = handler_with_job(&directory, AUTO, false);
+        let running = handler_with_job(&directory, false);
         assert!(matches!(running.set_data_aside(Keep::Always), Err(StepError::Busy)));
         running.cancel(RUN).unwrap();
         assert!(running.state.lock().job.is_some(), "its thread still writes");
 
-        let ready = handler_with_job(&directory, AUTO, true);
+        let ready = handler_with_job(&directory, true);
         ready.cancel(RUN + 1).unwrap();
         assert!(matches!(ready.prepare(RUN + 1, RecoveryPlan::default(), None), Err(StepError::JobExists)));
         ready.cancel(RUN).unwrap();
         assert!(ready.state.lock().job.is_none());
-    }
-
-    #[test]
-    fn a_member_that_cannot_rejoin_keeps_its_data_and_says_why() {
-        let directory = TempDirectory::new("rejoin");
-        let handler = handler_with_job(&directory, "--name=m1", true);
-        let request = RecoveryRequest { step: Some(Step::SetDataAside(true)), ..RecoveryRequest::default() };
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-
-        let reply = runtime.block_on(handler.answer(request, None, Vec::new()));
-        assert_eq!(reply.refusal, "it cannot join by itself: restart it with --initial-cluster-state=auto");
-        assert_eq!((reply.member.unwrap().name.as_str(), reply.is_auto, reply.data_summary), ("m1", false, None));
     }
 }

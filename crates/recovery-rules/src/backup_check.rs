@@ -25,6 +25,28 @@ pub enum BackupObjection {
     Pending { url: String },
 }
 
+/// What tells a member without data that a backup series is its cluster's. Other clusters may share the destination.
+#[derive(Clone, Debug, Default)]
+pub struct Owner {
+    /// The id that the member's settings give the cluster. A cluster that has grown, or came from etcd, has another one.
+    pub cluster_id: u64,
+    /// 0 for the default token, which unrelated clusters share.
+    pub token_hash: u64,
+    /// With the default token, one of these members must have been the uploader. `None` accepts any.
+    pub names: Option<Vec<String>>,
+    /// The id of the member's backup key. A replacement site has nothing else of the lost cluster.
+    pub key_id: Option<u64>,
+}
+
+impl Owner {
+    pub fn owns(&self, manifest: &BackupManifest) -> bool {
+        let is_known_uploader = self.names.as_ref().is_none_or(|names| names.contains(&manifest.member_name));
+        manifest.cluster_id == self.cluster_id
+            || manifest.cluster_token_hash == self.token_hash && (self.token_hash != 0 || is_known_uploader)
+            || Some(manifest.key_id) == self.key_id
+    }
+}
+
 /// Checks that a destination has no base in a series whose manifest `is_own` accepts. A series without a manifest may be any
 /// cluster's, so it counts, too.
 pub fn ensure_not_backed_up(
@@ -46,6 +68,19 @@ mod tests {
     use quorate_backup::memory_storage::MemoryStorage;
     use quorate_backup::names::{self, BaseName, ObjectName};
     use quorate_proto::quoratepb::BackupSeries;
+
+    #[test]
+    fn a_series_is_the_clusters_by_its_id_its_token_or_its_key() {
+        let manifest =
+            BackupManifest { cluster_id: 7, member_name: "a".to_owned(), key_id: 5, ..BackupManifest::default() };
+        let stranger = || Owner { cluster_id: 8, token_hash: 1, names: Some(vec!["b".to_owned()]), key_id: Some(6) };
+        assert!(!stranger().owns(&manifest) && !Owner { token_hash: 0, ..stranger() }.owns(&manifest));
+
+        assert!(Owner { cluster_id: 7, ..stranger() }.owns(&manifest));
+        assert!(Owner { key_id: Some(5), ..stranger() }.owns(&manifest));
+        assert!(Owner { token_hash: 0, names: Some(vec!["a".to_owned()]), ..stranger() }.owns(&manifest));
+        assert!(stranger().owns(&BackupManifest { cluster_token_hash: 1, ..manifest }));
+    }
 
     #[test]
     fn a_base_that_may_be_the_clusters_forbids_a_bootstrap_and_so_does_an_error() {

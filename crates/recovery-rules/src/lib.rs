@@ -6,8 +6,8 @@
 //! is that the cluster does not answer when it is probed. An original that is down or cut off just then looks lost, too, which is
 //! why copies need `--drill` ("Limits of fencing" in docs/disaster-recovery.md).
 //!
-//! **Bootstrap.** With `--initial-cluster-state=auto`, a member without data bootstraps a cluster only if every known member reports that it has no data either, or
-//! has seen no election, and if the backup does not hold the cluster. Otherwise it waits until a leader adds it.
+//! **Start.** A member without data bootstraps a cluster only if no peer that listens may have data, and if the backup does not hold
+//! the cluster. With `--initial-cluster-state=auto`, every known member must say so. Otherwise it joins, waits or exits.
 //!
 //! **Recovery.** `quorate recover` begins a new timeline only if no member has a leader, the members with data are no quorum,
 //! and `--lost` names every member that does not answer. It then probes the old cluster through the backup destination, which a
@@ -31,7 +31,7 @@
 //! | question | module |
 //! |---|---|
 //! | May a member with data serve? | [`fencing`] |
-//! | May a member without data bootstrap a cluster? | [`bootstrap`], with [`backup_check`] |
+//! | How does a member start? | [`start`], with [`backup_check`] |
 //! | When do the members of an etcd cluster take over, and with which log? | [`takeover`] |
 //! | Do the members' reports allow a recovery? | [`preconditions`] |
 //! | Does the old cluster answer through the backup destination? | [`liveness`] |
@@ -43,7 +43,6 @@
 //! The crate uses no clock, thread or socket, so the simulator runs all of it.
 
 pub mod backup_check;
-pub mod bootstrap;
 pub mod compare;
 pub mod fence_notice;
 pub mod fencing;
@@ -54,6 +53,7 @@ pub mod peer_error;
 pub mod plan;
 pub mod preconditions;
 pub mod refusal;
+pub mod start;
 pub mod summary;
 pub mod takeover;
 pub mod votes;

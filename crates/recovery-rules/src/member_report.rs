@@ -64,8 +64,8 @@ impl MemberReport {
         self.reply().and_then(|reply| reply.succession.as_ref()).is_some_and(|succession| succession.is_drill)
     }
 
-    pub fn is_auto(&self) -> bool {
-        self.reply().is_some_and(|reply| reply.is_auto)
+    pub fn can_rejoin(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.can_rejoin)
     }
 
     /// Whether the member is fenced, or waits because of an unconfirmed notice. Either way, it does not vote.
@@ -121,7 +121,21 @@ pub fn foreign_members<'a>(reports: &'a [MemberReport], serving: &MemberReport) 
 /// The members that could join a serving cluster by themselves, and that are not in its member list.
 pub fn unregistered_members<'a>(reports: &'a [MemberReport], serving: &MemberReport) -> Vec<&'a MemberReport> {
     let is_listed = |member: &MemberReport| serving.member_list().iter().any(|listed| listed.name == member.name());
-    reports.iter().filter(|member| serving.is_auto() && member.is_auto() && !is_listed(member)).collect()
+    reports.iter().filter(|member| serving.can_rejoin() && member.can_rejoin() && !is_listed(member)).collect()
+}
+
+/// Returns the names that an operator has removed, and that no member with data lists again.
+pub fn removed_names(reports: &[MemberReport]) -> Vec<String> {
+    let holders = || reports.iter().filter_map(MemberReport::reply).filter(|reply| reply.data_summary.is_some());
+    let is_listed = |name: &String| holders().flat_map(|reply| &reply.members).any(|member| member.name == *name);
+    holders().flat_map(|reply| &reply.removed_names).filter(|name| !is_listed(name)).cloned().collect()
+}
+
+/// Leaves out the removed members that a configuration still names. They must not return with a recovery.
+pub fn without_removed(mut reports: Vec<MemberReport>) -> Vec<MemberReport> {
+    let removed = removed_names(&reports);
+    reports.retain(|member| member.data_summary().is_some() || !removed.contains(&member.member.name));
+    reports
 }
 
 /// Whether the reports show a stable state. A minority may still follow a leader that has just gone. And a member without data

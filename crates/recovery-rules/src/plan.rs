@@ -5,7 +5,7 @@
 use crate::compare::{compare, is_continuous_backup};
 use crate::flags::RecoveryFlags;
 use crate::liveness::{LivenessProbe, related_timelines};
-use crate::member_report::MemberReport;
+use crate::member_report::{MemberReport, removed_names};
 use crate::refusal::{Refusal, UnusableBackup};
 use crate::votes;
 use quorate_backup::catalog::StoredSeries;
@@ -188,6 +188,7 @@ impl<'a> Plan<'a> {
         let voters = votes::voters(reports, [builder.name()]);
         let lost_voters =
             reports.iter().filter(|member| member.answer.is_err() && votes::has_replica_voter(reports, &voters));
+        let others = || reports.iter().filter(|member| member.name() != builder.name());
         let summaries = || {
             reports
                 .iter()
@@ -218,7 +219,9 @@ impl<'a> Plan<'a> {
             lock_pause_s: (flags.lock_pause_s - proven_outage_s(reports, flags)).max(0),
             witnessed: witnessed.into_iter().collect(),
             lost_voters: lost_voters.map(|member| member.name().to_owned()).collect(),
-            invited: votes::invited(reports.iter().filter(|member| member.name() != builder.name()), &voters),
+            invited: votes::invited(others(), &voters),
+            returning: others().map(|member| member.name().to_owned()).collect(),
+            removed: removed_names(reports),
             taken_timeline: chosen.timeline(),
             cluster_id: reports
                 .iter()
@@ -318,6 +321,8 @@ pub fn timeline_start(instructions: &RecoveryPlan, known: &[StoredSeries], next:
         parent_term: timelines().map(|timeline| timeline.first_term).fold(instructions.known_term, u64::max),
         loss: Some(loss),
         succession: succession(instructions, known),
+        returning: instructions.returning.clone(),
+        removed: instructions.removed.clone(),
         backup: (!stays_stopped).then_some(next),
         is_drill: instructions.is_drill,
         ..TimelineStart::default()

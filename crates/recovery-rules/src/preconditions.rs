@@ -98,7 +98,7 @@ pub fn ensure_may_recover(all_reports: &[MemberReport], flags: &RecoveryFlags) -
         return Err(Refusal::Silent { names: names(silent.iter().copied(), ", "), flag: names(silent, ",") });
     }
 
-    let manual: Vec<&MemberReport> = answering.iter().copied().filter(|member| !member.is_auto()).collect();
+    let manual: Vec<&MemberReport> = answering.iter().copied().filter(|member| !member.can_rejoin()).collect();
     if answering.len() > 1 && !manual.is_empty() {
         return Err(Refusal::NotAuto(names(manual, ", ")));
     }
@@ -150,7 +150,7 @@ mod tests {
                 members: members.clone(),
                 data_summary: (state != 'e').then(|| DataSummary { timeline, index: 9, ..DataSummary::default() }),
                 has_leader: state == 'l',
-                is_auto: true,
+                can_rejoin: true,
                 supports_probe: true,
                 ..RecoveryReply::default()
             };

@@ -66,7 +66,9 @@ pub enum Refusal {
          behind a broken network. Start it, or make sure that it does not run and add --lost={flag}"
     )]
     Silent { names: String, flag: String },
-    #[error("the members can only form the new cluster with --initial-cluster-state=auto: restart {0} with it")]
+    #[error(
+        "an earlier release joins the new cluster only with --initial-cluster-state=auto: upgrade {0}, or add that flag"
+    )]
     NotAuto(String),
     #[error("{0} runs an earlier release, which cannot check that the old cluster is lost. Restart it with this one")]
     EarlierRelease(String),

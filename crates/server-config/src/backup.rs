@@ -12,8 +12,6 @@ pub struct BackupSettings {
     pub key_file: Option<PathBuf>,
     /// `--quorate-backup-hold-bytes`.
     pub hold_bytes: u64,
-    /// Whether the member has `--initial-cluster-state=auto`, with which it joins a recovered cluster.
-    pub can_rejoin: bool,
 }
 
 /// Why `--quorate-backup-key-file` gives no key.

@@ -167,7 +167,6 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         dns: dns::resolve(&flags)?,
         audit: audit::resolve(&flags)?,
         backup: BackupSettings {
-            can_rejoin: flags.text("initial-cluster-state") == "auto",
             to: flags.text("quorate-backup-to").to_owned(),
             key_file: flags.optional("quorate-backup-key-file"),
             hold_bytes: flags.unsigned("quorate-backup-hold-bytes"),

@@ -4,6 +4,7 @@ use super::discovery::DiscoveryMethod;
 use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
+pub use quorate_recovery_rules::start::InitialClusterState;
 use std::collections::BTreeMap;
 
 /// This member's identity, and how it bootstraps or joins its cluster.
@@ -39,17 +40,6 @@ pub struct ClusterSettings {
     pub force_new_cluster: bool,
 }
 
-/// `--initial-cluster-state`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InitialClusterState {
-    /// The members of `--initial-cluster` bootstrap the cluster together.
-    New,
-    /// This member was added to a running cluster.
-    Existing,
-    /// The member polls the other members to decide.
-    Auto,
-}
-
 impl ClusterSettings {
     /// Returns the members that the settings name, and the id of their cluster.
     pub fn initial_members(&self) -> (Vec<Member>, u64) {
@@ -67,6 +57,18 @@ impl ClusterSettings {
     /// Returns the initial members in the format of `--initial-cluster`.
     pub fn initial_cluster_text(&self) -> String {
         self.initial_cluster.iter().map(|(name, urls)| member_text(name, urls)).collect::<Vec<_>>().join(",")
+    }
+
+    /// Checks the settings of a member without data, as its `--initial-cluster-state` needs them.
+    pub fn verify_first_start(&self) -> Result<(), String> {
+        // A member that `--initial-cluster` does not name can only join, so it needs no entry there.
+        let is_newcomer =
+            self.is_replica || !self.initial_cluster.is_empty() && !self.initial_cluster.contains_key(&self.name);
+        match self.initial_cluster_state {
+            InitialClusterState::Auto if is_newcomer => Ok(()),
+            InitialClusterState::Auto | InitialClusterState::New => self.verify_bootstrap(),
+            InitialClusterState::Existing => self.verify_join(),
+        }
     }
 
     /// Checks the settings of a member without data that bootstraps a cluster. Errors have etcd's texts.

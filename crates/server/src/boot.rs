@@ -23,6 +23,7 @@ use crate::state::ServerState;
 use crate::withdrawal::Withdrawal;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
+use etcd_directory::Adopted;
 use ports::{Claims, Clients, Tls};
 use quorate_api_core::activity::Activity;
 use quorate_api_core::auth::Authenticator;
@@ -110,7 +111,7 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
     }
 }
 
-fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
+fn serve(mut config: Config, greeting: Greeting) -> anyhow::Result<()> {
     if config.operations.reports_next_release {
         quorate_net::version::report_next();
     }
@@ -129,13 +130,16 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
     let adopted = etcd_directory::adopt(&config, &runtime, &prepared.tls)?;
-    let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
+    // A takeover has dealt with the flag. Its peers restart just now, and would pass for lost.
+    config.cluster.force_new_cluster &= !adopted.as_ref().is_some_and(Adopted::has_peers);
+
+    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.recovery_handler.clone());
+    let start = find_start_first(&config, &runtime, &prepared.tls.dialer, &ports)?;
     let locks = lock_directories(&config)?;
     switch::discard(&config.directories)?;
     etcd_directory::finish(&config.directories, adopted)?;
     let held = hold_directories(&config, locks, &prepared.metrics)?;
 
-    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.recovery_handler.clone());
     let data = open_data(&config, start, &held, &runtime, &prepared.tls.dialer, &ports)
         .map_err(|error| with_advice(&config, error))?;
     let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())

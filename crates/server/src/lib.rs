@@ -1,6 +1,5 @@
 //! Starts a member, and runs its client port, which passes each request to the API or page that serves it.
 
-mod auto;
 mod backup_control;
 pub mod boot;
 mod discovery;

@@ -22,6 +22,7 @@ pub mod plant;
 mod quick;
 pub mod random;
 pub mod scenario;
+pub mod starts;
 pub mod takeover;
 pub mod timelines;
 pub mod trace;

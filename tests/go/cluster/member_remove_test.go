@@ -165,7 +165,7 @@ func TestARemovedMemberCannotComeBack(t *testing.T) {
 	again.DataDir, again.PeerURL = lost.DataDir, lost.PeerURL
 	again.Start(survivors, "new")
 	Eventually(t, ReadyLimit, "word of the other token", func() error {
-		if !strings.Contains(again.LogText(), "so --initial-cluster-token (\\\"other\\\") is another one") {
+		if !strings.Contains(again.LogText(), "another cluster runs at these addresses") {
 			return Wanted("%s", again.LogText())
 		}
 		return nil

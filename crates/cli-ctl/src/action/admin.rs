@@ -11,7 +11,7 @@ use quorate_go_compat::flags::Values;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::BackupRequest;
 
-use super::{accounts, server_error, survey, warnings};
+use super::{accounts, member, server_error, survey, warnings};
 use crate::client::{Call, Client};
 use crate::settings::{self, Environment, Settings};
 
@@ -79,6 +79,14 @@ impl AdminClient {
     /// After an error, the member may have been removed all the same.
     pub fn remove_member(&self, urls: &[String], id: u64) -> Result<(), Failure> {
         self.call(urls, pb::MemberRemoveRequest { id }).map(drop)
+    }
+
+    /// Does the work of `member allow`.
+    pub fn allow_member(&self, urls: &[String], name: &str) -> Result<(), Failure> {
+        self.runtime.block_on(async {
+            let mut client = Client::new(&self.settings_for(urls)).await?;
+            member::allow_names(&mut client, vec![name.to_owned()]).await.map(drop)
+        })
     }
 
     /// Returns the warnings of `health`, as lines for the operator.

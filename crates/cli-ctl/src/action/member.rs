@@ -1,10 +1,12 @@
-//! `member`: add, list, promote, remove, update.
+//! `member`: add, allow, list, promote, remove, update.
 //!
 //! Invalid peer URLs are refused before a request is sent.
 
 use quorate_go_compat::urls::parse;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quoratepb::{MemberAllowRequest, MemberAllowResponse};
 
+use super::server_error;
 use crate::client::{Client, check_names};
 use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::{self, Failure};
@@ -69,6 +71,34 @@ pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
     let pb::MemberRemoveResponse { header, members } =
         client.call_with_timeout(pb::MemberRemoveRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
+}
+
+/// `member allow`
+pub(crate) async fn allow(mut invocation: Invocation) -> Result<(), Failure> {
+    let names = invocation.words().to_vec();
+    if names.is_empty() || names.iter().any(String::is_empty) {
+        return Err(Failure::arguments("member allow needs the names of the members that may join"));
+    }
+    let (mut client, printer) = invocation.client().await?;
+    match allow_names(&mut client, names.clone()).await? {
+        Some(reply) => printer.print_with_text(&reply, &format!("May join without data: {}\n", names.join(", "))),
+        None => printer.print_with_text(
+            &MemberAllowResponse::default(),
+            "Nothing was changed: the cluster remembers names once all members run Quorate 0.8 or later\n",
+        ),
+    }
+}
+
+/// Returns `None` if the cluster cannot record the names. It then remembers no removed names either.
+pub(super) async fn allow_names(
+    client: &mut Client,
+    names: Vec<String>,
+) -> Result<Option<MemberAllowResponse>, Failure> {
+    match client.call_with_timeout(MemberAllowRequest { names }).await {
+        Ok(reply) => Ok(Some(reply)),
+        Err(error) if server_error::is_unknown_method(&error) || server_error::is_level_too_low(&error) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// `member update`

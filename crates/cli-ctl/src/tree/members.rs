@@ -55,6 +55,13 @@ pub(super) const QUORATE_MEMBER: Command<Action> = MEMBER.children(&[
             ),
         ])
         .example("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
+    leaf("allow <memberName>...", "Lets members without data join by themselves, even after their removal", &member::allow)
+        .long(
+            "The leader then adds a member of this name when it starts without data, or replaces the one that has lost its \
+             data. This works with any --initial-cluster-state, and ends when the member has started.",
+        )
+        .example("PROGRAM member allow node3")
+        .newer(),
     leaf("keep <memberName>...", "Removes all members except the named ones", &member_keep::keep)
         .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
         .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])

@@ -99,7 +99,7 @@ fn read_member(ssh: &mut Ssh, host: &str, units: &[&str]) -> anyhow::Result<Proc
     let Process { config, files, adoption, warnings } = &mut member;
     if config.get("force-new-cluster").is_some_and(|value| value.as_bool() == Some(true)) {
         config.remove("force-new-cluster");
-        warnings.push("force-new-cluster is left out, because each start would remove all other members".to_owned());
+        warnings.push("force-new-cluster is left out, because a start could remove all other members".to_owned());
     }
 
     let copies: Vec<String> = files.keys().map(|name| format!("{CONFIG_DIR}/{name}")).collect();

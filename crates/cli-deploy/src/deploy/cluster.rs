@@ -108,6 +108,11 @@ impl Cluster {
         self.client.remove_member(&self.answering(survey), id).map_err(error).context("the removal has failed")
     }
 
+    pub(super) fn allow_member(&self, survey: &Survey, name: &str) -> anyhow::Result<()> {
+        let allowed = self.client.allow_member(&self.answering(survey), name);
+        allowed.map_err(error).with_context(|| format!("cannot allow {name} to join"))
+    }
+
     pub(super) fn warnings(&self, survey: &Survey) -> Vec<String> {
         self.client.warnings(&self.answering(survey))
     }

@@ -223,10 +223,11 @@ impl Planner<'_> {
         }
 
         let needs_restart = machine.has_other_changes || machine.is_restart_due || self.intent.restarts_all;
+        let is_left_out = self.survey.has_quorum() && self.survey.member(&self.members[index].name).is_none();
         Ok(match (machine.is_running, machine.has_data) {
             (true, true) => reload.into_iter().chain(needs_restart.then_some(Step::Activate(index))).collect(),
             // The member waits for its cluster already.
-            (true, false) if !differs && !needs_restart => Vec::new(),
+            (true, false) if !differs && !needs_restart && !is_left_out => Vec::new(),
             _ => vec![Step::Activate(index)],
         })
     }

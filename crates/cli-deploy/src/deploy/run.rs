@@ -137,6 +137,14 @@ impl Run<'_> {
         let members: Vec<MemberState> = self.targets.iter().map(Target::state).collect();
         let (activation, had_quorum) = (self.planner(&members).activation(member), self.survey.has_quorum());
         let name = &members[member].name;
+        // The name may have been removed, and the members of an adopted cluster add nobody by themselves.
+        if activation == Activation::Join
+            && had_quorum
+            && let Err(error) = self.cluster.allow_member(&self.survey, name)
+        {
+            // Other members join without this, and the wait below shows the log of one that cannot.
+            eprintln!("Warning: {error:#}");
+        }
         self.targets[member]
             .remote()?
             .machine

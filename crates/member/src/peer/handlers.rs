@@ -63,8 +63,12 @@ pub async fn read_join(
     trust: &Trust,
     members: &[Member],
 ) -> Result<(Member, JoinRequest), (StatusCode, String)> {
-    let request = JoinRequest::decode(read_body(request).await?).map_err(|_| malformed())?;
+    let request = decode_join(request).await?;
     Ok((permitted(request.member.clone(), &request.proof, caller, trust, members)?, request))
+}
+
+async fn decode_join(request: Request<Body>) -> Result<JoinRequest, (StatusCode, String)> {
+    JoinRequest::decode(read_body(request).await?).map_err(|_| malformed())
 }
 
 /// Reads a request of `quorate recover`, if its caller could ask to join.
@@ -143,19 +147,22 @@ impl Handlers {
         }
         let config = transport.config();
         let (trust, members) = (&config.trust, &config.reader.cluster().members());
+        let mut is_logged = true;
         let handling = if request.uri().path() == RECOVERY_PATH {
             let request = read_recovery(request, caller, trust, members).await;
             request.map(|request| (self.services.recovery)(request).map(|reply| reply.encode_to_vec()).boxed())
         } else {
-            let read = read_join(request, caller, trust, members).await;
-            read.map(|(sender, request)| {
-                (self.services.admission)(sender, request).map(|reply| reply.encode_to_vec()).boxed()
+            decode_join(request).await.and_then(|request| {
+                // A member that an operator has added needs no token. It only asks whether its name is allowed.
+                is_logged = !request.is_question;
+                let sender = permitted(request.member.clone(), &request.proof, caller, trust, members)?;
+                Ok((self.services.admission)(sender, request).map(|reply| reply.encode_to_vec()).boxed())
             })
         };
         let handling = match handling {
             Ok(handling) => handling,
             Err((status, reason)) => {
-                if transport.should_log_refusal() {
+                if is_logged && transport.should_log_refusal() {
                     tracing::warn!(reason, "refused a request to join");
                 }
                 return text(status, format!("{reason}\n"));

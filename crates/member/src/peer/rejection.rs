@@ -17,8 +17,8 @@ pub(super) enum Rejection {
     IncompatibleVersion,
     /// The sender has bootstrapped a cluster of its own, or has the data of another cluster.
     #[error(
-        "{CLUSTER_MISMATCH}: the data of one of the two members is another cluster's; a member that is to \
-         join begins with an empty data folder and --initial-cluster-state=existing"
+        "{CLUSTER_MISMATCH}: the data of one of the two members is another cluster's, and both keep theirs. \
+         Before you move either directory aside, compare them with `quorate utl check`: one may be the last copy"
     )]
     ClusterMismatch,
     /// The sender was removed from the cluster.
@@ -45,8 +45,8 @@ pub(super) enum Rejection {
     #[error(
         "seed mismatch: the two members were restored or imported from different data, or one began without any. \
          Keep the members that have the right data. If they are a majority, replace each other one \
-         (`quorate ctl member replace`). If not, stop all members and restore one snapshot on each machine, or import \
-         one member and add the others with empty data folders"
+         (`quorate ctl member replace`). If not, stop the others, move their data directories aside, and run \
+         `quorate recover`"
     )]
     FingerprintMismatch,
     /// The sender's release does not understand the cluster's feature level.

@@ -49,7 +49,8 @@ impl Token {
         BASE64_STANDARD.decode(proof).is_ok_and(|proof| self.is_proven(&Member { id, ..Member::default() }, &proof))
     }
 
-    pub(super) fn is_proven(&self, member: &Member, proof: &[u8]) -> bool {
+    /// Returns whether `proof` was made for `member` with this token.
+    pub fn is_proven(&self, member: &Member, proof: &[u8]) -> bool {
         hmac::verify(&self.key, &member.encode_to_vec(), proof).is_ok()
     }
 }

@@ -248,14 +248,14 @@ impl NodeParts {
             Effect::InstallSnapshot(point) => self.to_apply(ApplyTask::Install(point)),
             Effect::LogTooShort { acknowledged, last_index } => die(
                 "this member's log lacks entries that it had acknowledged: its data directory was replaced by an older copy, or \
-                 lost files. Remove the member from the cluster and add it again with an empty data directory (`quorate ctl member \
-                 replace` does both)",
+                 lost files. Move the directory aside, and replace the member (`quorate ctl member replace`)",
                 &format!("it has the log up to {last_index}, the leader knows it to have had {acknowledged}"),
             ),
             Effect::LogDiffers { index } => die(
-                "this member's log is not that of its cluster: it was restored from a backup while others went on, or its data \
-                 directory is another cluster's. Remove the member from the cluster and add it again with an empty data directory \
-                 (`quorate ctl member replace` does both); to begin from a backup, restore it on every member before any starts",
+                "this member's log is not that of the other members, and its data directory may be the last copy: keep it. If the \
+                 others have lost their data and begun empty, stop them, move their directories aside, start this member, and run \
+                 `quorate recover`. If they have the right data, move this directory aside, and replace the member (`quorate ctl \
+                 member replace`). To begin from a backup, restore it on every member before any starts",
                 &format!("entry {index} is committed here, and the leader does not have it"),
             ),
             Effect::NoRepairSource => self.to_apply(ApplyTask::GiveUpRepair),

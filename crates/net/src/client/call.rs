@@ -104,6 +104,7 @@ calls! {
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
     own::KillRequest => own::KillResponse: Kill, OnlyIfUnapplied;
     own::LimitRequest => own::LimitResponse: Limit, OnlyIfUnapplied, preferred;
+    own::MemberAllowRequest => own::MemberAllowResponse: MemberAllow, UntilDeadline, preferred;
     own::UsageRequest => own::UsageResponse: Usage, UntilDeadline, preferred;
     own::HistoryRequest => own::HistoryResponse: History, UntilDeadline, preferred;
 }

@@ -72,7 +72,8 @@ pub async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(S
     Ok((upgrade_to_tls(socket, address, dialer).await?, address))
 }
 
-async fn upgrade_to_tls(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
+/// Adds TLS to a connection if the address's scheme asks for it.
+pub async fn upgrade_to_tls(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
     if !address.is_encrypted() {
         return Ok(Stream::Plain(socket));
     }

@@ -911,6 +911,18 @@ full_name: "v3electionpb.ProclaimResponse", fields: &[
 FieldDescriptor { number: 1, name: "header", json_name: "header", kind: FieldKind::Message(&ETCDSERVERPB_RESPONSEHEADER), repeated: false, oneof: None },
 ] };
 impl Described for crate::v3electionpb::ProclaimResponse { const DESCRIPTOR: &MessageDescriptor = &V3ELECTIONPB_PROCLAIMRESPONSE; }
+/// `quoratepb.MemberAllowRequest`.
+pub static QUORATEPB_MEMBERALLOWREQUEST: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.MemberAllowRequest", fields: &[
+FieldDescriptor { number: 1, name: "names", json_name: "names", kind: FieldKind::String, repeated: true, oneof: None },
+] };
+impl Described for crate::quoratepb::MemberAllowRequest { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_MEMBERALLOWREQUEST; }
+/// `quoratepb.MemberAllowResponse`.
+pub static QUORATEPB_MEMBERALLOWRESPONSE: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.MemberAllowResponse", fields: &[
+FieldDescriptor { number: 1, name: "header", json_name: "header", kind: FieldKind::Message(&ETCDSERVERPB_RESPONSEHEADER), repeated: false, oneof: None },
+] };
+impl Described for crate::quoratepb::MemberAllowResponse { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_MEMBERALLOWRESPONSE; }
 /// `quoratepb.ActivityRequest.By`.
 pub static QUORATEPB_ACTIVITYREQUEST_BY: EnumDescriptor = EnumDescriptor { values: &[
 (0, "NOTHING"),
@@ -1233,4 +1245,5 @@ match path {
 "/quoratepb.Maintenance/Usage" => Some((&QUORATEPB_USAGEREQUEST, &QUORATEPB_USAGERESPONSE)),
 "/quoratepb.Maintenance/History" => Some((&QUORATEPB_HISTORYREQUEST, &QUORATEPB_HISTORYRESPONSE)),
 "/quoratepb.Maintenance/Browse" => Some((&QUORATEPB_BROWSEREQUEST, &QUORATEPB_BROWSERESPONSE)),
+"/quoratepb.Maintenance/MemberAllow" => Some((&QUORATEPB_MEMBERALLOWREQUEST, &QUORATEPB_MEMBERALLOWRESPONSE)),
 _ => None } }

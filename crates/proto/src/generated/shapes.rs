@@ -350,6 +350,12 @@ full_name: "v3electionpb.ProclaimRequest", holds: &[None, Some(&V3ELECTIONPB_LEA
 /// `v3electionpb.ProclaimResponse`.
 pub static V3ELECTIONPB_PROCLAIMRESPONSE: MessageShape = MessageShape {
 full_name: "v3electionpb.ProclaimResponse", holds: &[None, Some(&ETCDSERVERPB_RESPONSEHEADER)] };
+/// `quoratepb.MemberAllowRequest`.
+pub static QUORATEPB_MEMBERALLOWREQUEST: MessageShape = MessageShape {
+full_name: "quoratepb.MemberAllowRequest", holds: &[] };
+/// `quoratepb.MemberAllowResponse`.
+pub static QUORATEPB_MEMBERALLOWRESPONSE: MessageShape = MessageShape {
+full_name: "quoratepb.MemberAllowResponse", holds: &[None, Some(&ETCDSERVERPB_RESPONSEHEADER)] };
 /// `quoratepb.ActivityRequest`.
 pub static QUORATEPB_ACTIVITYREQUEST: MessageShape = MessageShape {
 full_name: "quoratepb.ActivityRequest", holds: &[] };
@@ -424,7 +430,7 @@ pub static QUORATEPB_COMMANDBATCH: MessageShape = MessageShape {
 full_name: "quoratepb.CommandBatch", holds: &[None, Some(&QUORATEPB_COMMAND)] };
 /// `quoratepb.Command`.
 pub static QUORATEPB_COMMAND: MessageShape = MessageShape {
-full_name: "quoratepb.Command", holds: &[None, None, Some(&ETCDSERVERPB_PUTREQUEST), Some(&ETCDSERVERPB_DELETERANGEREQUEST), Some(&ETCDSERVERPB_TXNREQUEST), Some(&ETCDSERVERPB_COMPACTIONREQUEST), Some(&ETCDSERVERPB_LEASEGRANTREQUEST), Some(&ETCDSERVERPB_LEASEREVOKEREQUEST), Some(&QUORATEPB_LEASERENEW), Some(&QUORATEPB_LEASEEXPIRE), Some(&ETCDSERVERPB_ALARMREQUEST), Some(&QUORATEPB_MEMBERPUBLISH), Some(&QUORATEPB_CLUSTERVERSIONSET), Some(&QUORATEPB_DOWNGRADESET), Some(&QUORATEPB_FEATURELEVELSET), Some(&QUORATEPB_CALLER), Some(&QUORATEPB_COST), None, None, None, Some(&ETCDSERVERPB_AUTHENABLEREQUEST), Some(&ETCDSERVERPB_AUTHDISABLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERADDREQUEST), Some(&ETCDSERVERPB_AUTHUSERDELETEREQUEST), Some(&ETCDSERVERPB_AUTHUSERCHANGEPASSWORDREQUEST), Some(&ETCDSERVERPB_AUTHUSERGRANTROLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERREVOKEROLEREQUEST), Some(&ETCDSERVERPB_AUTHROLEADDREQUEST), Some(&ETCDSERVERPB_AUTHROLEDELETEREQUEST), Some(&ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST), Some(&ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST), Some(&QUORATEPB_AUTHTOKENKEYSET), None, None, None, None, None, None, None, None, Some(&QUORATEPB_MEMBERCHANGE), None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_V2CHANGE), Some(&QUORATEPB_V2EXPIRE), Some(&QUORATEPB_V2SHIFT), None, None, None, None, None, None, None, Some(&QUORATEPB_DIGESTCHECK), Some(&QUORATEPB_DIGESTREPORT), Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPPREFLIGHT), Some(&QUORATEPB_BACKUPREPORT), None, None, None, Some(&QUORATEPB_LIMITCHANGE)] };
+full_name: "quoratepb.Command", holds: &[None, None, Some(&ETCDSERVERPB_PUTREQUEST), Some(&ETCDSERVERPB_DELETERANGEREQUEST), Some(&ETCDSERVERPB_TXNREQUEST), Some(&ETCDSERVERPB_COMPACTIONREQUEST), Some(&ETCDSERVERPB_LEASEGRANTREQUEST), Some(&ETCDSERVERPB_LEASEREVOKEREQUEST), Some(&QUORATEPB_LEASERENEW), Some(&QUORATEPB_LEASEEXPIRE), Some(&ETCDSERVERPB_ALARMREQUEST), Some(&QUORATEPB_MEMBERPUBLISH), Some(&QUORATEPB_CLUSTERVERSIONSET), Some(&QUORATEPB_DOWNGRADESET), Some(&QUORATEPB_FEATURELEVELSET), Some(&QUORATEPB_CALLER), Some(&QUORATEPB_COST), None, None, None, Some(&ETCDSERVERPB_AUTHENABLEREQUEST), Some(&ETCDSERVERPB_AUTHDISABLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERADDREQUEST), Some(&ETCDSERVERPB_AUTHUSERDELETEREQUEST), Some(&ETCDSERVERPB_AUTHUSERCHANGEPASSWORDREQUEST), Some(&ETCDSERVERPB_AUTHUSERGRANTROLEREQUEST), Some(&ETCDSERVERPB_AUTHUSERREVOKEROLEREQUEST), Some(&ETCDSERVERPB_AUTHROLEADDREQUEST), Some(&ETCDSERVERPB_AUTHROLEDELETEREQUEST), Some(&ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST), Some(&ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST), Some(&QUORATEPB_AUTHTOKENKEYSET), None, None, None, None, None, None, None, None, Some(&QUORATEPB_MEMBERCHANGE), Some(&QUORATEPB_MEMBERALLOW), None, None, None, None, None, None, None, None, Some(&QUORATEPB_V2CHANGE), Some(&QUORATEPB_V2EXPIRE), Some(&QUORATEPB_V2SHIFT), None, None, None, None, None, None, None, Some(&QUORATEPB_DIGESTCHECK), Some(&QUORATEPB_DIGESTREPORT), Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSERIES), Some(&QUORATEPB_BACKUPMARK), Some(&QUORATEPB_BACKUPPREFLIGHT), Some(&QUORATEPB_BACKUPREPORT), None, None, None, Some(&QUORATEPB_LIMITCHANGE)] };
 /// `quoratepb.Author`.
 pub static QUORATEPB_AUTHOR: MessageShape = MessageShape {
 full_name: "quoratepb.Author", holds: &[] };
@@ -527,6 +533,9 @@ full_name: "quoratepb.DowngradeSet", holds: &[] };
 /// `quoratepb.MemberChange`.
 pub static QUORATEPB_MEMBERCHANGE: MessageShape = MessageShape {
 full_name: "quoratepb.MemberChange", holds: &[None, Some(&ETCDSERVERPB_MEMBER)] };
+/// `quoratepb.MemberAllow`.
+pub static QUORATEPB_MEMBERALLOW: MessageShape = MessageShape {
+full_name: "quoratepb.MemberAllow", holds: &[] };
 /// `quoratepb.JoinRequest`.
 pub static QUORATEPB_JOINREQUEST: MessageShape = MessageShape {
 full_name: "quoratepb.JoinRequest", holds: &[None, Some(&ETCDSERVERPB_MEMBER), None, None, Some(&QUORATEPB_EMPTYREPORT)] };
@@ -640,7 +649,10 @@ pub static QUORATEPB_FORWARDREFUSED: MessageShape = MessageShape {
 full_name: "quoratepb.ForwardRefused", holds: &[] };
 /// `quoratepb.Checkpoint`.
 pub static QUORATEPB_CHECKPOINT: MessageShape = MessageShape {
-full_name: "quoratepb.Checkpoint", holds: &[None, None, None, Some(&QUORATEPB_CONFSTATE), None, None, Some(&QUORATEPB_SEGMENTREF), Some(&QUORATEPB_LEASERECORD), Some(&ETCDSERVERPB_ALARMMEMBER), Some(&ETCDSERVERPB_MEMBER), None, None, None, None, None, Some(&QUORATEPB_AUTHRECORD), None, None, None, None, None, None, None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_REPLACEMENT), None, None, None, None, None, None, None, Some(&QUORATEPB_V2RECORD), Some(&ETCDSERVERPB_ALARMMEMBER), Some(&QUORATEPB_DIGESTROUND), None, Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSTATE), None, None, None, None, None, None, Some(&QUORATEPB_LIMIT), Some(&QUORATEPB_TIMELINE), Some(&QUORATEPB_SUCCESSION)] };
+full_name: "quoratepb.Checkpoint", holds: &[None, None, None, Some(&QUORATEPB_CONFSTATE), None, None, Some(&QUORATEPB_SEGMENTREF), Some(&QUORATEPB_LEASERECORD), Some(&ETCDSERVERPB_ALARMMEMBER), Some(&ETCDSERVERPB_MEMBER), None, None, None, None, None, Some(&QUORATEPB_AUTHRECORD), None, None, None, None, None, None, None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_REPLACEMENT), None, None, None, None, None, None, None, Some(&QUORATEPB_V2RECORD), Some(&ETCDSERVERPB_ALARMMEMBER), Some(&QUORATEPB_DIGESTROUND), None, Some(&QUORATEPB_TIMEMARK), Some(&QUORATEPB_BACKUPSTATE), None, None, None, None, None, None, Some(&QUORATEPB_LIMIT), Some(&QUORATEPB_TIMELINE), Some(&QUORATEPB_SUCCESSION), Some(&QUORATEPB_NAMEDADMISSION)] };
+/// `quoratepb.NamedAdmission`.
+pub static QUORATEPB_NAMEDADMISSION: MessageShape = MessageShape {
+full_name: "quoratepb.NamedAdmission", holds: &[] };
 /// `quoratepb.Succession`.
 pub static QUORATEPB_SUCCESSION: MessageShape = MessageShape {
 full_name: "quoratepb.Succession", holds: &[None, Some(&QUORATEPB_REPLACED), None, Some(&QUORATEPB_NOTICE)] };

@@ -47,7 +47,7 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     warnings.extend(tls.trust.warnings(&tls.dialer));
     if config.cluster.force_new_cluster {
         // `quorate deploy` stops at this warning.
-        warnings.push("force-new-cluster: each start removes all other members from this member's cluster".to_owned());
+        warnings.push("force-new-cluster: a start may remove all other members from this member's cluster".to_owned());
     }
 
     let now_s = since_1970_ns(SystemTime::now()) / 1_000_000_000;

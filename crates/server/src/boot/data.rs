@@ -1,9 +1,8 @@
 //! Opens the store and the log in the data directory, or creates them for a member that bootstraps or joins a cluster.
 
 use super::disk_reserve::{self, release_reserve_if_full};
-use crate::auto::{self, Ports};
 use crate::discovery;
-use crate::join;
+use crate::join::{self, Ports};
 use anyhow::{Context, Error, bail, ensure};
 use quorate_consensus::wal::{self, Wal, WalConfig};
 use quorate_datadir::adopt;
@@ -17,11 +16,11 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_recovery_command::next_series;
-use quorate_recovery_rules::bootstrap::{FirstStart, InitialData};
+use quorate_recovery_rules::start::{HeldData, InitialData, LocalData, Plan};
 use quorate_server_config::{Config, DiscoveryMethod, InitialClusterState};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::{DiskError, advice};
-use quorate_store::meta::timeline;
+use quorate_store::meta::timeline::{self, TimelineId};
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::StoreDirectory;
@@ -102,22 +101,10 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     if is_new && config.cluster.is_replica {
         return config.cluster.verify_replica().map_err(Error::msg);
     }
-    if is_new && matches!(config.cluster.discovery, DiscoveryMethod::Static) {
-        match config.cluster.initial_cluster_state {
-            InitialClusterState::New => config.cluster.verify_bootstrap().map_err(Error::msg)?,
-            InitialClusterState::Existing => config.cluster.verify_join().map_err(Error::msg)?,
-            InitialClusterState::Auto => verify_auto(config)?,
-        }
+    if is_new && matches!(config.cluster.discovery, DiscoveryMethod::Static) && !directories.is_set_aside() {
+        config.cluster.verify_first_start().map_err(Error::msg)?;
     }
     Ok(())
-}
-
-/// A member that `--initial-cluster` does not name can only join, so it needs no entry there.
-fn verify_auto(config: &Config) -> anyhow::Result<()> {
-    let is_newcomer = config.cluster.is_replica
-        || !config.cluster.initial_cluster.is_empty()
-            && !config.cluster.initial_cluster.contains_key(&config.cluster.name);
-    if is_newcomer { Ok(()) } else { config.cluster.verify_bootstrap().map_err(Error::msg) }
 }
 
 /// Creates the directories, and locks them until the result is dropped.
@@ -150,21 +137,63 @@ fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
 /// The ids and the first store of a member without data.
 type Start = (wal::Identity, Bootstrap);
 
+/// Opens the ports on which a member without data answers while it waits.
+type OpenPorts<'a> = &'a dyn Fn() -> anyhow::Result<Ports>;
+
 /// Asks the other members before anything is written, if the data directory is new. Scripts take a directory that is not empty for a
 /// member's, and start it without the flags for joining. So a failed join must leave nothing.
 pub(super) fn find_start_first(
     config: &Config,
     runtime: &Runtime,
     dialer: &TlsDialer,
+    ports: OpenPorts<'_>,
 ) -> anyhow::Result<Option<Start>> {
     let is_new = !config.directories.member().exists() && !config.directories.has_log();
-    match config.cluster.initial_cluster_state {
-        _ if !is_new || !matches!(config.cluster.discovery, DiscoveryMethod::Static) => Ok(None),
-        InitialClusterState::New => begin_cluster(config, runtime, dialer),
-        InitialClusterState::Existing => join_cluster(config, runtime, dialer).map(Some),
-        // Its flags are the same at every start.
-        InitialClusterState::Auto => Ok(None),
+    // With `auto` or a discovery service, asking changes something elsewhere, so the directory must be known to work.
+    let only_asks = config.cluster.initial_cluster_state != InitialClusterState::Auto
+        && matches!(config.cluster.discovery, DiscoveryMethod::Static);
+    (is_new && only_asks).then(|| find_start(config, runtime, dialer, ports)).transpose()
+}
+
+/// Waits for the plan of a member without data, and returns its ids and its first store.
+fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: OpenPorts<'_>) -> anyhow::Result<Start> {
+    let (found, local) = if config.directories.is_set_aside() {
+        // A discovery service must not count the member a second time.
+        let mut rejoining = config.clone();
+        rejoining.cluster.initial_cluster_state = InitialClusterState::Auto;
+        (discovery::find_members(&rejoining, runtime)?.into_owned(), LocalData::SetAside)
+    } else {
+        let found = discovery::find_members(config, runtime)?.into_owned();
+        found.cluster.verify_first_start().map_err(Error::msg)?;
+        (found, LocalData::Empty)
+    };
+
+    let token = &config.cluster.initial_cluster_token;
+    match runtime.block_on(join::plan_without_data(&found, token, local, ports, dialer))? {
+        Plan::Bootstrap { data, beside } => {
+            if let Some(id) = beside {
+                tracing::warn!(
+                    "cluster-id" = format!("{id:x}"),
+                    reason = "the peer URLs are the same, but --initial-cluster-token is not. Stop the old members",
+                    "another cluster runs at these addresses; this member makes a new one"
+                );
+            }
+            Ok(as_initial_member(&found, data))
+        }
+        Plan::Join { cluster_id, member_id, members } => Ok(as_added(cluster_id, member_id, members)),
+        Plan::Refuse(refusal) => Err(refusal.into()),
+        plan => unreachable!("a member without data has the plan {plan:?}"),
     }
+}
+
+/// Removes the empty store of a start that was killed before it made its log. It names the members of that attempt.
+fn remove_unused_store(directories: &DataDirectories) -> anyhow::Result<()> {
+    let is_empty = |checkpoint: Checkpoint| checkpoint.applied_index == 0 && checkpoint.revision <= 1;
+    if read_checkpoint(directories).is_some_and(is_empty) && !directories.has_begun() {
+        let store = directories.member().join(STORE);
+        std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
+    }
+    Ok(())
 }
 
 /// The open files of a member.
@@ -181,7 +210,7 @@ pub(super) fn open_data(
     held: &HeldDirectories,
     runtime: &Runtime,
     dialer: &TlsDialer,
-    ports: &dyn Fn() -> anyhow::Result<Ports>,
+    ports: OpenPorts<'_>,
 ) -> anyhow::Result<Data> {
     let directories = config.directories.clone();
     let member_directory = directories.member();
@@ -197,16 +226,8 @@ pub(super) fn open_data(
     let mut bootstrap = Bootstrap::default();
     let mut identity = kept_identity.unwrap_or_default();
     if !has_wal {
-        let found = discovery::find_members(config, runtime)?;
-        (identity, bootstrap) = match (start, config.cluster.initial_cluster_state) {
-            (Some(start), _) => start,
-            (None, InitialClusterState::New) => match begin_cluster(&found, runtime, dialer)? {
-                Some(start) => start,
-                None => runtime.block_on(bootstrap_or_join(&found, dialer, ports))?,
-            },
-            (None, InitialClusterState::Existing) => join_cluster(&found, runtime, dialer)?,
-            (None, InitialClusterState::Auto) => runtime.block_on(bootstrap_or_join(&found, dialer, ports))?,
-        };
+        remove_unused_store(&directories)?;
+        (identity, bootstrap) = start.map_or_else(|| find_start(config, runtime, dialer, ports), Ok)?;
     } else if !has_store {
         bail!(
             "there is a log in {}, but no store in {}. Is this the --data-dir that the member ran with, and its disk mounted? Only if the \
@@ -264,11 +285,21 @@ pub(super) fn open_data(
     }
     let applied = (position.applied_index, position.applied_term);
     recovered.check_contains_applied(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
-    if config.cluster.force_new_cluster && has_wal {
+    let held_data = HeldData {
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
+        timeline: TimelineId::of(&store.reader().cluster().timeline(), position.applied_index),
+        members: quorate_consensus::members_at_end(&recovered, &position),
+        last_index: recovered.entries.last().map_or(0, |entry| entry.index).max(position.applied_index),
+        was_forced: directories.is_forced(),
+    };
+    let is_forcing = has_wal && runtime.block_on(join::must_force(config, held_data, dialer));
+    if is_forcing {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
         store = begin_timeline(config, store, &recovered, member_disk).context("--force-new-cluster")?;
         directories.unmark_superseded()?;
     }
+    directories.set_forced(config.cluster.force_new_cluster && (is_forcing || !has_wal || directories.is_forced()))?;
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the disk space more than lagging followers need the log. They get a snapshot instead.
@@ -367,48 +398,6 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
         "joining a running cluster"
     );
     (wal::Identity { cluster_id, member_id }, Bootstrap { members, conf_state: ConfState::default() })
-}
-
-/// `--initial-cluster-state=new`. `None`: the backup may hold this cluster, so the member waits, as with `auto`.
-fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<Option<Start>> {
-    config.cluster.verify_bootstrap().map_err(Error::msg)?;
-    let (identity, _) = as_initial_member(config, InitialData::Empty);
-    let initial_data =
-        runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
-    match initial_data {
-        None => join_cluster(config, runtime, dialer).map(Some),
-        Some(InitialData::Empty) if runtime.block_on(auto::may_have_lost_its_data(config)) => Ok(None),
-        Some(initial_data) => Ok(Some(as_initial_member(config, initial_data))),
-    }
-}
-
-/// `--initial-cluster-state=existing`
-fn join_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    let (cluster, member_id) = runtime.block_on(join::join(&config.cluster, dialer))?;
-    Ok(as_added(cluster.id, member_id, cluster.members))
-}
-
-/// `--initial-cluster-state=auto`
-async fn bootstrap_or_join(
-    config: &Config,
-    dialer: &TlsDialer,
-    ports: &dyn Fn() -> anyhow::Result<Ports>,
-) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    verify_auto(config)?;
-
-    // A start that was killed before it made its log left an empty store, which names the members of that attempt.
-    let directories = config.directories.clone();
-    if read_checkpoint(&directories).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !directories.has_begun()
-    {
-        let store = directories.member().join(STORE);
-        std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
-    }
-
-    let (first, cluster_id) = config.cluster.initial_members();
-    Ok(match auto::bootstrap_or_join(config, first, cluster_id, ports()?, dialer).await {
-        FirstStart::InitialMember(initial_data) => as_initial_member(config, initial_data),
-        FirstStart::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),
-    })
 }
 
 /// Removes all other members from this member's cluster.

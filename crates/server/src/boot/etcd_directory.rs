@@ -2,6 +2,7 @@
 //! [`crate::takeover`] agrees with the other members.
 
 use super::ports::{Claims, Tls};
+use crate::join;
 use crate::takeover::{self, Role};
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
@@ -9,6 +10,7 @@ use quorate_etcd_releases::Release;
 use quorate_etcd_releases::differences::{self, Condition, Difference};
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
+use quorate_recovery_rules::start::HeldData;
 use quorate_server_config::Config;
 use quorate_store::reader::StoreReader;
 use std::fs::File;
@@ -20,6 +22,14 @@ pub(super) struct Adopted {
     role: Role,
     /// Keeps etcd out.
     _lock: File,
+    has_peers: bool,
+}
+
+impl Adopted {
+    /// Returns whether the member has taken over together with others.
+    pub(super) fn has_peers(&self) -> bool {
+        self.has_peers
+    }
 }
 
 /// Makes the data directory this member's if it is etcd's. [`finish`] then puts the new files in place.
@@ -38,10 +48,18 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
         }
 
         let lock = adoption.share_lock()?;
-        let adopted = |role| Some(Adopted { role, _lock: lock });
         let own = adoption.member();
         let is_alone = matches!(&own.members[..], [only] if only.id == own.log.member_id);
-        if is_alone || config.cluster.force_new_cluster {
+        let held = HeldData {
+            cluster_id: own.cluster_id,
+            member_id: own.log.member_id,
+            members: own.members.clone(),
+            last_index: own.log.index,
+            ..HeldData::default()
+        };
+        let has_peers = !is_alone && !runtime.block_on(join::must_force(config, held, &tls.dialer));
+        let adopted = |role| Some(Adopted { role, _lock: lock, has_peers });
+        if !has_peers {
             return import_alone(config, adoption).map(|()| adopted(Role::Source));
         }
         let lost = &config.cluster.lost_members;

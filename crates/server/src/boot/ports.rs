@@ -1,8 +1,8 @@
 //! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
 
 use super::ready::{Served, is_published};
-use crate::auto;
 use crate::http::monitoring;
+use crate::join;
 use crate::port::accept_clients;
 use crate::state::ServerState;
 use crate::takeover;
@@ -153,9 +153,9 @@ impl Claims {
         config: &Config,
         tls: &Tls,
         recovery_handler: Arc<RecoveryHandler>,
-    ) -> anyhow::Result<auto::Ports> {
+    ) -> anyhow::Result<join::Ports> {
         let Self { peers, metrics, .. } = Self::each(config, tls)?;
-        Ok(auto::Ports {
+        Ok(join::Ports {
             peers: listen_all(peers)?,
             metrics: listen_all(metrics)?,
             trust: tls.trust.clone(),
@@ -223,7 +223,7 @@ impl Listeners {
     ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
-            admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
+            admission: join::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
             recovery: recovery_handler.service(member.handle().clone(), member.lag().clone()),
         };
         for listener in self.peers {

@@ -5,8 +5,8 @@ use super::{Plant, World};
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Checkpoint, JoinReply, RunningCluster};
 use quorate_recovery_rules::backup_check::{BackupObjection, ensure_not_backed_up};
-use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
 use quorate_recovery_rules::peer_error::PeerError;
+use quorate_recovery_rules::start::{Facts, Plan, plan};
 
 impl World {
     pub(super) fn poll_for_bootstrap(&mut self) {
@@ -16,14 +16,15 @@ impl World {
                 continue;
             }
 
-            let objection = self.backup_objection(index).map(|objection| objection.to_string());
-            self.poll(index).set_objection(objection);
+            let objection = self.backup_objection(index);
+            self.poll(index).set_backup(objection);
+            self.poll(index).end_listening();
             self.receive_connections(index);
             for other in 0..self.poll(index).peer_count() {
                 self.exchange(index, other);
             }
 
-            if let BootstrapDecision::Begin(FirstStart::InitialMember(_)) = self.poll(index).decision() {
+            if let Plan::Bootstrap { .. } = plan(self.poll(index)) {
                 self.check_bootstrap(index);
                 let state =
                     Checkpoint { members: (1..=3).map(configured).collect(), revision: 1, ..Checkpoint::default() };
@@ -46,7 +47,7 @@ impl World {
         (!is_unknown || self.plant != Some(Plant::UnknownIsEmpty)).then_some(objection)
     }
 
-    fn poll(&mut self, index: usize) -> &mut BootstrapPoll {
+    fn poll(&mut self, index: usize) -> &mut Facts {
         &mut self.machines[index].process.as_mut().expect("it runs").poll
     }
 

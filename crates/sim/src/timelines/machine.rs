@@ -3,10 +3,10 @@
 use super::destination::URL;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupSeries, Checkpoint, DataSummary, LogEntry, Succession, Timeline};
-use quorate_recovery_rules::bootstrap::BootstrapPoll;
 use quorate_recovery_rules::compare::sample;
 use quorate_recovery_rules::fence_notice::FenceWatcher;
 use quorate_recovery_rules::fencing::{Evidence, FencingDecision, LocalState, decide};
+use quorate_recovery_rules::start::{Facts, InitialClusterState, LocalData, Settings};
 use std::collections::BTreeSet;
 
 /// The id that the first members' configuration gives.
@@ -88,7 +88,7 @@ pub(super) struct Process {
     pub(super) met: BTreeSet<String>,
     /// The id of the backup series, and the fence watcher that was made for it.
     pub(super) watcher: Option<(u64, FenceWatcher)>,
-    pub(super) poll: BootstrapPoll,
+    pub(super) poll: Facts,
 }
 
 pub(super) struct Machine {
@@ -128,7 +128,14 @@ impl Machine {
     }
 
     pub(super) fn start(&mut self, knows_replicas: bool) {
-        let mut poll = BootstrapPoll::new(self.member.clone(), (1..=3).map(configured).collect(), CLUSTER_ID);
+        let settings = Settings {
+            own: self.member.clone(),
+            state: InitialClusterState::Auto,
+            initial_members: (1..=3).map(configured).collect(),
+            cluster_id: CLUSTER_ID,
+            ..Settings::default()
+        };
+        let mut poll = Facts::new(settings, LocalData::Empty, None);
         if knows_replicas && self.zone != Zone::Staging {
             poll.add_peers((4..=5).map(configured));
         }

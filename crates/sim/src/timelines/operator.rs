@@ -165,7 +165,7 @@ impl World {
             succession: disk.map(Disk::succession),
             has_leader: process.has_leader,
             is_superseded,
-            is_auto: true,
+            can_rejoin: true,
             supports_probe: true,
             is_backup_running: series.series_id != 0,
             backup_url: if series.url.is_empty() { machine.flag_url.clone() } else { series.url },

@@ -20,6 +20,7 @@ use crate::apply::txn::{Failure, Step};
 use crate::auth::{AuthAction, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
+use crate::meta::admissions::Admission;
 use crate::meta::command::Footprint;
 use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
@@ -155,6 +156,10 @@ impl<'a> Applier<'a> {
             Some(Operation::LeaseExpire(request)) => self.expire(request),
             Some(Operation::Alarm(request)) => Ok(self.alarm(request, issuer)),
             Some(Operation::MemberPublish(request)) => Ok(self.publish(request)),
+            Some(Operation::MemberAllow(request)) => {
+                request.names.iter().for_each(|name| self.state.admissions.set(name, Admission::Allowed));
+                Ok(ReplyBody::Done)
+            }
             Some(Operation::DowngradeSet(request)) => self.set_downgrade(&request.target),
             Some(Operation::ClusterVersionSet(request)) => {
                 self.state.cluster_version.clone_from(&request.version);
@@ -491,6 +496,7 @@ impl<'a> Applier<'a> {
             if let Some(succession) = self.state.succession.as_mut().filter(|_| !member.is_replica) {
                 succession.lost_voters.retain(|name| *name != request.name);
             }
+            self.state.admissions.set(&request.name, Admission::Undecided);
             member.name.clone_from(&request.name);
             member.client_urls.clone_from(&request.client_urls);
             self.outcome.members_changed = true;
@@ -535,6 +541,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::AuthRoleGrantPermission(_)
         | Operation::AuthRoleRevokePermission(_)
         | Operation::AuthTokenKeySet(_)
+        | Operation::MemberAllow(_)
         | Operation::MemberChange(_)
         | Operation::DigestCheck(_)
         | Operation::DigestReport(_)

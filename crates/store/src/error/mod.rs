@@ -156,8 +156,8 @@ pub fn advice(members: usize) -> &'static str {
              what is lost. Or restore a backup"
         }
         _ => {
-            "remove this member from its cluster and add it again with an empty data directory (`quorate ctl member replace` does \
-             both). If the other members are lost, `etcdutl recover` makes a new cluster of all that can be read"
+            "if the other members serve the data, move this directory aside, and replace the member (`quorate ctl member \
+             replace`). If they are lost, keep it: `etcdutl recover` makes a new cluster of all that can be read"
         }
     }
 }

@@ -55,6 +55,7 @@ pub fn classify(operation: &Operation) -> (Kind, Footprint<'_>) {
         | Operation::DigestReport(_)
         | Operation::FeatureLevelSet(_)
         | Operation::LimitChange(_)
+        | Operation::MemberAllow(_)
         | Operation::MemberChange(_)
         | Operation::TimeMark(_)
         | Operation::V2Expire(_)

@@ -32,6 +32,7 @@ impl FeatureLevel {
             Operation::BackupSeries(_) => Self::V0_3,
             Operation::BackupPreflight(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             Operation::LimitChange(_) => Self::V0_3,
+            Operation::MemberAllow(_) => Self::V0_8,
             Operation::MemberChange(change) if change.member.as_ref().is_some_and(|member| member.is_replica) => {
                 Self::V0_4
             }

@@ -1,6 +1,7 @@
 //! The replicated tables beside the keys: leases, members, versions, the timeline, the quota, and the states of backup and
 //! integrity checks.
 
+pub mod admissions;
 pub mod backup;
 pub mod command;
 pub mod downgrade;

@@ -4,6 +4,7 @@
 //! timeline's random id, and the log carries it to all members. So members that restored one snapshot separately agree on the
 //! id, and no two timelines share one. An empty store needs no `begin`, because it has no parent and no notices to deliver.
 
+use crate::meta::admissions::{Admission, Admissions};
 use crate::meta::backup::{BackupTracker, inherited_series, successor};
 use crate::meta::feature_level::FeatureLevel;
 use bytes::Bytes;
@@ -42,6 +43,10 @@ pub struct TimelineStart {
     pub loss: Option<DataLoss>,
     /// With a `loss`, the timelines that the recovery replaces. The parent and the timelines that it had replaced are added.
     pub succession: Succession,
+    /// The names of the members that may join the new timeline by themselves, unless they were removed from the parent.
+    pub returning: Vec<String>,
+    /// The names that were removed from the parent, beside those that the data knows.
+    pub removed: Vec<String>,
     /// Set if a running backup is to continue. Otherwise only its retention is kept, for the next backup.
     pub backup: Option<NextSeries>,
     /// Replaces the retention in the data, which may be that of an old restore point.
@@ -109,6 +114,15 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
     checkpoint.backup =
         next_backup(checkpoint.backup.take().unwrap_or_default(), timeline_start, checkpoint.applied_index);
     checkpoint.timeline = Some(timeline);
+
+    let mut admissions = Admissions::load(&checkpoint.admissions);
+    timeline_start.removed.iter().for_each(|name| admissions.set(name, Admission::Removed));
+    for name in &timeline_start.returning {
+        if admissions.of(name) != Admission::Removed {
+            admissions.set(name, Admission::Allowed);
+        }
+    }
+    checkpoint.admissions = admissions.record();
 
     let flag_url = timeline_start.backup.as_ref().map_or("", |next| &next.flag_url);
     if timeline_start.is_drill {

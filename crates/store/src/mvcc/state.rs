@@ -7,6 +7,7 @@
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
+use crate::meta::admissions::Admissions;
 use crate::meta::backup::{BackupTracker, Boundary};
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::{DigestTag, Round};
@@ -98,6 +99,7 @@ pub(crate) struct State {
     /// between entries. See [`State::boundary`].
     pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
+    pub(crate) admissions: Admissions,
     pub(crate) feature_level: FeatureLevel,
     pub(crate) cluster_version: String,
     /// The version to which the cluster is being downgraded; empty if no downgrade is in progress.

@@ -1,6 +1,7 @@
 //! Read access to the cluster's members, versions and origin.
 
 use crate::error::Error;
+use crate::meta::admissions::Admissions;
 use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::mvcc::state::Core;
@@ -49,6 +50,11 @@ impl ClusterReader<'_> {
     /// Returns whom this timeline has replaced. It is empty unless a recovery began the timeline.
     pub fn succession(&self) -> Succession {
         self.core.state.read().succession.clone().unwrap_or_default()
+    }
+
+    /// Returns which names were removed, and which may join by themselves.
+    pub fn admissions(&self) -> Admissions {
+        self.core.state.read().admissions.clone()
     }
 
     /// Returns the cluster version, for example "3.7.0". It is empty until the first leader has set it.

@@ -148,6 +148,7 @@ impl Store {
             fingerprint: state.fingerprint,
             timeline: Some(state.timeline).filter(|timeline| *timeline != Timeline::default()),
             succession: state.succession.clone(),
+            admissions: state.admissions.record(),
             bump_marker: state.bump_marker,
             live_bytes: self.log.live_bytes(),
             lease_count: state.leases.count(),

@@ -4,6 +4,7 @@ use super::{EMPTY_FINGERPRINT, Store};
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
 use crate::apply::{AppliedCompaction, Applier};
 use crate::error::{DiskError, Error};
+use crate::meta::feature_level::FeatureLevel;
 use crate::meta::members::decode_change;
 use crate::mvcc::state::State;
 use crate::watch::EventRecord;
@@ -130,7 +131,7 @@ impl Store {
             let mut state = self.core.state.write();
             state.entry_begun = Some(state.boundary());
             if let Ok(conf_state) = &verdict {
-                let before = state.members.removed();
+                let (before, members_before) = (state.members.removed(), state.members.to_vec());
                 state.members.apply(change.as_ref(), conf_state);
 
                 // etcd stores its member list among its v2 keys, so every change to a member increments the index that
@@ -156,6 +157,9 @@ impl Store {
                 }
 
                 let members = state.members.to_vec();
+                if state.feature_level >= FeatureLevel::V0_8 {
+                    state.admissions.note_change(change.as_ref(), &members_before, &members);
+                }
                 state.digest(&members.iter().flat_map(Message::encode_to_vec).collect::<Vec<u8>>());
             }
 

@@ -4,6 +4,7 @@ use super::index_saving::IndexSaving;
 use super::{Bootstrap, FIRST_REVISION, Store, StoreConfig};
 use crate::auth::AuthView;
 use crate::error::DiskError;
+use crate::meta::admissions::Admissions;
 use crate::meta::backup::BackupTracker;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Round;
@@ -241,6 +242,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         limits: Limits::load(&checkpoint.limits),
         entry_begun: None,
         members: Membership::load(checkpoint),
+        admissions: Admissions::load(&checkpoint.admissions),
         feature_level: FeatureLevel(checkpoint.feature_level),
         cluster_version: checkpoint.cluster_version.clone(),
         downgrade_target: checkpoint.downgrade_target.clone(),

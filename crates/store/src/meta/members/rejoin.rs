@@ -77,7 +77,7 @@ impl Membership {
             },
             auto_promote: promotion.is_some() || !voters.is_empty(),
             replaces: promotion.unwrap_or(0),
-            rejoins: false,
+            ..MemberChange::default()
         };
 
         match voters[..] {
@@ -117,7 +117,7 @@ impl Membership {
 
 fn removal(member: &Member) -> MemberChange {
     let member = Some(Member { id: member.id, ..Member::default() });
-    MemberChange { member, action: Action::Remove as i32, ..MemberChange::default() }
+    MemberChange { member, action: Action::Remove as i32, may_return: true, ..MemberChange::default() }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
 use quorate_server_config::{ClusterSettings, InitialClusterState};
 use quorate_store::error::Error;
+use quorate_store::meta::admissions::Admission;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::{JoinConflict, Membership, share_url};
 use quorate_store::store::EMPTY_FINGERPRINT;
@@ -26,9 +27,13 @@ enum AdmissionError {
     #[error("it is a follower")]
     NotLeader,
     #[error(
-        "it leads, but runs without --initial-cluster-state=auto: give all members that flag, or use `quorate ctl member add`"
+        "it leads, but runs without --initial-cluster-state=auto: run `quorate ctl member allow {0}`, or use `quorate ctl member add`"
     )]
-    NotAuto,
+    NotAuto(String),
+    #[error(
+        "the member {0} was removed from this cluster. Disable its service, or run `quorate ctl member allow {0}` to let it join again"
+    )]
+    Removed(String),
     /// The sender has only polled, and asks to be added once it knows that a cluster runs.
     #[error("it leads, and is asked for a place next")]
     NotRequested,
@@ -55,7 +60,7 @@ enum AdmissionError {
 struct Admitter {
     handle: MemberHandle,
     peers: Transport,
-    /// Only a member that runs with `auto` itself lets a newcomer change its cluster.
+    /// Only a member that runs with `auto` itself adds a newcomer that no operator has allowed.
     is_open: bool,
     learners_max: u32,
     /// Held while a member is added.
@@ -82,6 +87,8 @@ pub(crate) fn admission(config: &ClusterSettings, handle: MemberHandle, peers: T
 
 impl Admitter {
     async fn answer(&self, sender: Member, request: &JoinRequest) -> RunningCluster {
+        let is_allowed = self.handle.reader().cluster().admissions().of(&sender.name) == Admission::Allowed;
+        let shares_token = self.peers.config().trust.token.is_proven(&sender, &request.proof);
         let (admitted_id, refusal) = match self.add(sender, request).await {
             Ok(id) => (id, String::new()),
             Err(refusal) => (0, refusal.to_string()),
@@ -98,12 +105,14 @@ impl Admitter {
             has_initial_data: reader.cluster().fingerprint() > EMPTY_FINGERPRINT,
             admitted_id,
             refusal,
+            is_allowed,
+            shares_token,
         }
     }
 
     /// Adds the sender as a learner, and returns its new id.
     async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, AdmissionError> {
-        self.ensure_can_admit()?;
+        self.ensure_leads()?;
         if !request.wants_to_join && !request.wants_to_be_replica {
             return Err(AdmissionError::NotRequested);
         }
@@ -138,7 +147,11 @@ impl Admitter {
             return Ok(awaited.id);
         }
 
-        self.ensure_vote_not_reassigned(&joiner, &membership)?;
+        match self.handle.reader().cluster().admissions().of(&joiner.name) {
+            admission if admission.admits(self.is_open) => self.ensure_vote_not_reassigned(&joiner, &membership)?,
+            Admission::Removed => return Err(AdmissionError::Removed(joiner.name)),
+            _ => return Err(AdmissionError::NotAuto(joiner.name)),
+        }
 
         let join_plan = membership.plan_join(&joiner, self.learners_max, cluster_level)?;
         if let Some(id) = join_plan.predecessors.iter().find(|&&id| self.is_reachable(id)) {
@@ -171,14 +184,12 @@ impl Admitter {
         Ok(())
     }
 
-    fn ensure_can_admit(&self) -> Result<(), AdmissionError> {
+    fn ensure_leads(&self) -> Result<(), AdmissionError> {
         let status = self.handle.status();
         if status.leader == 0 {
             Err(AdmissionError::NoLeader)
         } else if status.leader != status.id {
             Err(AdmissionError::NotLeader)
-        } else if !self.is_open {
-            Err(AdmissionError::NotAuto)
         } else {
             Ok(())
         }

@@ -18,7 +18,7 @@ use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
 use quorate_recovery_command::RecoveryHandler;
-use quorate_recovery_rules::bootstrap::BootstrapPoll;
+use quorate_recovery_rules::start::{Facts, wait_reason};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,7 +35,7 @@ pub(super) struct Server {
 }
 
 struct Shared {
-    poll: Arc<Mutex<BootstrapPoll>>,
+    facts: Arc<Mutex<Facts>>,
     trust: Arc<Trust>,
     recovery_handler: Arc<RecoveryHandler>,
     /// The members of `--initial-cluster`, which stand in for the member list.
@@ -50,10 +50,10 @@ enum Port {
 }
 
 impl Server {
-    pub(super) fn start(ports: Ports, poll: Arc<Mutex<BootstrapPoll>>, initial_members: Vec<Member>) -> Self {
+    pub(super) fn start(ports: Ports, facts: Arc<Mutex<Facts>>, initial_members: Vec<Member>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let shared = Arc::new(Shared {
-            poll,
+            facts,
             trust: ports.trust,
             recovery_handler: ports.recovery_handler,
             initial_members,
@@ -97,7 +97,7 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
         (Port::Peer, RECOVERY_PATH) => {
             match read_recovery(request, &caller, &shared.trust, &shared.initial_members).await {
                 Ok(request) => {
-                    let members = shared.poll.lock().members();
+                    let members = shared.facts.lock().members();
                     content(PROTOBUF, shared.recovery_handler.answer(request, None, members).await.encode_to_vec())
                 }
                 Err((status, reason)) => refusal(status, reason),
@@ -107,14 +107,14 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
             if let Some(urls) = sender_of(request.headers())
                 && shared.trust.permit(&caller, Claim::Existence(&urls), &shared.initial_members).is_ok()
             {
-                shared.poll.lock().receive_connection(urls);
+                shared.facts.lock().receive_connection(urls);
             }
             unavailable("the member at this address has no data, and waits for a place in its cluster\n".to_owned())
         }
         // A restart would not end the wait.
         (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
         (Port::Metrics, _) => {
-            unavailable(format!("this member has no data, and waits: {}\n", redact(&shared.poll.lock().reason())))
+            unavailable(format!("this member has no data, and waits: {}\n", redact(&wait_reason(&shared.facts.lock()))))
         }
     }
 }
@@ -130,7 +130,7 @@ async fn answer_join_request(
     if *shared.stopped.borrow() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, "the member is starting".to_owned()));
     }
-    Ok(shared.poll.lock().receive_request(&sender, request.emptiness).encode_to_vec())
+    Ok(shared.facts.lock().receive_request(&sender, request.emptiness).encode_to_vec())
 }
 
 /// The peer URLs of a running member that connects.
