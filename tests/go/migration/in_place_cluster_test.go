@@ -194,6 +194,7 @@ func TestATakeoverFromAMemberThatHadReceivedASnapshot(t *testing.T) {
 	want := state(t, source)
 
 	leader.Kill()
+	nameAsLost(c, leader)
 	change(t, c, stale, source)
 	stale.AwaitReady()
 	SameText(t, "the data", state(t, stale), want)
@@ -209,6 +210,7 @@ func TestAMemberThatHasRunDoesNotJoinAgainEmpty(t *testing.T) {
 	s := c.Members[2]
 	Stop(s)
 	goBack(t, s, "")
+	Must(t, os.Remove(filepath.Join(s.DataDir, "member", "returned-to-etcd")))
 	refuses(t, c, s, Programs(t).Server, "has already run with the Quorate cluster")
 	Must(t, os.RemoveAll(s.DataDir))
 	refuses(t, c, s, Programs(t).Server, "already been bootstrapped")
@@ -225,7 +227,8 @@ func TestEmptyMembersDoNotBootstrapBesideOneThatWaits(t *testing.T) {
 	Must(t, os.RemoveAll(c.Members[1].DataDir))
 	refuses(t, c, c.Members[1], Programs(t).Server, "has the data of its etcd cluster")
 
-	change(t, c, c.Members[2])
+	nameAsLost(c, c.Members[1])
+	change(t, c, c.Members[0], c.Members[2])
 	c.Members[2].AwaitReady()
 	PutKey(t, c.Members[2], "key", "later")
 }
@@ -238,6 +241,7 @@ func TestAMemberThatWaitsForItsSnapshotIsAlive(t *testing.T) {
 	late := c.Members[3]
 	Stop(late)
 	Stop(c.Members[4])
+	nameAsLost(c, c.Members[3:]...)
 	change(t, c, c.Members[:3]...)
 	c.Members[0].AwaitReady()
 	Stop(c.Members[1])
@@ -320,12 +324,6 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 		Stop(s)
 	}
 
-	// The third member answers like an etcd without a hash. If it were silent, each takeover would give it time to start.
-	listener, err := net.Listen("tcp", strings.TrimPrefix(third.PeerURL, "http://"))
-	Must(t, err)
-	defer listener.Close()
-	go http.Serve(listener, http.NotFoundHandler())
-
 	closed := map[bool]int{}
 	for step, more := 1, true; more && !t.Failed(); step++ {
 		more = false
@@ -341,8 +339,9 @@ func killTakeoverAtEachStep(t *testing.T, isSource bool) {
 				slices.Reverse(pair)
 			}
 			c, victim := ClusterOf(t, pair...), pair[0]
+			nameAsLost(c, third)
 			change(t, c, pair[1])
-			more = killAtStep(t, victim, step, flags) == step
+			more = killAtStep(t, victim, step, append(flags, "--quorate-lost-members="+third.Name)) == step
 
 			c.Start(victim)
 			Eventually(t, ReadyLimit, "the start or the end of etcd", func() error {
