@@ -173,6 +173,23 @@ func TestACommandEndsWithItsTurn(t *testing.T) {
 	}
 }
 
+// The member hangs, so the lease ends one TTL after the last renewal. The command is killed by then, although its grace period
+// is longer than what the TTL leaves.
+func TestACommandThatIgnoresSIGTERMIsKilledBeforeItsLeaseEnds(t *testing.T) {
+	for _, line := range []string{"elect e one --ttl=3", "lock e --ttl=3"} {
+		t.Run(line, func(t *testing.T) {
+			s := newScene(t)
+			s.write("job", "trap 'sleep 0.7; echo late > log' TERM; echo one > log; while :; do sleep 90 & wait; done")
+			p := s.start(append(strings.Fields(line), "--", "sh", "job")...)
+			s.awaitFile("log", "one\n")
+
+			s.server.Pause()
+			p.endsWith(1, "session expired")
+			s.holds("log", "one\n")
+		})
+	}
+}
+
 // One worker has left its parent, and the other its environment.
 func TestTheGuardFindsDaemonsAndCommandsWithoutTheirVariables(t *testing.T) {
 	t.Parallel()

@@ -17,9 +17,11 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::Instant;
 
 use guard::Guard;
 use process::{Process, all_pids};
@@ -111,7 +113,7 @@ pub async fn run_until(
     variables: &[(&str, String)],
     cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildError> {
-    run_child(words, variables, None, Orphans::Left, async || std::future::pending().await, cancel).await
+    run_child(words, variables, None, Orphans::Left, async || std::future::pending().await, cancel.map(|()| None)).await
 }
 
 /// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the
@@ -125,6 +127,20 @@ pub async fn supervise(
     variables: &[(&str, String)],
     stops: impl AsyncFnMut() -> Stop,
     cancel: impl Future<Output = ()>,
+) -> Result<bool, ChildError> {
+    supervise_with_deadline(words, variables, stops, cancel.map(|()| None)).await
+}
+
+/// Works like [`supervise`]. `cancel` may return the time at which the command must be killed, even if that shortens its grace
+/// period.
+///
+/// # Errors
+/// As [`supervise`].
+pub async fn supervise_with_deadline(
+    words: &[String],
+    variables: &[(&str, String)],
+    stops: impl AsyncFnMut() -> Stop,
+    cancel: impl Future<Output = Option<Instant>>,
 ) -> Result<bool, ChildError> {
     // This makes the process the parent of every descendant whose own parent ends.
     let _ = set_child_subreaper(Some(getpid()));
@@ -144,7 +160,7 @@ async fn run_child(
     last_line: Option<&LastLine>,
     orphans: Orphans,
     mut stops: impl AsyncFnMut() -> Stop,
-    cancel: impl Future<Output = ()>,
+    cancel: impl Future<Output = Option<Instant>>,
 ) -> Result<bool, ChildError> {
     let [program, ..] = words else { return Ok(true) };
     let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
@@ -186,8 +202,8 @@ async fn run_child(
     tokio::select! {
         never = reap_orphans(), if orphans == Orphans::Adopted => match never {},
         status = ended => check_status(program, status).map(|()| true),
-        () = cancel => {
-            terminate_all(&mut child, orphans, &mut descendants).await;
+        deadline = cancel => {
+            terminate_all(&mut child, orphans, &mut descendants, deadline).await;
             Ok(false)
         }
     }
@@ -208,7 +224,7 @@ pub async fn run_shell_command(
     let mut is_stopped = false;
     let cancel = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
 
-    match run_child(&words, variables, last_line, Orphans::Left, std::future::pending, cancel).await {
+    match run_child(&words, variables, last_line, Orphans::Left, std::future::pending, cancel.map(|()| None)).await {
         Ok(true) => Ok(()),
         Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
         Ok(false) => Err(format!("it did not exit within {}", duration_text(timeout))),
@@ -290,7 +306,7 @@ fn pid_of(child: &Child) -> Option<Pid> {
 
 /// Terminates a child and its descendants, because a shell's commands would outlive the shell. `descendants` holds the
 /// processes that the child is known to have started, even if it has exited since.
-async fn terminate_all(child: &mut Child, orphans: Orphans, descendants: &mut Vec<Process>) {
+async fn terminate_all(child: &mut Child, orphans: Orphans, descendants: &mut Vec<Process>, deadline: Option<Instant>) {
     // The child is stopped while its descendants are listed. Otherwise it could start a process that is missed.
     send(child, Signal::STOP);
     descendants.extend(find_descendants(child, orphans));
@@ -303,7 +319,8 @@ async fn terminate_all(child: &mut Child, orphans: Orphans, descendants: &mut Ve
         wait_for_exit(descendants).await;
         terminate_descendants(child, orphans, descendants).await;
     };
-    if tokio::time::timeout(GRACE_PERIOD, ended).await.is_err() {
+    let grace_end = Instant::now() + GRACE_PERIOD;
+    if tokio::time::timeout_at(deadline.map_or(grace_end, |deadline| deadline.min(grace_end)), ended).await.is_err() {
         kill_all(child, orphans, descendants);
         let _ = child.wait().await;
     }

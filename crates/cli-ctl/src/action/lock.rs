@@ -106,8 +106,12 @@ pub(super) async fn run_command(
     let ran = match stops {
         Some((interrupt, expired)) => {
             let mut lost = None;
-            let lock_lost = async { lost = Some(wait_for_loss(session, place, true, expired).await) };
-            let ran = child::supervise(command, &variables, async || interrupt.next().await, lock_lost).await;
+            let lock_lost = async {
+                lost = Some(wait_for_loss(session, place, true, expired).await);
+                Some(session.kill_deadline())
+            };
+            let ran =
+                child::supervise_with_deadline(command, &variables, async || interrupt.next().await, lock_lost).await;
             if let Some(lost) = lost {
                 return Err(lost);
             }

@@ -189,6 +189,12 @@ impl Session {
         !self.is_over && !self.renewing.is_finished() && Instant::now() < *self.ends.borrow()
     }
 
+    /// Returns the time at which work under the lease must be killed if no renewal follows. It is a fortieth of the TTL before
+    /// the lease can expire, because killing takes time too.
+    pub(crate) fn kill_deadline(&self) -> Instant {
+        *self.ends.borrow() + (self.ttl - kept(self.ttl)) - self.ttl / 40
+    }
+
     /// Waits until the lease ends soon, or may have ended.
     pub(crate) async fn lost(&mut self) {
         if !self.is_over {
