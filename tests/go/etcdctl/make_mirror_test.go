@@ -84,6 +84,30 @@ func TestAMirrorDividesWhatIsTooMuch(t *testing.T) {
 	count(101)
 }
 
+func TestAMirrorKeepsARevisionWholeOrStops(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	source, destination := Single(t, programs.Server), Single(t, programs.Peer, "--max-request-bytes=50000")
+	from, to := Client(t, source), Client(t, destination)
+	putMany := func(prefix, value string) {
+		var puts []clientv3.Op
+		for n := range 100 {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, n), value))
+		}
+		Must(t, second(from.Txn(t.Context()).Then(puts...).Commit()))
+	}
+	putMany("a", "")
+	putMany("b", "")
+	Must(t, second(from.Delete(t.Context(), "", clientv3.WithPrefix())))
+	putMany("large", strings.Repeat("v", 1_000))
+
+	says(t, "ctl --endpoints="+source.ClientURL+" make-mirror --rev=2 "+destination.ClientURL, 1, "--max-txn-ops=0. To continue from there, add --rev=5")
+	reply, err := to.Get(t.Context(), "", clientv3.WithPrefix())
+	if err != nil || reply.Count != 0 || reply.Header.Revision != 4 {
+		t.Errorf("the deletion of 200 keys is not the destination's fourth revision: %v, %v", reply, err)
+	}
+}
+
 // content is every key and value, and at which version each is.
 func content(t *testing.T, client *clientv3.Client) string {
 	t.Helper()

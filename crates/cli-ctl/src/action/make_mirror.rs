@@ -1,7 +1,7 @@
 //! `make-mirror`: copies a cluster's keys to another cluster, and then forwards every change.
 //!
-//! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless they
-//! exceed the limits of a transaction. The mirror never writes into the range that it copies.
+//! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless the user
+//! permits to split them. The mirror never writes into the range that it copies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -16,19 +16,33 @@ use super::pages::{Pages, range_of};
 use super::same_cluster::is_same_cluster;
 use super::server_error;
 use crate::client::{Call, Client, Watch};
-use crate::invocation::Invocation;
+use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use crate::settings::{identity, tls};
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::password;
 use quorate_cli_common::print::write_out;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::word;
+use quorate_go_compat::{quote, word};
 use quorate_net::client::tls::TlsFiles;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The key that is read to get the current revision if the prefix is empty.
 const PROBE_KEY: &[u8] = b"foo";
+/// The default of the servers' `--max-txn-ops`.
+const OPERATIONS_MAX: usize = 128;
+/// The length of each list in a nested transaction. Servers add up the longest list of each level, so this allows four levels.
+const NESTED_OPERATIONS_MAX: usize = OPERATIONS_MAX / 4;
+
+/// When the changes of one revision may be written in several transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Splitting {
+    Never,
+    /// etcdctl splits at [`OPERATIONS_MAX`] operations. Under its name, that is the last resort.
+    AsEtcdctl,
+    /// `--max-txn-ops` was given: at this many operations unless it is 0, and whenever the destination refuses the size.
+    Permitted(usize),
+}
 
 /// `make-mirror`
 pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failure> {
@@ -42,7 +56,11 @@ pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failur
         destination: word::bytes(values.text("dest-prefix")),
     };
     let keeps_no_prefix = values.is_set("no-dest-prefix");
-    let operations_max = usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX);
+    let splitting = match values.is_given("max-txn-ops") {
+        true => Splitting::Permitted(usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX)),
+        false if invocation.program == QUORATE_PROGRAM => Splitting::Never,
+        false => Splitting::AsEtcdctl,
+    };
     let start_revision = (values.int("rev") - 1).max(0);
     invocation.is_long_running = true;
     let settings = invocation.settings()?;
@@ -58,7 +76,7 @@ pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failur
         mapping.destination.clone_from(&mapping.prefix);
     }
     let copied = AtomicI64::new(0);
-    let mut mirror = Mirror { source, destination, mapping, operations_max, copied: &copied, is_one_cluster: false };
+    let mut mirror = Mirror { source, destination, mapping, splitting, copied: &copied, is_one_cluster: false };
     tokio::select! {
         result = mirror.run(start_revision) => result,
         result = report(&copied) => result,
@@ -105,7 +123,7 @@ struct Mirror<'run> {
     source: Client,
     destination: Client,
     mapping: PrefixMapping,
-    operations_max: usize,
+    splitting: Splitting,
     copied: &'run AtomicI64,
     /// Source and destination are one cluster, and a key may be copied into the range that is being copied.
     is_one_cluster: bool,
@@ -122,12 +140,13 @@ impl Mirror<'_> {
         let (key, range_end) = range_of(&self.mapping.prefix);
         let create = pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
         let mut watch = Watch::new(self.source.clone(), create).tracking_progress();
+        let operations_max = if let Splitting::Permitted(operations_max) = self.splitting { operations_max } else { 0 };
         loop {
             let reply = watch.next().await;
             if let Some(reason) = reply.ended {
                 return Err(Failure::failed(reason));
             }
-            for batch in batches(&reply.events, self.operations_max) {
+            for batch in batches(&reply.events, operations_max) {
                 self.apply(batch).await?;
             }
         }
@@ -168,15 +187,23 @@ impl Mirror<'_> {
         self.destination.call_idempotent(request, None).await.map(drop)
     }
 
-    /// Makes changes in one transaction, or in as few as the destination takes.
+    /// Makes changes in one transaction, or in several if the destination refuses that and they may be split.
     async fn apply(&mut self, events: &[Event]) -> Result<(), Failure> {
         let mut pending = vec![events];
         while let Some(events) = pending.pop() {
             let success = events.iter().map(|event| self.operation(event)).collect::<Result<_, _>>()?;
-            match self.write(pb::TxnRequest { success, ..Default::default() }).await {
+            let request = match self.splitting {
+                Splitting::Permitted(_) => pb::TxnRequest { success, ..Default::default() },
+                Splitting::Never | Splitting::AsEtcdctl => nested(success),
+            };
+            match self.write(request).await {
                 Err(error) if events.len() > 1 && server_error::is_request_too_large(&error) => {
-                    let (first, rest) = events.split_at(events.len() / 2);
-                    pending.extend([rest, first]);
+                    let part = match self.splitting {
+                        Splitting::Permitted(_) => events.len().div_ceil(2),
+                        Splitting::AsEtcdctl if events.len() > OPERATIONS_MAX => OPERATIONS_MAX,
+                        _ => return Err(self.too_large(&events[0], &error)),
+                    };
+                    pending.extend(events.chunks(part).rev());
                 }
                 written => {
                     written?;
@@ -185,6 +212,19 @@ impl Mirror<'_> {
             }
         }
         Ok(())
+    }
+
+    fn too_large(&self, event: &Event, error: &CallError) -> Failure {
+        let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        // With `--rev`, the destination prefix has no default.
+        let prefix = match self.mapping.destination.as_slice() {
+            b"" => String::new(),
+            prefix => format!(" --dest-prefix={}", quote(prefix)),
+        };
+        Failure::failed(format!(
+            "the destination refuses revision {revision} as one transaction ({error}). Raise its limits, or permit a copy that is not \
+             atomic with --max-txn-ops=0. To continue from there, add --rev={revision}{prefix}"
+        ))
     }
 
     fn operation(&self, event: &Event) -> Result<pb::RequestOp, Failure> {
@@ -202,6 +242,19 @@ pub(super) fn put_or_delete(key: Bytes, value: Option<Bytes>) -> pb::RequestOp {
         None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
     };
     pb::RequestOp { request: Some(request) }
+}
+
+/// Returns one transaction with all operations. It nests them if a list would be longer than servers accept by default.
+fn nested(mut success: Vec<pb::RequestOp>) -> pb::TxnRequest {
+    let length_max = if success.len() > OPERATIONS_MAX { NESTED_OPERATIONS_MAX } else { OPERATIONS_MAX };
+    while success.len() > length_max {
+        let inner = |operations: &[pb::RequestOp]| {
+            let transaction = pb::TxnRequest { success: operations.to_vec(), ..Default::default() };
+            pb::RequestOp { request: Some(Request::RequestTxn(transaction)) }
+        };
+        success = success.chunks(length_max).map(inner).collect();
+    }
+    pb::TxnRequest { success, ..Default::default() }
 }
 
 /// Splits events into transactions. Each has events of one revision, and at most `operations_max` unless that is 0.
