@@ -111,7 +111,7 @@ function drawTicks({ first, last }) {
 function showRestoreCommands({ url, encrypted }, time) {
   const from = shellWord(utf8(url));
   const key = encrypted ? " --key-file=KEY_FILE" : "";
-  const rollback = `quorate ctl rollback PREFIX --to=${time} --backup=${from}${key} ${onlyCluster()} --dry-run`;
+  const rollback = `quorate ctl rollback PREFIX --prefix --to=${time} --backup=${from}${key} ${onlyCluster()} --dry-run`;
   renew($("restore-keys"), [commandBox(rollback)]);
   renew($("restore-drill"), [commandBox(`quorate recover --drill --from=${from} --to=${time}`)]);
   renew($("restore-cluster"), [commandBox(`quorate recover --to=${time}`)]);

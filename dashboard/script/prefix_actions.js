@@ -169,11 +169,14 @@ async function exportPrefix(prefix) {
  * @param {string} outcome
  * @param {Uint8Array} prefix
  * @param {bigint} before This revision still has the keys.
+ * @param {Int64} [deletedAt] The revision of the deletion, if it is known.
  */
-function showDeletion(outcome, prefix, before) {
-  const command = prefixCommand("rollback", prefix, { flags: [`--to=${before}`] });
+function showDeletion(outcome, prefix, before, deletedAt) {
+  const until = deletedAt ? [`--until=${deletedAt}`] : [];
+  const command = prefixCommand("rollback", prefix, { flags: ["--prefix", `--to=${before}`, ...until] });
+  const later = deletedAt ? "" : " It also undoes later changes under the prefix.";
   const undo = command
-    ? "Until the next compaction, this command restores the deleted keys, except for keys with a lease. It also undoes later changes under the prefix."
+    ? `Until the next compaction, this command restores the deleted keys, except for keys with a lease.${later}`
     : `Until the next compaction, you can still read the deleted keys at revision ${before}.`;
   showResult(`${outcome} ${undo}`, command, "deletion");
 }
@@ -202,7 +205,8 @@ async function deletePrefix(prefix, revision) {
   if (needsLogin) return true;
 
   const before = BigInt(present(header.revision)) - 1n;
-  showDeletion(`Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}.`, prefix, before);
+  const outcome = `Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}.`;
+  showDeletion(outcome, prefix, before, header.revision);
   browse();
   return true;
 }

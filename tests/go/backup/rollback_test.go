@@ -39,3 +39,21 @@ func TestARollbackTakesNoOtherClustersValuesUnasked(t *testing.T) {
 	p.expect(p.ctl(s, "rollback", "k", "--to", revision, "--backup", p.path), 1, "--backup-order=")
 	p.expect(p.ctl(s, "get", "k"), 0, "own")
 }
+
+func TestARollbackWritesOnlyKeysThatWereClearlyNamed(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	to := fmt.Sprint("--to=", PutKey(t, s, "app/db", "good"))
+	for _, key := range []string{"app/db", "app/db-password", "app/db/pool", "orders/1"} {
+		PutKey(t, s, key, "later")
+	}
+
+	for _, name := range []string{"app/db", "app/d", "ap", ""} {
+		p.expect(p.ctl(s, "rollback", name, to), 128, "--prefix")
+	}
+	p.expect(p.ctl(s, "rollback", "", "--exact", to), 128, "the name is empty")
+	p.expect(p.ctl(s, "rollback", "app/db", "--exact", to), 0, "Rolled back 1 key")
+	p.expect(p.ctl(s, "rollback", "app/db", "--prefix", to), 0, "Rolled back 2 keys")
+	p.expect(p.ctl(s, "rollback", "orders", to, "--dry-run"), 0, "1 key to write")
+	p.expect(p.ctl(s, "rollback", "", "--prefix", to), 0, "Rolled back 1 key")
+}

@@ -29,6 +29,16 @@ func TestThePrintedUndoRefusesAnotherCluster(t *testing.T) {
 	s.run(0, "Rolled back 1 key", "rollback", "app/", "--to=1", "--only-cluster="+id)
 }
 
+func TestThePrintedUndoKeepsLaterChanges(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "host: new\nport: 1\n")
+	_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml"), "quorate ctl ")
+	s.put("app/port", "2", "app/later", "kept")
+
+	s.run(1, `so not written: "app/port"`, strings.Fields(command)...)
+	s.prints("app/later\nkept\napp/port\n2\n", "get", "app/", "--prefix")
+}
+
 func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {
 	s := newScene(t)
 	s.put("app/same", "010", "app/db/host", "old", "app/extra", "\xff\x00", "apple", "other")

@@ -39,7 +39,11 @@ pub(crate) struct Pages {
 impl Pages {
     /// Prepares to read at `revision`. With 0, the first page fixes the revision.
     pub(crate) fn new(prefix: &[u8], revision: i64) -> Self {
-        let (key, range_end) = range_of(prefix);
+        Self::of_range(range_of(prefix), revision)
+    }
+
+    /// Works like [`Self::new`], for the keys from `key` to before `range_end`.
+    pub(crate) fn of_range((key, range_end): (Bytes, Bytes), revision: i64) -> Self {
         let range = pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
         Self { range, page: VecDeque::new(), is_at_end: false }
     }

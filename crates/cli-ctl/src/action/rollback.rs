@@ -1,7 +1,7 @@
-//! `rollback`: does a point-in-time restore of the keys with a prefix, by writing their earlier values.
+//! `rollback`: does a point-in-time restore of one key or of the keys with a prefix, by writing their earlier values.
 //!
 //! A key that another client changes after the comparison is not written. A key that is or was on a lease is left
-//! alone, because it reflects the life of a running program.
+//! alone, because it reflects the life of a running program. Nothing is written if the name leaves open which keys are meant.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::change::{Change, transaction};
 use super::only_cluster::ensure_cluster;
-use super::pages::Pages;
+use super::pages::{Pages, range_of};
 use super::revision::{point, revision_of, time_of};
 use super::server_error;
 use crate::client::Client;
@@ -32,17 +32,42 @@ const TRANSACTION_BYTES: usize = 1 << 20;
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
-    let [prefix] = invocation.words() else { return Err(Failure::arguments("rollback takes one prefix of keys")) };
-    let prefix = word::bytes(prefix);
+    let [name] = invocation.words() else { return Err(Failure::arguments("rollback takes one key or prefix")) };
+    let name = word::bytes(name);
+    let (is_prefix, is_exact) = (invocation.values.is_set("prefix"), invocation.values.is_set("exact"));
+    if is_prefix && is_exact {
+        return Err(Failure::arguments("--prefix and --exact cannot be set at the same time, choose one"));
+    }
+    if name.is_empty() && !is_prefix {
+        return Err(Failure::arguments("the name is empty: to roll back all keys of the cluster, add --prefix"));
+    }
+    let keys = if is_exact { (name.clone().into(), [&name[..], b"\0"].concat().into()) } else { range_of(&name) };
+    let until = invocation.values.int("until");
+    if invocation.values.is_given("until") && until <= 0 {
+        return Err(Failure::arguments("--until must be a revision above zero"));
+    }
     let (point, is_dry_run) = (point(invocation.values.text("to"))?, invocation.values.is_set("dry-run"));
     let (mut client, _) = invocation.client().await?;
     ensure_cluster(&mut client, &invocation.values).await?;
 
     let (revision, mut earlier) = match invocation.values.text("backup") {
-        "" => from_cluster(&mut client, &prefix, point).await?,
-        _ => from_backup(&invocation, &mut client, &prefix, point).await?,
+        "" => from_cluster(&mut client, keys.clone(), point).await?,
+        _ => from_backup(&invocation, &mut client, keys.clone(), point).await?,
     };
-    let difference = Difference::read(&mut client, &prefix, &mut earlier).await?;
+    if until != 0 && until < revision {
+        return Err(Failure::arguments(format!("--until is before the revision to restore, which is {revision}")));
+    }
+
+    // Each write is guarded by the key's revision at `until`, so a key that has changed since is a conflict.
+    let difference = Difference::read(&mut client, &name, &mut earlier, Pages::of_range(keys, until)).await?;
+    if !is_prefix && let Some(other) = difference.unnamed_key(&name) {
+        return Err(Failure::arguments(format!(
+            "{} could mean one key or a prefix, which would also change {}. Nothing was written: add --exact for the one key, or \
+             --prefix for all keys that begin with it",
+            quote(&name),
+            quote(other)
+        )));
+    }
     let lines: String = difference.changes.iter().map(|change| change.line("restore")).collect();
     write_out(lines.as_bytes())?;
     let left = match difference.on_leases {
@@ -86,7 +111,7 @@ async fn next_key(pages: &mut Pages, client: &mut Client) -> Result<Option<KeyVa
 }
 
 /// The revision of a point, and the keys that the cluster had then.
-async fn from_cluster(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, EarlierKeys), Failure> {
+async fn from_cluster(client: &mut Client, keys: (Bytes, Bytes), point: Point) -> Result<(i64, EarlierKeys), Failure> {
     let revision = revision_of(point, client).await?;
     let unix_s = match point {
         Point::Time { unix_s } => Some(unix_s.min(now_s())),
@@ -97,7 +122,7 @@ async fn from_cluster(client: &mut Client, prefix: &[u8], point: Point) -> Resul
     let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", format_time(unix_s)));
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
     eprintln!("The values are those of revision {revision}{when}{whose}.");
-    Ok((revision, EarlierKeys::Cluster(Pages::new(prefix, revision))))
+    Ok((revision, EarlierKeys::Cluster(Pages::of_range(keys, revision))))
 }
 
 /// Reads the earlier values from a backup. A rollback deletes the keys that a restore point lacks, so the restore point
@@ -105,7 +130,7 @@ async fn from_cluster(client: &mut Client, prefix: &[u8], point: Point) -> Resul
 async fn from_backup(
     invocation: &Invocation,
     client: &mut Client,
-    prefix: &[u8],
+    keys: (Bytes, Bytes),
     point: Point,
 ) -> Result<(i64, EarlierKeys), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &invocation.values).await?;
@@ -132,7 +157,7 @@ async fn from_backup(
 
     quorate_cli_common::restored::print_notes(&outcome);
     eprintln!("The values are those of {}.", outcome.restore_point());
-    Ok((outcome.reached.revision, EarlierKeys::Backup(Pages::new(prefix, 0), Box::new(restored))))
+    Ok((outcome.reached.revision, EarlierKeys::Backup(Pages::of_range(keys, 0), Box::new(restored))))
 }
 
 /// The source of the keys at the restore point.
@@ -170,14 +195,22 @@ struct Difference {
     changes: Vec<Change>,
     /// Keys that differ, too, but are or were on a lease.
     on_leases: usize,
+    /// Whether the name that the user gave is or was that of a key.
+    is_name_a_key: bool,
 }
 
 impl Difference {
-    async fn read(client: &mut Client, prefix: &[u8], earlier: &mut EarlierKeys) -> Result<Self, Failure> {
+    async fn read(
+        client: &mut Client,
+        name: &[u8],
+        earlier: &mut EarlierKeys,
+        mut newest: Pages,
+    ) -> Result<Self, Failure> {
         let mut difference = Self::default();
-        let mut newest = Pages::new(prefix, 0);
         let mut then = earlier.next(client).await?;
         let mut now = next_key(&mut newest, client).await?;
+        // Such a key sorts before all others that begin with the name.
+        difference.is_name_a_key = then.iter().chain(&now).any(|kv| kv.key == name);
         loop {
             let order = match (&then, &now) {
                 (None, None) => return Ok(difference),
@@ -194,6 +227,16 @@ impl Difference {
             }
             difference.add(before, after);
         }
+    }
+
+    /// Returns a key that would be written although `name` does not clearly include it. The name of a key stands for that key
+    /// alone, and any other name for a directory: `app` includes `app/db`, but not `apple`.
+    fn unnamed_key(&self, name: &[u8]) -> Option<&Bytes> {
+        let is_named = |key: &[u8]| match self.is_name_a_key {
+            true => key == name,
+            false => name.ends_with(b"/") || key.get(name.len()) == Some(&b'/'),
+        };
+        self.changes.iter().map(|change| &change.key).find(|key| !is_named(key))
     }
 
     fn add(&mut self, then: Option<KeyValue>, now: Option<KeyValue>) {

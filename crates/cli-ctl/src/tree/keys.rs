@@ -147,15 +147,16 @@ pub(super) const REVISION: Command<Action> =
         .example("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
 pub(super) const ROLLBACK: Command<Action> = leaf(
-    "rollback <prefix> --to=<revision or time>",
-    "Restores the keys below a prefix to an earlier point in time",
+    "rollback <key or prefix> --to=<revision or time>",
+    "Restores a key, or the keys below a prefix, to an earlier point in time",
     &rollback::rollback,
 )
 .completing(Lookup::Key)
 .with_recovery_guide()
 .group(KEY_VALUE)
 .long(
-    "Does a point-in-time restore of the keys with a prefix, to an earlier revision or time, and shows what it changes.
+    "Does a point-in-time restore of keys, to an earlier revision or time, and shows what it changes. A name that could mean
+one key as well as a prefix needs --exact or --prefix.
 
 Keys that did not exist then are deleted. The command skips and reports keys that have leases, and keys that another
 client changes at the same time. `history` shows the revisions of a key. For compacted revisions, use --backup.
@@ -163,13 +164,16 @@ client changes at the same time. `history` shows the revisions of a key. For com
 )
 .flags(&[
     Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
+    Flag::new("prefix", Kind::Bool, "restore all keys that begin with the name"),
+    Flag::new("exact", Kind::Bool, "restore only the key with this name"),
+    Flag::new("until", Kind::Int, "undo only the changes up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     ONLY_CLUSTER,
     BACKUP,
     KEY_FILE,
     BACKUP_SERIES,
 ])
-.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
+.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234");
 
 /// `watch`; also a line of its own interactive form.
 pub(super) const WATCH: Command<Action> = leaf(

@@ -344,13 +344,13 @@ impl WriteProgress {
     }
 
     fn summary(&self, connection: &str, prefix: &str) -> String {
-        let (first, revisions) = match self.revisions[..] {
+        let (first, last, revisions) = match self.revisions[..] {
             [] => return String::new(),
-            [only] => (only, format!("revision {only}")),
-            [first, .., last] => (first, format!("{} revisions from {first} to {last}", self.revisions.len())),
+            [only] => (only, only, format!("revision {only}")),
+            [first, .., last] => (first, last, format!("{} revisions from {first} to {last}", self.revisions.len())),
         };
 
-        let (word, to) = (shell_word(prefix), format!("--to={}", first - 1));
+        let (word, to) = (shell_word(prefix), format!("--prefix --to={} --until={last}", first - 1));
         let words = if prefix.starts_with('-') {
             format!("{to}{connection} -- {word}")
         } else {
