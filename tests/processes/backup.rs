@@ -48,6 +48,7 @@ fn restore(cluster: &mut Cluster, revision: i64) {
         let mut restore = cluster.quorate("backup restore --key-file=backup.key --data-dir=data");
         restore.current_dir(&member.directory).arg(cluster.scratch.0.join("backup")).args([
             format!("--to={revision}"),
+            "--bump-revision=0".to_owned(),
             format!("--name={}", member.name),
             format!("--initial-advertise-peer-urls=https://{}", member.peer),
             format!("--initial-cluster={peers}"),

@@ -17,7 +17,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
 use quorate_proto::quoratepb::{LimitChange, LimitStatus};
 use quorate_store::auth::{AuthAction, cluster_caller};
-use quorate_store::meta::limits::{has_ended, is_same_limit};
+use quorate_store::meta::limits::{has_ended, is_same_limit, lifted_unix_s};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -232,7 +232,8 @@ impl ApiState {
     pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
         let (limiters, now_unix_s) = (self.limiters.current(self.handle.reader()), self.activity.unix_s());
         let mut statuses = self.handle.reader().access().limits();
-        statuses.retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(limit.until_unix_s, now_unix_s)));
+        statuses
+            .retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(lifted_unix_s(limit), now_unix_s)));
 
         for LimitStatus { limit, hits, .. } in &mut statuses {
             let is_for_limit =

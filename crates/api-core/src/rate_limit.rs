@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use quorate_net::fair::{CALL_WORK, Window};
 use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
-use quorate_store::meta::limits::{has_ended, is_same_limit};
+use quorate_store::meta::limits::{has_ended, is_same_limit, lifted_unix_s};
 use quorate_store::reader::StoreReader;
 use scopeguard::ScopeGuard;
 use std::net::IpAddr;
@@ -87,7 +87,7 @@ impl Limiters {
             let known = current.limiters.iter().find(|known| is_same_limit(&known.limit, &limit));
             let limiter = known.cloned().unwrap_or_else(|| Arc::new(Limiter::new(limit.clone())));
             let mut bucket = limiter.bucket.lock();
-            (bucket.rate, bucket.until_unix_s) = (limit.amount, limit.until_unix_s);
+            (bucket.rate, bucket.until_unix_s) = (limit.amount, lifted_unix_s(&limit));
             drop(bucket);
             limiter
         });
@@ -109,7 +109,7 @@ impl Limiters {
 impl Limiter {
     fn new(limit: Limit) -> Self {
         let ip = str::from_utf8(&limit.name).ok().and_then(|name| name.parse().ok());
-        let bucket = TokenBucket::new(limit.amount, limit.until_unix_s, Instant::now());
+        let bucket = TokenBucket::new(limit.amount, lifted_unix_s(&limit), Instant::now());
         Self { limit, ip, bucket: Mutex::new(bucket), queue: Window::new(1), hits: AtomicU64::new(0) }
     }
 

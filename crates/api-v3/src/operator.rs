@@ -17,7 +17,7 @@ use quorate_proto::quoratepb::{
 };
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::limits::is_same_limit;
+use quorate_store::meta::limits::{is_same_limit, permanent_amount};
 use std::net::IpAddr;
 
 /// The longest name of a limit's target, and the most limits that one request sets or removes.
@@ -101,7 +101,7 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
     let until_unix_s = if request.seconds == 0 { 0 } else { now_unix_s + request.seconds.cast_signed() + 1 };
     let mut change = LimitChange { now_unix_s, ..LimitChange::default() };
     for limit in request.set {
-        let limit = Limit { until_unix_s, ..normalize_target(limit)? };
+        let limit = Limit { until_unix_s, permanent_amount: None, ..normalize_target(limit)? };
         check_restriction(call, &limit)?;
         if change.set.iter().any(|earlier| is_same_limit(earlier, &limit)) {
             return Err(invalid("the request sets one limit twice"));
@@ -110,9 +110,14 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
     }
     change.remove = request.remove.into_iter().map(normalize_target).collect::<Result<_, _>>()?;
 
+    // Below level 6, a limit with an end would delete the permanent one.
+    let mut current = call.reader().access().limits().into_iter().filter_map(|status| status.limit);
+    let suspends = current.any(|old| change.set.iter().any(|new| permanent_amount(&old, new).is_some()));
+
     // A cluster that has just started raises its feature level within moments.
     let operation = Operation::LimitChange(Box::new(change));
-    require_feature_level(call.member(), call.peers(), FeatureLevel::of(&operation)).await?;
+    let level = if suspends { FeatureLevel::V0_8 } else { FeatureLevel::of(&operation) };
+    require_feature_level(call.member(), call.peers(), level).await?;
     let applied = call.propose(operation).await?;
     match applied.body {
         ReplyBody::Limits(response) => {

@@ -3,26 +3,51 @@
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member;
 pub(super) use quorate_cli_common::new_member::{directories, directories_text, next_step, path};
+use quorate_datadir::build::Built;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_go_compat::flags::Values;
+use quorate_store::meta::timeline::TimelineStart;
 
 /// The cluster that the flags of a restore describe.
 pub(super) fn cluster(values: &Values) -> Result<NewCluster, Failure> {
     new_member::cluster(values).map_err(Failure::failed)
 }
 
-/// `--bump-revision`, which goes with `--mark-compacted` only.
-pub(super) fn revision_bump(values: &Values) -> Result<u64, Failure> {
-    let bump = values.uint("bump-revision");
-    if (bump > 0) != values.is_set("mark-compacted") {
-        return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+/// Returns whether the program runs as `etcdutl` or `etcdctl`.
+pub(super) fn is_called_as_etcd(values: &Values) -> bool {
+    values.program.starts_with("etcd")
+}
+
+/// Reads `--bump-revision` and `--mark-compacted`. Without them, the new cluster raises its revision when it starts. Scripts for
+/// etcd compare revisions, so under etcd's names the revision stays.
+pub(super) fn timeline_start(values: &Values) -> Result<TimelineStart, Failure> {
+    let (revision_bump, is_own) = (values.uint("bump-revision"), !is_called_as_etcd(values));
+    let bumps_at_start = is_own && !values.is_given("bump-revision");
+    let is_implied = is_own && !values.is_given("mark-compacted");
+    if !is_implied && (bumps_at_start || revision_bump > 0) != values.is_set("mark-compacted") {
+        return Err(Failure::arguments(match bumps_at_start {
+            true => {
+                "a raised revision is always marked as compacted: to keep the revision and the history, give --bump-revision=0"
+            }
+            false => "--mark-compacted required if --revision-bump > 0",
+        }));
     }
-    Ok(bump)
+    Ok(TimelineStart { revision_bump, bumps_at_start, ..TimelineStart::default() })
+}
+
+/// Returns a line that announces the change of the revision at the first start, if there will be one.
+pub(super) fn revision_note(built: &Built) -> &'static str {
+    if !built.checkpoint.timeline.is_some_and(|timeline| timeline.awaits_revision_bump) {
+        return "";
+    }
+    "At its first start, the cluster raises the revision and compacts the history, so that running clients read again \
+     (--bump-revision=0 keeps both).\n"
 }
 
 /// Says how clients that kept running can be misled by a restored cluster.
-pub(super) fn client_warning(revision_bump: u64) -> String {
-    let revisions = if revision_bump == 0 { "watchers can miss changes, revisions repeat, and " } else { "" };
+pub(super) fn client_warning(built: &Built) -> String {
+    let is_raised = built.checkpoint.revision > built.latest_revision || !revision_note(built).is_empty();
+    let revisions = if is_raised { "" } else { "watchers can miss changes, revisions repeat, and " };
     format!(
         "Warning: if the old cluster had later writes and its clients still run, {revisions}a lock can get two holders. Restart those \
          clients, or use `quorate recover`, which protects them. For a copy, use `quorate recover --drill` (docs/disaster-recovery.md)."

@@ -1,6 +1,6 @@
 //! `import`: converts the data directory of a stopped etcd into a new data directory for Quorate.
 
-use super::directories::{cluster, directories, next_step, path, revision_bump};
+use super::directories::{cluster, directories, next_step, path, timeline_start};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::fingerprint_note;
 use quorate_cli_common::progress::Progress;
@@ -12,7 +12,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {
         return Err(Failure::arguments("import requires exactly one argument: the data directory of a stopped etcd"));
     };
-    let revision_bump = revision_bump(values)?;
+    let revision_bump = timeline_start(values)?.revision_bump;
     let cluster = cluster(values)?;
     let directories = directories(values, &format!("{}.quorate", values.text("name")));
     let old_wal = values.text("etcd-wal-dir");

@@ -26,7 +26,12 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
             "recover requires exactly one argument: the data directory of the surviving member",
         ));
     };
-    let revision_bump = values.uint("bump-revision");
+    let timeline_start = TimelineStart {
+        revision_bump: values.uint("bump-revision"),
+        bumps_at_start: !values.is_given("bump-revision"),
+        ..TimelineStart::default()
+    };
+    let is_raised = timeline_start.bumps_at_start || timeline_start.revision_bump > 0;
     let old_wal = values.text("old-wal-dir");
     let source = DataDirectories { data: path(from), wal: (!old_wal.is_empty()).then(|| path(old_wal)) };
     let survivor = open_stopped(&source)?;
@@ -48,18 +53,22 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     ensure_vacant(&directories)?;
 
     let agree = |preview: &RecoveryPreview| {
-        writeln!(std::io::stdout(), "{}", report(preview, revision_bump).join("\n"))?;
+        writeln!(std::io::stdout(), "{}", report(preview, is_raised).join("\n"))?;
         ensure!(values.is_set("yes") || is_agreed(&directories)?, "no data directory was created");
         Ok(())
     };
     let mut progress = Progress::new("records");
     let backup = Some(NextSeries { series_id: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
-    let timeline_start = TimelineStart { revision_bump, backup, ..TimelineStart::default() };
+    let timeline_start = TimelineStart { backup, ..timeline_start };
     let built = survivor.recover(&directories, &cluster, timeline_start, move |count| progress.update(count), agree)?;
 
     println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
-    if let Some(series) =
-        built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.series_id != 0)
+    if let Some(series) = built
+        .checkpoint
+        .backup
+        .as_ref()
+        .and_then(|backup| backup.series.as_ref())
+        .filter(|series| series.series_id != 0)
     {
         println!(
             "The backup continues in {}, as a new backup series. If this cluster is a copy, stop its backup with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
@@ -67,11 +76,11 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
         );
     }
     println!("Start it with: quorate server --name {name} {}", directories_text(&directories));
-    eprintln!("{}", client_warning(revision_bump));
+    eprintln!("{}", client_warning(&built));
     Ok(())
 }
 
-fn report(preview: &RecoveryPreview, revision_bump: u64) -> Vec<String> {
+fn report(preview: &RecoveryPreview, is_raised: bool) -> Vec<String> {
     let RecoveryPreview { index, revision, losses, .. } = preview;
     let (keys, leases) = (counted(preview.keys, "key"), counted(preview.leases, "lease"));
     let kept = if losses.is_empty() { "everything" } else { "all that is not named below," };
@@ -106,10 +115,10 @@ fn report(preview: &RecoveryPreview, revision_bump: u64) -> Vec<String> {
         )),
     });
 
-    if revision_bump > 0 {
-        lines.push(format!(
-            "Changed: the revision jumps by {revision_bump}, and watchers and caches of the old cluster start over; older values are \
-             gone (--bump-revision 0 keeps both as they are)"
+    if is_raised {
+        lines.push(String::from(
+            "Changed: the revision jumps, and watchers and caches of the old cluster start over; older values are \
+             gone (--bump-revision 0 keeps both as they are)",
         ));
     } else {
         lines.extend(
@@ -190,7 +199,7 @@ mod tests {
                 rebuilt: 2,
             },
         };
-        let text = report(&preview, 0).join("\n");
+        let text = report(&preview, false).join("\n");
         assert!(!text.contains("everything"));
         for part in [
             "up to entry 12",
@@ -213,6 +222,6 @@ mod tests {
 
         let whole =
             RecoveryPreview { members_lost: Vec::new(), log_end: LogEnd::Marked, losses: Losses::default(), ..preview };
-        assert!(report(&whole, 7).iter().all(|line| line.starts_with("Kept") || line.starts_with("Changed")));
+        assert!(report(&whole, true).iter().all(|line| line.starts_with("Kept") || line.starts_with("Changed")));
     }
 }

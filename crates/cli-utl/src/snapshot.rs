@@ -1,6 +1,9 @@
 //! `snapshot status` and `snapshot restore`: describe a snapshot file, and create a data directory from it.
 
-use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
+use super::directories::{
+    client_warning, cluster, directories, ensure_file, io_text, is_called_as_etcd, next_step, path, revision_note,
+    timeline_start,
+};
 use super::log;
 use super::output;
 use quorate_cli_common::failure::Failure;
@@ -9,11 +12,11 @@ use quorate_cli_common::progress::Progress;
 use quorate_cli_common::release;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::reading_disk::ReadingFile;
-use quorate_datadir::restore::{HashCheck, restore as restore_file};
+use quorate_datadir::restore::{HashCheck, check_sum_if_present, restore as restore_file};
 use quorate_etcd_files::bbolt::Reader;
+use quorate_etcd_files::content::Content;
 use quorate_etcd_files::status::status as status_of;
 use quorate_go_compat::flags::Values;
-use quorate_store::meta::timeline::TimelineStart;
 use serde_json::Value;
 
 /// The source locations in etcdutl's log lines of a restore.
@@ -35,6 +38,30 @@ pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
     Ok(reader)
 }
 
+/// Works like [`open_sound`], and also verifies the checksum of a snapshot. A copy of etcd's data file has none.
+fn open_verified(word: &str) -> Result<Reader, Failure> {
+    let reader = open_sound(word)?;
+    check_sum_if_present(&path(word)).map_err(|error| Failure::failed(format!("{word} is corrupt: {error}")))?;
+    Ok(reader)
+}
+
+/// How far the data of a snapshot goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Revisions {
+    /// The revision of the keys.
+    pub keys: i64,
+    /// The revision of users and roles.
+    pub auth: u64,
+}
+
+/// Returns the revisions of a file, or `None` if it is no intact snapshot.
+pub fn revisions(word: &str) -> Option<Revisions> {
+    let reader = open_verified(word).ok()?;
+    let checkpoint = Content::read(&reader).ok()?.checkpoint;
+    let keys = status_of(&reader, &mut |_| {}).ok()?.revision.max(checkpoint.compact_revision);
+    Some(Revisions { keys, auth: checkpoint.auth.map_or(0, |auth| auth.revision) })
+}
+
 /// Checks a snapshot file, and prints its figures.
 pub fn status(values: &Values) -> Result<(), Failure> {
     let [file] = &values.words[..] else {
@@ -42,7 +69,7 @@ pub fn status(values: &Values) -> Result<(), Failure> {
     };
     ensure_file(file)?;
     let form = Format::read(values.text("write-out"))?;
-    let reader = open_sound(file)?;
+    let reader = open_verified(file)?;
     let mut progress = Progress::new("records");
     let status =
         status_of(&reader, &mut |count| progress.update(count)).map_err(|error| Failure::failed(error.to_string()))?;
@@ -56,7 +83,8 @@ pub fn restore(values: &Values) -> Result<(), Failure> {
     let [file] = &values.words[..] else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let revision_bump = revision_bump(values)?;
+    let timeline_start = timeline_start(values)?;
+    let revision_bump = timeline_start.revision_bump;
     let cluster = cluster(values)?;
     let directories = directories(values, &format!("{}.etcd", values.text("name")));
     ensure_vacant(&directories)?;
@@ -73,7 +101,7 @@ pub fn restore(values: &Values) -> Result<(), Failure> {
         ("initial-memory-map-size", values.uint("initial-memory-map-size").into()),
     ];
     // As etcdutl, the command writes that tool's log. As `quorate utl`, it prints the result and the next step instead.
-    let is_called_as_etcd = values.program.starts_with("etcd");
+    let is_called_as_etcd = is_called_as_etcd(values);
     let info = |place: &str, text: &str, fields: &[(&str, Value)]| {
         if is_called_as_etcd {
             log::info(place, text, fields);
@@ -85,7 +113,6 @@ pub fn restore(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed(io_text("open", file, &error)));
     }
     let mut progress = Progress::new("records");
-    let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
     let built =
         restore_file(&path(file), &directories, &cluster, check, timeline_start, &mut |count| progress.update(count))?;
     drop(progress);
@@ -119,8 +146,8 @@ pub fn restore(values: &Values) -> Result<(), Failure> {
     info(RESTORED, "restored snapshot", &fields);
     if !is_called_as_etcd {
         println!("Restored {file} into {data}: revision {}", built.checkpoint.revision);
-        println!("{}", next_step(values, &directories));
-        eprintln!("{}", client_warning(revision_bump));
+        println!("{}{}", revision_note(&built), next_step(values, &directories));
+        eprintln!("{}", client_warning(&built));
     }
     Ok(())
 }

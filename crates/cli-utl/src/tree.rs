@@ -64,17 +64,20 @@ static RECOVER_FLAGS: [Flag; 9] = [
     DATA_DIR,
     WAL_DIR,
     Flag::new("old-wal-dir", Kind::Text, "The --wal-dir of the surviving member, if it had one"),
-    Flag::new("initial-cluster-token", Kind::Text, "Token of the new cluster, which must differ from that of the old cluster")
-        .or("recovered-cluster"),
+    Flag::new(
+        "initial-cluster-token",
+        Kind::Text,
+        "Token of the new cluster, which must differ from that of the old cluster",
+    )
+    .or("recovered-cluster"),
     Flag::new("initial-advertise-peer-urls", Kind::Text, "Peer URLs of the new member (default: the old URLs)"),
     Flag::new("name", Kind::Text, "Name of the new member (default: the old name)"),
     Flag::new(
         "bump-revision",
         Kind::Uint,
-        "How much to increase the revision. Earlier revisions are marked as compacted, so that clients do not mistake the new \
-         cluster for the old one. 0 keeps the revision and the history",
-    )
-    .or("1000000000"),
+        "How much to increase the revision (default: above all revisions of the old cluster). Earlier revisions are marked as \
+         compacted, so that clients do not mistake the new cluster for the old one. 0 keeps the revision and the history",
+    ),
     Flag::new("mark-compacted", Kind::Bool, "Implied unless --bump-revision is 0"),
     Flag::new("yes", Kind::Bool, "Do not ask for confirmation"),
 ];
@@ -85,8 +88,9 @@ static SNAPSHOT: [Command<Action>; 2] = [
         "Restores an etcd member snapshot to an etcd directory",
         run(snapshot::restore),
     )
-    .long("Creates a data directory from a snapshot file, as etcdutl does. `quorate recover --from=FILE` restores the same file,\n\
-           and also protects the clients that kept running.")
+    .long("Creates a data directory from a snapshot file, as etcdutl does. Without --bump-revision, a cluster that `quorate utl`\n\
+           has restored raises its revision and compacts its history when it starts. `etcdutl` and --bump-revision=0 keep both.\n\
+           `quorate recover --from=FILE` restores the same file, and also protects the locks of clients that kept running.")
     .with_recovery_guide()
     .flags(RESTORE_FLAGS),
     Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status)).long(

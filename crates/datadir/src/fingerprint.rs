@@ -4,7 +4,7 @@
 //! data have the same fingerprint on every machine and at any time. Releases that run together compute it alike.
 
 use prost::Message;
-use quorate_proto::quoratepb::Checkpoint;
+use quorate_proto::quoratepb::{Checkpoint, Timeline};
 use ring::digest::{self, SHA256};
 
 /// The fingerprint of a store, never 0. The checkpoint's digest stands for keys and history.
@@ -21,6 +21,11 @@ pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
         alarms: checkpoint.alarms.clone(),
         auth: checkpoint.auth.clone(),
         v2: checkpoint.v2.clone(),
+        limits: checkpoint.limits.clone(),
+        timeline: checkpoint
+            .timeline
+            .filter(|timeline| timeline.awaits_revision_bump)
+            .map(|_| Timeline { awaits_revision_bump: true, ..Timeline::default() }),
         ..Checkpoint::default()
     };
 
@@ -44,7 +49,7 @@ pub(crate) fn hash_of(parts: &[&[u8]]) -> u64 {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::AlarmMember;
-    use quorate_proto::quoratepb::{AuthRecord, LeaseRecord, V2Event, V2Node, V2Record};
+    use quorate_proto::quoratepb::{AuthRecord, LeaseRecord, Limit, V2Event, V2Node, V2Record};
 
     fn changed(change: fn(&mut Checkpoint)) -> u64 {
         let event = V2Event { node: Some(V2Node::default()), ..V2Event::default() };
@@ -59,7 +64,9 @@ mod tests {
 
     #[test]
     fn every_part_of_the_data_counts() {
-        let changes: [fn(&mut Checkpoint); 9] = [
+        let changes: [fn(&mut Checkpoint); 11] = [
+            |it| it.limits.push(Limit::default()),
+            |it| it.timeline.get_or_insert_default().awaits_revision_bump = true,
             |it| it.digest = 1,
             |it| it.revision = 2,
             |it| it.compact_revision = 2,

@@ -61,6 +61,16 @@ fn check_sum(file: &dyn DiskFile) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Verifies the checksum of a file, unless it ends with a whole page, as a copy of etcd's data file does.
+pub fn check_sum_if_present(file: &Path) -> anyhow::Result<()> {
+    let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
+    match opened.len()? % SUM_MODULUS {
+        0 => Ok(()),
+        rest if rest == SUM_BYTES as u64 => check_sum(&*opened),
+        _ => bail!("it ends with neither a whole page nor a checksum"),
+    }
+}
+
 /// Bytes as Go prints them.
 fn numbers(bytes: &[u8]) -> String {
     format!("[{}]", bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(" "))

@@ -11,7 +11,9 @@ use prost::Message;
 use quorate_etcd_releases::Release;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
-use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, UserRecord, V2Record};
+use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, Limit, UserRecord, V2Record, limit};
+use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_store::reader::space::client_alarms;
 use quorate_store::v2::Replay;
 use std::collections::BTreeMap;
@@ -110,6 +112,7 @@ impl Content {
             schema::CLUSTER if key == schema::DOWNGRADE.as_bytes() => {
                 checkpoint.downgrade_target = schema::parse_downgrade(value).unwrap_or_default();
             }
+            schema::LIMITS => take_limit(checkpoint, value)?,
             schema::V2 => {
                 let tree = checkpoint.v2.get_or_insert_default();
                 v2_bucket::take(tree, key, value).ok_or("a pair that is no part of a tree")?;
@@ -137,6 +140,22 @@ impl Content {
         }
         Ok(())
     }
+}
+
+fn take_limit(checkpoint: &mut Checkpoint, value: &[u8]) -> Result<(), &'static str> {
+    let limit = Limit::decode(value).map_err(|_| "a value that is no limit")?;
+    if limit.kind() == limit::Kind::Requests && (limit.amount == 0 || limit.permanent_amount == Some(0)) {
+        return Err("a rate of zero");
+    }
+    if checkpoint.limits.len() == LIMITS_MAX {
+        return Err("too many limits");
+    }
+    // Earlier releases would drop the permanent limit.
+    if limit.permanent_amount.is_some() {
+        checkpoint.feature_level = FeatureLevel::V0_8.0;
+    }
+    checkpoint.limits.push(limit);
+    Ok(())
 }
 
 fn take_auth(auth: &mut AuthRecord, bucket: &str, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -217,6 +236,10 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
             pairs.extend(checkpoint.removed_members.iter().map(|&id| (schema::member_key(id), schema::REMOVED.into())));
         }
         schema::META => fill_meta(&mut pairs, checkpoint, pruned_revision),
+        schema::LIMITS => {
+            let numbered = (0_u64..).zip(&checkpoint.limits);
+            pairs.extend(numbered.map(|(number, limit)| (number.to_be_bytes().into(), limit.encode_to_vec())));
+        }
         schema::V2 => pairs.extend(checkpoint.v2.iter().flat_map(v2_bucket::pairs)),
         _ => {}
     }

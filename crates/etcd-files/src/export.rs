@@ -98,8 +98,13 @@ impl Export {
         leases.sort_unstable_by_key(|(id, _)| *id as u64);
         let mut measure = Measure::default();
         let mut sources = Vec::with_capacity(BUCKETS.len());
-        // The v2 bucket is not one of etcd's. A file without v2 keys omits it, and so has only etcd's buckets.
-        for name in BUCKETS.into_iter().filter(|&name| name != schema::V2 || has_v2) {
+        // Our own buckets are omitted if they are unused, so that such a file has only etcd's buckets.
+        let is_written = |name: &&str| match *name {
+            schema::V2 => has_v2,
+            schema::LIMITS => !checkpoint.limits.is_empty(),
+            _ => true,
+        };
+        for name in BUCKETS.into_iter().filter(is_written) {
             let source = match name {
                 schema::KEY => {
                     let marker = Some(checkpoint.bump_marker).filter(|&main| main > 0);

@@ -29,12 +29,14 @@ pub const MEMBERS_REMOVED: &str = "members_removed";
 /// The bucket with the applied index and the state of compaction.
 pub const META: &str = "meta";
 
+/// The operator's limits: our own, which etcd passes over.
+pub const LIMITS: &str = "quorate_limits";
 /// The tree of the v2 API: our own, which etcd passes over.
 pub const V2: &str = "quorate_v2";
 
 /// All buckets, in the order of their names.
-pub const BUCKETS: [&str; 11] =
-    [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, V2];
+pub const BUCKETS: [&str; 12] =
+    [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, LIMITS, V2];
 
 /// Index of the last applied entry.
 pub const CONSISTENT_INDEX: &str = "consistent_index";

@@ -150,7 +150,7 @@ func TestRecoveryOfOneMember(t *testing.T) {
 	c, ctx = Connect(t, alone)
 	reply, err := c.Get(ctx, "/last")
 	Must(t, err)
-	if len(reply.Kvs) != 1 || reply.Header.Revision != head.Header.Revision+1_000_000_000 {
+	if len(reply.Kvs) != 1 || reply.Header.Revision < head.Header.Revision+1_000_000_000 {
 		t.Errorf("after recovery: %v, before: %v", reply, head.Header)
 	}
 	list, err := c.MemberList(ctx)

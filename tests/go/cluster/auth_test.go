@@ -521,7 +521,7 @@ func TestTheFirstLoginNeedsNoQuorum(t *testing.T) {
 
 	a.wipe(a.Members[1])
 	Eventually(t, ReadyLimit, "a snapshot of the survivor", func() error {
-		if text, code := control(t, a.Members[0], "--user=root:secret", "snapshot", "save", t.TempDir()+"/last.db"); code != 0 {
+		if text, code := control(t, a.Members[0], "--user=root:secret", "snapshot", "save", "--allow-stale", t.TempDir()+"/last.db"); code != 0 {
 			return Wanted("%s", text)
 		}
 		return nil

@@ -301,7 +301,7 @@ func TestTheSnapshotOfASurvivorSaysThatItMayBeStale(t *testing.T) {
 	if said, err := saveWithEtcdctl(t, s); err != nil || !strings.Contains(said, "+may-be-stale") {
 		t.Errorf("etcdctl: %v\n%s", err, said)
 	}
-	if said, code := control(t, s, "snapshot", "save", filepath.Join(t.TempDir(), "last.db")); code != 0 || !strings.Contains(said, "Warning") {
+	if said, code := control(t, s, "snapshot", "save", filepath.Join(t.TempDir(), "last.db")); code == 0 || !strings.Contains(said, "--allow-stale") {
 		t.Errorf("quorate ctl exits with %d:\n%s", code, said)
 	}
 	if said, kept, err := nightlyJob(t, s); err == nil || kept != 0 {

@@ -11,7 +11,7 @@ pub const GUIDE: &str = "Disaster recovery: which command gets the data back?
   The only remaining data directory is corrupt       quorate utl recover
 
 `quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way,
-which protects no running client: watchers can miss changes, and a lock can get two holders.
+which does not stop the old cluster, and can give a lock two holders.
 ";
 
 /// Returns whether a word that is no command shows that the user wants to get data back.

@@ -1,6 +1,7 @@
 //! `snapshot save`: saves a member's whole state to a file.
 //!
-//! Invariant: the file appears under its name only when it is complete and synced.
+//! Invariants: the file appears under its name only when it is complete and synced. A snapshot that no quorum has confirmed
+//! never replaces a newer one.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write;
@@ -9,6 +10,7 @@ use std::path::Path;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::method::Method;
+use quorate_proto::quoratepb::StatusQuery;
 
 use crate::client::{Client, Deadline, before};
 use crate::invocation::Invocation;
@@ -17,6 +19,7 @@ use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::progress::Progress;
 use quorate_cli_common::release::{self, Release};
+use quorate_cli_utl::{Revisions, snapshot_revisions};
 use quorate_datadir::lock::is_found_at;
 use quorate_go_compat::word;
 use quorate_go_compat::{io_text, size_text};
@@ -25,6 +28,8 @@ use quorate_net::version::MAY_BE_STALE;
 /// A snapshot is a whole number of pages, followed by their SHA-256. The page size is a multiple of `PAGE_BYTES`.
 const HASH_BYTES: u64 = 32;
 const PAGE_BYTES: u64 = 512;
+
+const UNCONFIRMED: &str = "the snapshot may be stale, because no quorum has confirmed that this member has every write";
 
 /// `snapshot save`
 pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
@@ -61,7 +66,18 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
         true => interrupted(CallError::deadline().to_string()),
         false => failure,
     });
+
+    // etcd's runbook saves from the last survivor of a lost quorum, so `etcdctl` needs no flag for that.
+    let allows_stale = invocation.program != QUORATE_PROGRAM || invocation.values.is_set("allow-stale");
+    let is_unconfirmed = match &received {
+        Ok(version) if version.ends_with(MAY_BE_STALE) => true,
+        Ok(_) if is_replaced || !allows_stale => is_etcd_without_quorum(&mut client).await,
+        _ => false,
+    };
     let saved = received.and_then(|version| {
+        if is_unconfirmed {
+            check_unconfirmed(&path, &part, allows_stale)?;
+        }
         file.sync_all().map_err(|error| {
             interrupted(format!("could not fsync snapshot: sync {part}: {}", io_text::reason(&error)))
         })?;
@@ -84,16 +100,50 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
         let replaced = if is_replaced { ", in place of an older file" } else { "" };
         write_out(format!("Size {}{replaced}\n", size_text(bytes)).as_bytes())?;
     }
-    // The exit code stays 0, because this is also how the survivor of a lost quorum is saved.
-    if invocation.program == QUORATE_PROGRAM && version.ends_with(MAY_BE_STALE) {
-        eprintln!(
-            "Warning: the snapshot may be stale, because no quorum confirmed that this member has every write. If the cluster \
-             still works, save it from another member."
-        );
-    }
     // Scripts need the mark of a stale snapshot with any release's output.
     let is_shown = release::selected(invocation.program)? >= Release::V3_6 || version.ends_with(MAY_BE_STALE);
     if version.is_empty() || !is_shown { Ok(()) } else { write_out(format!("Server version {version}\n").as_bytes()) }
+}
+
+/// Returns whether the server is etcd, which does not mark stale snapshots, and cannot serve a linearizable read.
+async fn is_etcd_without_quorum(client: &mut Client) -> bool {
+    let query = client.call_with_timeout(StatusQuery { release: true, ..Default::default() }).await;
+    if query.is_ok_and(|reply| !reply.release.is_empty()) {
+        return false;
+    }
+    let read = pb::RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
+    client.call_with_timeout(read).await.is_err()
+}
+
+/// Fails unless the snapshot in the file `part`, which no quorum has confirmed, may become the file `path`.
+fn check_unconfirmed(path: &str, part: &str, allows_stale: bool) -> Result<(), Failure> {
+    let existing = match File::open(word::os_string(path)) {
+        Ok(_) => snapshot_revisions(path),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            let reason = io_text::reason(&error);
+            return Err(interrupted(format!(
+                "{UNCONFIRMED}, and {path} may be newer (open {path}: {reason}). Use another file name"
+            )));
+        }
+    };
+    let newer = existing.filter(|existing| Some(*existing) > snapshot_revisions(part));
+    refusal(path, newer, allows_stale).map_or(Ok(()), |refusal| Err(interrupted(refusal)))
+}
+
+/// Returns why an unconfirmed snapshot is not saved. `newer` describes the file at `path` if that has newer data.
+fn refusal(path: &str, newer: Option<Revisions>, allows_stale: bool) -> Option<String> {
+    let step = match (newer, allows_stale) {
+        (None, true) => return None,
+        (None, false) => "add --allow-stale",
+        (Some(_), true) => "use another file name",
+        (Some(_), false) => "use another file name, and add --allow-stale",
+    };
+    let kept = newer.map(|newer| format!(" {path} has newer data, of revision {}, and is unchanged.", newer.keys));
+    Some(format!(
+        "{UNCONFIRMED}.{} If the cluster still works, save from another member. To save this member's data, {step}",
+        kept.unwrap_or_default()
+    ))
 }
 
 /// Opens, locks and truncates a file. Without the lock, two saves to one name would corrupt each other.

@@ -138,46 +138,49 @@ const SNAPSHOT_EXAMPLES: &str = "  # Save snapshot to a given file
   # Save snapshot with desirable time format
   PROGRAM snapshot save /mnt/backup/etcd/backup_$(date +%Y%m%d_%H%M%S).db";
 
+const SNAPSHOT_RESTORE: Command<Action> = Command {
+    words: Hint::File,
+    ..leaf("restore <filename> [options]", "Creates a data directory from a snapshot file", &snapshot::restore)
+        .long(
+            "Creates a data directory from a snapshot file. Without --bump-revision, a cluster that `quorate ctl` has restored \
+             raises its revision and compacts its history when it starts. `etcdctl` and --bump-revision=0 keep both.",
+        )
+        .flags(quorate_cli_utl::RESTORE_FLAGS)
+        .example("PROGRAM snapshot restore backup.db --data-dir=/var/lib/quorate")
+        .with_recovery_guide()
+        .quorate_only()
+};
+
+const SNAPSHOT_SAVE: Command<Action> = Command {
+    usage_examples: SNAPSHOT_EXAMPLES,
+    words: Hint::File,
+    ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
+        .with_recovery_guide()
+};
+
+const SNAPSHOT_STATUS: Command<Action> = Command {
+    words: Hint::File,
+    ..leaf("status <filename>", "Checks a snapshot file, and prints its hash, revision and size", &snapshot::status)
+        .example("PROGRAM snapshot status backup.db -w table")
+        .quorate_only()
+        .newer()
+};
+
 pub(super) const SNAPSHOT: Command<Action> = Command {
     group: CLUSTER,
     shows_recovery_guide: true,
     usage_examples: SNAPSHOT_EXAMPLES,
-    ..Command::parent(
-        "snapshot",
-        "Manages etcd node snapshots",
-        &[
-            Command {
-                words: Hint::File,
-                ..leaf(
-                    "restore <filename> [options]",
-                    "Creates a data directory from a snapshot file",
-                    &snapshot::restore,
-                )
-                .flags(quorate_cli_utl::RESTORE_FLAGS)
-                .example("PROGRAM snapshot restore backup.db --data-dir=/var/lib/quorate")
-                .with_recovery_guide()
-                .quorate_only()
-            },
-            Command {
-                usage_examples: SNAPSHOT_EXAMPLES,
-                words: Hint::File,
-                ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
-                    .with_recovery_guide()
-            },
-            Command {
-                words: Hint::File,
-                ..leaf(
-                    "status <filename>",
-                    "Checks a snapshot file, and prints its hash, revision and size",
-                    &snapshot::status,
-                )
-                .example("PROGRAM snapshot status backup.db -w table")
-                .quorate_only()
-                .newer()
-            },
-        ],
-    )
+    ..Command::parent("snapshot", "Manages etcd node snapshots", &[SNAPSHOT_RESTORE, SNAPSHOT_SAVE, SNAPSHOT_STATUS])
 };
+
+const ALLOW_STALE: Flag = Flag::new(
+    "allow-stale",
+    Kind::Bool,
+    "save even if no quorum confirms the member's data, but never over a newer snapshot",
+);
+
+pub(super) const QUORATE_SNAPSHOT: Command<Action> =
+    SNAPSHOT.children(&[SNAPSHOT_RESTORE, SNAPSHOT_SAVE.flags(&[ALLOW_STALE]), SNAPSHOT_STATUS]);
 
 pub(super) const HEALTH: Command<Action> =
     leaf("health [options]", "Checks the health of the cluster, once or continuously", &endpoint::cluster_health)

@@ -9,7 +9,7 @@ mod verify;
 
 pub(super) use tree::ROOT;
 
-use super::directories::{client_warning, cluster, directories, next_step, path, revision_bump};
+use super::directories::{client_warning, cluster, directories, next_step, path, revision_note, timeline_start};
 use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::restore_plan::{describe_owner, format_time};
 use quorate_backup_storage::{DestinationClient, Purpose, open};
@@ -21,7 +21,6 @@ use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, size_text};
-use quorate_store::meta::timeline::TimelineStart;
 
 /// The command path that help and errors show.
 pub(super) const PROGRAM: &str = "quorate backup";
@@ -88,15 +87,14 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
 }
 
 pub(super) fn restore(values: &Values) -> Result<(), Failure> {
-    let revision_bump = revision_bump(values)?;
+    let timeline_start = timeline_start(values)?;
     let cluster = cluster(values)?;
     let directories = directories(values, &format!("{}.etcd", values.text("name")));
     ensure_vacant(&directories)?;
     let mut found = find_restore_point(values, 1)?;
     found.accepts_differences = values.is_set("accept-differences");
 
-    let (timeline_start, mut progress) =
-        (TimelineStart { revision_bump, ..TimelineStart::default() }, Progress::of_bytes());
+    let mut progress = Progress::of_bytes();
     let mut report = |bytes, total: Option<u64>| match total {
         Some(total) => progress.update_with_total(bytes, total),
         None => progress.update(bytes),
@@ -109,8 +107,8 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     let (url, data) = (&values.words[0], directories.data.display());
     println!("Restored {url} into {data}: revision {}", built.checkpoint.revision);
     println!("It holds {}.", outcome.restore_point());
-    println!("{}", next_step(values, &directories));
-    eprintln!("{}", client_warning(revision_bump));
+    println!("{}{}", revision_note(&built), next_step(values, &directories));
+    eprintln!("{}", client_warning(&built));
     Ok(())
 }
 

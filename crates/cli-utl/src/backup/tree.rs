@@ -86,6 +86,8 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             "Creates a data directory from a restore point, like `etcdutl snapshot restore`; prefer `quorate recover`",
             run(restore),
         )
+        .long("Creates a data directory from a restore point. Without --bump-revision, the cluster raises its revision and compacts\n\
+               its history when it starts. --bump-revision=0 keeps both. `quorate recover` also protects the locks of running clients.")
         .with_recovery_guide()
         .flags(&RESTORE_FLAGS)
         .example("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),

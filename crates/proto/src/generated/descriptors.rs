@@ -1076,6 +1076,7 @@ FieldDescriptor { number: 3, name: "kind", json_name: "kind", kind: FieldKind::E
 FieldDescriptor { number: 4, name: "amount", json_name: "amount", kind: FieldKind::Uint64, repeated: false, oneof: None },
 FieldDescriptor { number: 5, name: "until_unix_s", json_name: "untilUnixS", kind: FieldKind::Int64, repeated: false, oneof: None },
 FieldDescriptor { number: 6, name: "dry_run", json_name: "dryRun", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 7, name: "permanent_amount", json_name: "permanentAmount", kind: FieldKind::Uint64, repeated: false, oneof: Some("quoratepb.Limit._permanent_amount") },
 ] };
 impl Described for crate::quoratepb::Limit { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_LIMIT; }
 /// `quoratepb.LimitStatus`.

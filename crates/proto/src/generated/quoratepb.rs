@@ -322,6 +322,9 @@ pub struct Limit {
     /// The limit only counts what it would delay or refuse.
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
+    /// The amount of the permanent limit that applies again when this one expires. The cluster sets it, from feature level 6 on.
+    #[prost(uint64, optional, tag = "7")]
+    pub permanent_amount: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `Limit`.
 pub mod limit {
@@ -1370,6 +1373,9 @@ pub struct MemberPublish {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The member's time of day, in microseconds since 1970. See `Timeline.awaits_revision_bump`.
+    #[prost(int64, tag = "4")]
+    pub unix_us: i64,
 }
 /// The version the whole cluster speaks, for example "3.7.0".
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2259,6 +2265,9 @@ pub struct Timeline {
     /// can be attached to them.
     #[prost(uint64, tag = "7")]
     pub frozen_up_to_renewal: u64,
+    /// Set by a restore, from feature level 6 on. The first `MemberPublish` raises the revision by its time, and clears this.
+    #[prost(bool, tag = "8")]
+    pub awaits_revision_bump: bool,
 }
 /// A learner, and the voter that is removed when the learner is promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -11,7 +11,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_server_config::Config;
 use quorate_store::reader::StoreReader;
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 /// Pause before something that failed is tried again.
@@ -51,7 +51,8 @@ impl Served {
 /// Whether the cluster has this member's name and addresses. Clients wait until then: a member list without addresses would
 /// leave them without endpoints, and their requests would fail because there is no leader yet.
 pub(super) fn is_published(reader: &StoreReader, member_id: u64) -> bool {
-    reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
+    !reader.cluster().timeline().awaits_revision_bump
+        && reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
 
 /// The other members that this one is not connected to, as `NAME=URL`s.
@@ -63,9 +64,10 @@ fn missing(reader: &StoreReader, peers: &Transport, own_id: u64) -> String {
 
 /// Whether the member list has the name and addresses of `publish`.
 fn is_known(reader: &StoreReader, publish: &MemberPublish) -> bool {
-    reader.cluster().members().iter().any(|member| {
-        member.id == publish.member_id && member.name == publish.name && member.client_urls == publish.client_urls
-    })
+    !reader.cluster().timeline().awaits_revision_bump
+        && reader.cluster().members().iter().any(|member| {
+            member.id == publish.member_id && member.name == publish.name && member.client_urls == publish.client_urls
+        })
 }
 
 /// Returns when a linearizable read shows the published name and addresses. The member's proposal may reach it inside a
@@ -82,8 +84,10 @@ async fn until_known(handle: &MemberHandle, publish: &MemberPublish) {
 /// Publishes this member's name and addresses. When it returns, the member has applied everything that was committed before.
 async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &Transport) {
     loop {
+        let timed =
+            MemberPublish { unix_us: quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000, ..publish.clone() };
         let proposed = tokio::select! {
-            proposed = handle.propose(None, Operation::MemberPublish(publish.clone())) => proposed,
+            proposed = handle.propose(None, Operation::MemberPublish(timed)) => proposed,
             () = until_known(handle, publish) => return,
         };
         let Err(error) = proposed else { return };
@@ -128,6 +132,7 @@ pub(super) async fn become_ready(
         member_id: handle.identity().member_id,
         name: config.cluster.name.clone(),
         client_urls: config.clients.advertise_urls.clone(),
+        ..MemberPublish::default()
     };
     {
         let publishing = publish_member(&handle, &publish, &peers);

@@ -26,6 +26,7 @@ use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::{DigestTag, Verdict};
 use crate::meta::lease::Renewal;
+use crate::meta::timeline::unused_revision;
 use crate::mvcc::state::{Alarm, Core, Source, State};
 use crate::storage::revlog::{AUTHOR_BYTES_MAX, RevLog};
 use crate::watch::EventRecord;
@@ -155,7 +156,7 @@ impl<'a> Applier<'a> {
             }
             Some(Operation::LeaseExpire(request)) => self.expire(request),
             Some(Operation::Alarm(request)) => Ok(self.alarm(request, issuer)),
-            Some(Operation::MemberPublish(request)) => Ok(self.publish(request)),
+            Some(Operation::MemberPublish(request)) => self.publish(request),
             Some(Operation::MemberAllow(request)) => {
                 request.names.iter().for_each(|name| self.state.admissions.set(name, Admission::Allowed));
                 Ok(ReplyBody::Done)
@@ -399,7 +400,7 @@ impl<'a> Applier<'a> {
     }
 
     fn change_limits(&mut self, change: &LimitChange) -> Result<ReplyBody, Failure> {
-        let removed = self.state.limits.change(change)?;
+        let removed = self.state.limits.change(change, self.state.feature_level)?;
         let first_new = self.state.limits.0.len() - change.set.len();
         self.state.count_limited(first_new);
 
@@ -490,7 +491,23 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    fn publish(&mut self, request: &MemberPublish) -> ReplyBody {
+    /// Raises the revision and the v2 index of a restored cluster above all that clients may have seen, and compacts the history.
+    /// A watcher that resumes is then told to read again.
+    fn bump_revision(&mut self, unix_us: i64) -> Result<(), Failure> {
+        if let Some(index) = unused_revision(self.state.v2.index().cast_signed(), unix_us) {
+            self.state.v2.skip_to(index.cast_unsigned());
+        }
+        if let Some(revision) = unused_revision(self.state.revision, unix_us) {
+            self.state.revision = revision;
+            self.compact(revision)?;
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self, request: &MemberPublish) -> Result<ReplyBody, Failure> {
+        if std::mem::take(&mut self.state.timeline.awaits_revision_bump) {
+            self.bump_revision(request.unix_us)?;
+        }
         if let Some(member) = self.state.members.get_mut(request.member_id) {
             // A voter whose vote a recovery gave away has come back.
             if let Some(succession) = self.state.succession.as_mut().filter(|_| !member.is_replica) {
@@ -502,7 +519,7 @@ impl<'a> Applier<'a> {
             self.outcome.members_changed = true;
             self.state.v2.note_member(request.member_id);
         }
-        ReplyBody::Done
+        Ok(ReplyBody::Done)
     }
 }
 

@@ -4,6 +4,7 @@
 //! itself. The store has no clock, so a limit that has ended stays until a command removes it.
 
 use crate::error::Error;
+use crate::meta::feature_level::FeatureLevel;
 use quorate_proto::quoratepb::limit::Kind;
 use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
 
@@ -18,6 +19,18 @@ pub fn is_same_limit(one: &Limit, other: &Limit) -> bool {
 /// Returns whether a limit has ended by this time of day.
 pub fn has_ended(until_unix_s: i64, now_unix_s: i64) -> bool {
     until_unix_s != 0 && until_unix_s <= now_unix_s
+}
+
+/// Returns when a limit stops restricting its target, or 0 for never. One that stands in for a permanent limit applies until a
+/// command has put that back, so that the target is never without a limit.
+pub fn lifted_unix_s(limit: &Limit) -> i64 {
+    if limit.permanent_amount.is_some() { 0 } else { limit.until_unix_s }
+}
+
+/// Returns the amount that must apply again when the limit `new` has ended, if `old` is in force before it.
+pub fn permanent_amount(old: &Limit, new: &Limit) -> Option<u64> {
+    let amount = if old.until_unix_s == 0 { Some(old.amount) } else { old.permanent_amount };
+    amount.filter(|_| new.until_unix_s != 0 && is_same_limit(old, new))
 }
 
 fn has_same_target(one: &Limit, other: &Limit) -> bool {
@@ -78,25 +91,36 @@ impl Limits {
     }
 
     /// Applies a change, and returns the limits that it removed or replaced. The new limits come last, and the caller must count their
-    /// prefixes. A real limit replaces a dry run, but a dry run never lifts a real limit.
-    pub(crate) fn change(&mut self, change: &LimitChange) -> Result<Vec<Limit>, Error> {
-        let is_over = |old: &Limit| has_ended(old.until_unix_s, change.now_unix_s);
+    /// prefixes. A real limit replaces a dry run, but a dry run never lifts a real limit. A limit with an end only suspends a
+    /// permanent one.
+    pub(crate) fn change(&mut self, change: &LimitChange, level: FeatureLevel) -> Result<Vec<Limit>, Error> {
+        let is_over = |old: &Limit| has_ended(lifted_unix_s(old), change.now_unix_s);
+        let is_removed = |old: &Limit| change.remove.iter().any(|target| has_same_target(target, old));
         let replaces = |new: &Limit, old: &Limit| {
             has_same_target(new, old) && new.kind == old.kind && (old.dry_run || !new.dry_run)
         };
-        let goes = |old: &Limit| {
-            is_over(old)
-                || change.remove.iter().any(|target| has_same_target(target, old))
-                || change.set.iter().any(|new| replaces(new, old))
-        };
+        let goes = |old: &Limit| is_over(old) || is_removed(old) || change.set.iter().any(|new| replaces(new, old));
 
         if self.0.iter().filter(|tracked| !goes(&tracked.limit)).count() + change.set.len() > LIMITS_MAX {
             return Err(Error::TooManyLimits);
         }
 
+        for Tracked { limit, .. } in &mut self.0 {
+            if has_ended(limit.until_unix_s, change.now_unix_s)
+                && let Some(amount) = limit.permanent_amount.take()
+            {
+                (limit.amount, limit.until_unix_s) = (amount, 0);
+            }
+        }
+
         let gone = self.0.extract_if(.., |tracked| goes(&tracked.limit));
-        let removed = gone.map(|tracked| tracked.limit).filter(|old| !is_over(old)).collect();
-        self.0.extend(change.set.iter().map(Tracked::new));
+        let removed: Vec<Limit> = gone.map(|tracked| tracked.limit).filter(|old| !is_over(old)).collect();
+        for new in &change.set {
+            // Earlier releases drop the permanent limit, and all members must do the same.
+            let mut suspended = removed.iter().filter(|old| level >= FeatureLevel::V0_8 && !is_removed(old));
+            let permanent_amount = suspended.find_map(|old| permanent_amount(old, new));
+            self.0.push(Tracked::new(&Limit { permanent_amount, ..new.clone() }));
+        }
         Ok(removed)
     }
 

@@ -3,6 +3,10 @@
 //! [`begin`] makes a checkpoint the start of a timeline, before any member serves it. The first leader then generates the
 //! timeline's random id, and the log carries it to all members. So members that restored one snapshot separately agree on the
 //! id, and no two timelines share one. An empty store needs no `begin`, because it has no parent and no notices to deliver.
+//!
+//! A restore must not repeat the revisions of any earlier timeline, not even those of an earlier restore of the same file. Only the
+//! clock can tell those, and members that restore separately read different times. So the log carries that time too: the first
+//! member that publishes itself raises the revision. No member serves clients before it has published itself.
 
 use crate::meta::admissions::{Admission, Admissions};
 use crate::meta::backup::{BackupTracker, inherited_series, successor};
@@ -39,6 +43,8 @@ pub struct TimelineStart {
     pub parent_term: u64,
     /// `--bump-revision`: added to the revision, with everything before it compacted.
     pub revision_bump: u64,
+    /// Whether the cluster raises its revision by the clock when it first starts.
+    pub bumps_at_start: bool,
     /// Set if clients must be protected from writes that were acknowledged and are lost.
     pub loss: Option<DataLoss>,
     /// With a `loss`, the timelines that the recovery replaces. The parent and the timelines that it had replaced are added.
@@ -95,8 +101,14 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
         // The first election adds one.
         first_term: timeline_start.parent_term.saturating_sub(1),
         frozen_up_to_renewal: parent.frozen_up_to_renewal,
+        // Runbooks start a restored directory with `--force-new-cluster`, which begins another timeline.
+        awaits_revision_bump: timeline_start.bumps_at_start || parent.awaits_revision_bump,
         ..Timeline::default()
     };
+    if timeline.awaits_revision_bump {
+        // Earlier releases would serve the old revisions.
+        checkpoint.feature_level = checkpoint.feature_level.max(FeatureLevel::V0_8.0);
+    }
 
     if timeline_start.revision_bump > 0 {
         let raised = revision.checked_add_unsigned(timeline_start.revision_bump).ok_or(RevisionOverflow(revision))?;
@@ -174,13 +186,18 @@ fn succession(mut timelines: Vec<Replaced>, parent: u64, given: &Succession) -> 
     Succession { timelines, ..given.clone() }
 }
 
+/// Returns a revision, or an index of the v2 API, above `known` and above those of every timeline before this time of day.
+/// Returns `None` if there is no room above `known`.
+pub(crate) fn unused_revision(known: i64, unix_us: i64) -> Option<i64> {
+    let by_clock = unix_us.saturating_sub(EPOCH_S * REVISIONS_PER_S);
+    let bumped = known.checked_add(FALLBACK_BUMP)?;
+    Some(if by_clock > known { by_clock.max(known + REVISIONS_PER_S) } else { bumped })
+}
+
 /// Cancels every watch as compacted, ensures that no revision or v2 index repeats, and pauses new locks.
 fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), RevisionOverflow> {
-    let by_clock = loss.unix_s.saturating_sub(EPOCH_S).saturating_mul(REVISIONS_PER_S);
-    let beyond = |known: i64| match known.checked_add(FALLBACK_BUMP) {
-        Some(_) if by_clock > known + REVISIONS_PER_S => Ok(by_clock),
-        bumped => bumped.ok_or(RevisionOverflow(known)),
-    };
+    let unix_us = loss.unix_s.saturating_mul(REVISIONS_PER_S);
+    let beyond = |known: i64| unused_revision(known, unix_us).ok_or(RevisionOverflow(known));
     checkpoint.revision = beyond(checkpoint.revision.max(loss.known_revision))?;
     checkpoint.compact_revision = checkpoint.revision;
     checkpoint.time_marks.clear();
@@ -319,6 +336,14 @@ mod tests {
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
         assert!(after_loss(parent(), first.revision, NOW_S - 3_600).revision >= first.revision + FALLBACK_BUMP);
         assert!(after_loss(parent(), 35, 0).revision > FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn a_restore_of_fresh_data_does_not_run_far_ahead_of_the_clock() {
+        let at = |unix_us: i64, known| unused_revision(known, NOW_S * REVISIONS_PER_S + unix_us).unwrap();
+        let second = at(1_000, at(0, 30));
+        assert!(second >= at(0, 30) + REVISIONS_PER_S);
+        assert!(at(2 * REVISIONS_PER_S, 30) > second);
     }
 
     #[test]

@@ -199,6 +199,11 @@ impl Tree {
         }
     }
 
+    /// Raises the index and forgets all events, so that watchers of earlier indexes are told to read again.
+    pub(crate) fn skip_to(&mut self, index: u64) {
+        (self.index, self.history) = (index, History::default());
+    }
+
     /// Counts a change of a member's record in the index. etcd keeps those records in the tree, and this store keeps them
     /// elsewhere.
     pub(crate) fn note_member(&mut self, id: u64) {

@@ -160,6 +160,8 @@ fn table(statuses: &[LimitStatus]) -> String {
             Kind::Requests | Kind::Block => String::new(),
         };
         let until = if limit.until_unix_s == 0 { String::new() } else { time_text(limit.until_unix_s) };
+        let then = |amount| format!(", then {}", amount_text(&Limit { amount, ..limit.clone() }));
+        let until = until + &limit.permanent_amount.map(then).unwrap_or_default();
         vec![target_text(&limit), amount_text(&limit), used, count(status.hits), until]
     };
     columns::draw(&["TARGET", "LIMIT", ">USED", ">HITS", "UNTIL"], statuses.iter().map(cells))
@@ -191,6 +193,7 @@ pub(super) fn limit_json(limit: &Limit) -> Value {
     json!({
         "target": target_text(limit), "kind": limit.kind().as_str_name().to_lowercase(), "amount": limit.amount,
         "dry_run": limit.dry_run, "until": (limit.until_unix_s != 0).then(|| time_text(limit.until_unix_s)),
+        "permanent_amount": limit.permanent_amount,
     })
 }
 
