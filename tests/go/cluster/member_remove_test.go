@@ -187,6 +187,22 @@ func TestARemovedMemberEndsSoon(t *testing.T) {
 	removed.AwaitExit(longestElection * 4 / 5)
 }
 
+func TestKeepRemovesOnlyTheMembersThatItMay(t *testing.T) {
+	a := newAutomatic(t, 3)
+	a.found()
+	first := a.Members[0]
+	removes := func(names string, voters ...string) {
+		t.Helper()
+		if text, code := control(t, first, "member", "keep", "m0", "--remove-only="+names); code != 0 {
+			t.Fatalf("%q: %d %s", names, code, text)
+		}
+		a.awaitVoters(first, voters...)
+	}
+	removes("", "m0", "m1", "m2")
+	removes("m0,m2,m7", "m0", "m1")
+	removes("m2", "m0", "m1")
+}
+
 func TestKeepingAMemberThatHangsIsRefused(t *testing.T) {
 	a := newAutomatic(t, 3)
 	a.found()

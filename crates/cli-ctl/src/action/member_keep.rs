@@ -24,10 +24,15 @@ pub(crate) async fn keep(mut invocation: Invocation) -> Result<(), Failure> {
         return Err(Failure::arguments("member keep needs the names of the members to keep"));
     }
     let sets = invocation.values.texts("only-pods-of");
+    // An empty list permits no removal, since it may come from a variable that is not set.
+    let removable = invocation.values.is_given("remove-only").then(|| invocation.values.texts("remove-only"));
     let (mut client, printer) = invocation.client().await?;
     let pb::MemberListResponse { header, members } =
         client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await?;
-    let is_exempt = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
+    let is_exempt = |name: &String| {
+        !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name))
+            || removable.as_ref().is_some_and(|removable| name.is_empty() || !removable.contains(name))
+    };
     let (kept, leaving): (Vec<_>, Vec<_>) =
         members.iter().partition(|member| names.contains(&member.name) || is_exempt(&member.name));
 

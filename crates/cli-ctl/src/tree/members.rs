@@ -64,7 +64,10 @@ pub(super) const QUORATE_MEMBER: Command<Action> = MEMBER.children(&[
         .newer(),
     leaf("keep <memberName>...", "Removes all members except the named ones", &member_keep::keep)
         .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
-        .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
+        .flags(&[
+            Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)"),
+            Flag::new("remove-only", Kind::Text, "remove only the members with these names, if they exist (comma-separated)"),
+        ])
         .completing(Lookup::MemberNames)
         .example("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
