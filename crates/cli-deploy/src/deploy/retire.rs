@@ -278,7 +278,7 @@ impl Retirement<'_> {
     fn report_unreached(&self) {
         println!(
             "Left on {}: its enabled service, the data in {}, and {}\n\
-             If it starts without its data, it can join again. Repeat this command when ssh reaches it.\n\
+             Repeat this command when ssh reaches it.\n\
              If it is out of your control, rotate:\n{}",
             self.leaving.entry.host,
             self.data().join(" and "),
