@@ -16,7 +16,8 @@
 #
 # An existing CA and client certificate are reused, so a later run can add members. The script
 # overwrites nothing: to renew certificates, move the directory of the member (or `client`) away and run it again.
-# DAYS is how long certificates are valid (365); the CA is valid for ten years.
+# DAYS is how long certificates are valid. Without it, they are valid for 365 days, and each further member gets 30 days more, so
+# that a forgotten renewal costs one member first. The CA is valid for ten years.
 # If `quorate cert authority add` has put peer-ca.crt into the directory, that CA signs peer.crt.
 set -euo pipefail
 umask 077
@@ -105,7 +106,18 @@ fi
 peer_authority=ca
 if [ -e "$folder/peer-ca.crt" ]; then peer_authority=peer-ca; fi
 
+# The client gets the shortest validity, so it comes before the members.
+if [ ! -e "$folder/client" ]; then
+  mkdir "$work/client"
+  cp -p "$folder/ca.crt" "$work/client/ca.crt"
+  issue "$work/client/client" client clientAuth
+  mv -T "$work/client" "$folder/client"
+fi
+
+shopt -s nullglob
 for member in "$@"; do
+  others=("$folder"/*/peer.crt)
+  days=${DAYS:-$((365 + 30 * (${#others[@]} % 12)))}
   name=${member%%=*}
   names=$(alternative_names "${member#*=}")
   mkdir "$work/$name"
@@ -115,10 +127,3 @@ for member in "$@"; do
   issue "$work/$name/peer" "$name" "serverAuth, clientAuth" "$names" "$peer_authority"
   mv -T "$work/$name" "$folder/$name"
 done
-
-if [ ! -e "$folder/client" ]; then
-  mkdir "$work/client"
-  cp -p "$folder/ca.crt" "$work/client/ca.crt"
-  issue "$work/client/client" client clientAuth
-  mv -T "$work/client" "$folder/client"
-fi

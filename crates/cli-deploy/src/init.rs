@@ -4,10 +4,11 @@ use super::backup::{self, BackupOptions};
 use super::certificate::{CertificateAndKey, adopt_ca, new_ca};
 use super::directory::{CaBundle, Directory, Files, Port};
 use super::installed::compare;
-use super::issue::{add_member, add_user, end_of_validity, is_issued};
+use super::issue::{add_member, add_user, is_issued};
 use super::member::{Member, MemberEntry, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
 use super::update::{self, ENVIRONMENT_FILE, ROOT, ROOT_FILES, USERS_FILE};
+use super::validity::Validity;
 use anyhow::{Context, anyhow};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
@@ -122,8 +123,8 @@ fn refresh(directory: &Directory, backup: BackupOptions, values: &Values) -> Res
 
 /// Returns the configuration of a new cluster, and the files that are not generated from it.
 fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), Failure> {
-    let (cluster, not_after): (Vec<MemberEntry>, _) =
-        (members.iter().map(Member::entry).collect(), end_of_validity(values)?);
+    let (cluster, mut validity): (Vec<MemberEntry>, _) =
+        (members.iter().map(Member::entry).collect(), Validity::read(values)?);
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
     for member in members {
@@ -149,11 +150,11 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     let shared = shared_settings(&cluster, &secret(), values.text("config-dir"), values.text("data-dir"))?;
     let mut sources = Sources::new(shared);
     for member in members {
-        add_member(&mut files, member, &clients, Some(&peers), not_after)?;
+        add_member(&mut files, member, &clients, Some(&peers), validity.next_member())?;
         sources.add(member);
     }
 
-    add_user(&mut files, ROOT, ROOT, &clients, not_after)?;
+    add_user(&mut files, ROOT, ROOT, &clients, validity.earliest)?;
     files.add(PASSWORD_FILE, secret() + "\n");
     files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
     files.add(ENVIRONMENT_FILE, update::environment(&cluster, &ROOT_FILES));

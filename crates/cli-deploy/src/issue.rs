@@ -1,27 +1,20 @@
 //! `quorate cert user`, `member` and `renew`: the certificates in the subdirectories.
 
 use super::backup::BackupOptions;
-use super::certificate::{DAY, Subject};
+use super::certificate::Subject;
 use super::directory::{CaBundle, Directory, Files, LEAVES, Port};
 use super::document::{Document, Entry};
 use super::member::{Member, NAME_CHARS_MAX};
 use super::sources::{CONFIG_FILE, Sources};
 use super::update;
+use super::validity::Validity;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use std::time::SystemTime;
 
-const DAYS_MAX: u32 = 3_650;
 const REPLICA_SETTING: &str = "quorate-replica";
-
-/// Returns the expiry time that `--days` gives.
-pub(crate) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
-    let days = u32::try_from(values.int("days")).ok().filter(|days| (1..=DAYS_MAX).contains(days));
-    days.map(|days| SystemTime::now() + DAY * days)
-        .ok_or_else(|| Failure::arguments(format!("--days must be 1 to {DAYS_MAX}")))
-}
 
 /// Adds the subdirectory of a client. `user` is the name in its certificate.
 pub(crate) fn add_user(
@@ -79,7 +72,7 @@ pub(crate) fn user(values: &Values) -> Result<(), Failure> {
 
     let (directory, mut files) = (Directory::open(path(directory))?, Files::default());
     let user = if values.is_set("password-login") { "" } else { name };
-    add_user(&mut files, name, user, &directory.ca_bundle(Port::Client)?, end_of_validity(values)?)?;
+    add_user(&mut files, name, user, &directory.ca_bundle(Port::Client)?, Validity::read(values)?.earliest)?;
     if directory.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].subject().name == user) {
         println!(
             "{} exists, and nothing was changed. `quorate cert renew` issues a new certificate.",
@@ -138,7 +131,9 @@ pub(crate) fn member(values: &Values) -> Result<(), Failure> {
         }
         let clients = directory.ca_bundle(Port::Client)?;
         let peers = directory.has_peer_ca().then(|| directory.ca_bundle(Port::Peer)).transpose()?;
-        add_member(&mut files, member, &clients, peers.as_ref(), end_of_validity(values)?)?;
+        let mut validity = Validity::read(values)?;
+        validity.avoid_members(&directory, &[])?;
+        add_member(&mut files, member, &clients, peers.as_ref(), validity.next_member())?;
         directory.ensure_new(&files)?;
     }
 
@@ -216,7 +211,7 @@ fn is_replica(config: &Document) -> bool {
 /// `cert renew`
 pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     let [directory, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the directory")) };
-    let (directory, not_after) = (Directory::open(path(directory))?, end_of_validity(values)?);
+    let (directory, mut validity) = (Directory::open(path(directory))?, Validity::read(values)?);
     let (clients, peers) = (directory.ca_bundle(Port::Client)?, directory.ca_bundle(Port::Peer)?);
 
     let mut subdirectories = directory.leaf_directories()?;
@@ -237,10 +232,14 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed(format!("{} contains no directory of a member or a user", directory.show(""))));
     }
 
-    let mut files = Files::default();
-    for (subdirectory, (leaf, port)) in
-        subdirectories.iter().flat_map(|subdirectory| LEAVES.map(|leaf| (subdirectory, leaf)))
-    {
+    validity.avoid_members(&directory, &subdirectories)?;
+    let dated = subdirectories.iter().map(|subdirectory| {
+        let is_member = directory.has(&format!("{subdirectory}/peer.crt"));
+        (subdirectory, if is_member { validity.next_member() } else { validity.earliest })
+    });
+
+    let (mut files, mut is_cut_short) = (Files::default(), false);
+    for ((subdirectory, not_after), (leaf, port)) in dated.flat_map(|dated| LEAVES.map(|leaf| (dated, leaf))) {
         let file = format!("{subdirectory}/{leaf}.crt");
         if !directory.has(&file) {
             continue;
@@ -254,6 +253,7 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
             }
         }
         files.add_pair(&format!("{subdirectory}/{leaf}"), cas.signer.issue(&names, not_after)?);
+        is_cut_short |= cas.all[0].not_after() < not_after;
     }
     directory.replace(&files)?;
 
@@ -261,5 +261,10 @@ pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     println!(
         "Copy the .crt and .key files of each directory to its machine. `quorate deploy` does that for members, without a restart."
     );
+    if is_cut_short {
+        eprintln!(
+            "Warning: some certificates expire early, with their CA. Rotate it with `quorate cert authority add`."
+        );
+    }
     Ok(())
 }

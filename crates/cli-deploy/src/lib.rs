@@ -36,6 +36,7 @@ mod rotate_ca;
 mod sources;
 mod tree;
 mod update;
+mod validity;
 
 use quorate_cli_common::command_line::execute::execute;
 use quorate_cli_common::command_line::manual;

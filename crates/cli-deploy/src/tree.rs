@@ -11,7 +11,12 @@ pub(crate) const DEPLOY_PROGRAM: &str = "quorate deploy";
 pub(crate) const ADOPT_PROGRAM: &str = "quorate adopt";
 pub(crate) const RETIRE_PROGRAM: &str = "quorate retire";
 
-const DAYS: Flag = Flag::new("days", Kind::Int, "Number of days for which the certificates are valid").or("365");
+const DAYS: Flag = Flag::new(
+    "days",
+    Kind::Int,
+    "Number of days for which the certificates are valid. Without this flag, each further member gets 30 days more",
+)
+.or("365");
 const SKIP: Flag = Flag::new("skip", Kind::Text, "Members to leave alone, which may be down (comma-separated)");
 const SSH: Flag =
     Flag::new("ssh", Kind::Text, "Command that connects to a machine, such as \"ssh -l admin -J bastion\"").or("ssh");

@@ -1,9 +1,11 @@
 package tls
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -34,6 +36,43 @@ func TestTheStepsOfAReplacementKeepTheFolderWhole(t *testing.T) {
 
 	Must(t, os.Remove(pki+"/peer-ca.crt"))
 	refuses("peer-ca.crt", "authority", "add", pki, "members")
+}
+
+// A forgotten renewal must cost one member, and not the quorum.
+func TestTheMembersCertificatesExpireAMonthApart(t *testing.T) {
+	onlyOnQuorate(t)
+	prod, pki := filepath.Join(t.TempDir(), "prod"), filepath.Join(t.TempDir(), "pki")
+	expect := func(folder string, days ...int) {
+		t.Helper()
+		list := mustRun(t, "cert", "list", folder)
+		for number, valid := range days {
+			// The list rounds down.
+			line := regexp.MustCompile(fmt.Sprintf(` (%d|%d) days +m%d/(peer|server)\.crt`, valid-1, valid, number+1))
+			if len(line.FindAllString(list, -1)) != 2 {
+				t.Fatalf("m%d is not valid for %d days: %s", number+1, valid, list)
+			}
+		}
+	}
+
+	Must(t, exec.Command("../../../deploy/certificates/make.sh", pki, "m1=10.0.0.1", "m2=10.0.0.2").Run())
+	expect(pki, 365, 395)
+
+	mustRun(t, "init", prod, "m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
+	mustRun(t, "cert", "member", prod, "m4=10.0.0.4")
+	expect(prod, 365, 395, 425, 455)
+	mustRun(t, "cert", "renew", prod, "m3")
+	expect(prod, 365, 395, 425, 455)
+	mustRun(t, "cert", "renew", prod, "--days=90")
+	expect(prod, 90, 90, 90, 90)
+	if said := mustRun(t, "cert", "renew", prod); strings.Contains(said, "Warning") {
+		t.Errorf("an ordinary renewal: %s", said)
+	}
+	expect(prod, 365, 395, 425, 455)
+
+	Must(t, exec.Command("openssl", "x509", "-in", pki+"/ca.crt", "-key", pki+"/ca.key", "-days", "9", "-out", pki+"/ca.crt").Run())
+	if said := mustRun(t, "cert", "renew", pki); !strings.Contains(said, "expire early, with their CA") {
+		t.Errorf("a renewal that gains no time: %s", said)
+	}
 }
 
 func TestInitAndCertOverwriteNothing(t *testing.T) {
