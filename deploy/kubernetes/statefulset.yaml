@@ -14,7 +14,9 @@
 #   3. Change the URLs of ports 2379 and 2380 to `https`. The probes need no certificate: they use port 2381.
 #
 # The members are fixed by `--initial-cluster`: do not change `replicas` alone. A member that has lost its volume
-# rejoins automatically. The chart in ../helm sets up TLS for you, and can scale the cluster.
+# rejoins automatically. A member that you have removed does not: to bring it back, delete its volume claim and its pod, and run
+#   kubectl exec quorate-0 -- quorate ctl member allow quorate-2
+# The chart in ../helm sets up TLS for you, and can scale the cluster.
 apiVersion: v1
 kind: Service
 metadata:

@@ -62,6 +62,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             HISTORY,
             command!("kube-apiserver", ""),
             command!("kube-controller-manager", ""),
+            command!("kubectl", ""),
             command!("helm", ""),
         ],
     ),

@@ -14,7 +14,7 @@ replicas: 3
 removeMembers: []
 # Stops all pods without removing any member.
 stopped: false
-# Allows an upgrade to restart a pod even if the cluster then loses its quorum. Do not keep this in your values.
+# Allows an upgrade to restart a pod even if the cluster then loses its quorum. It is valid for one upgrade.
 restartWithoutSpare: false
 # How long a restarted voter must be ready before the next one restarts. Its address is new, so this must cover the time for which
 # your cluster's DNS caches answers. Otherwise writes can pause during an upgrade.

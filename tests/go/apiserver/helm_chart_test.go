@@ -28,6 +28,8 @@ func TestTheChart(t *testing.T) {
 		"Unfinished": unfinishedRestore, "Secrets": ownSecrets, "Started": imageThatStarts,
 		"Unused": unusedFolders, "Reinstalled": reinstalled, "Orphans": deletedSet,
 		"Joining": shrinkWhileAPodJoins, "Abandoned": abandonedShrink, "Repeated": repeatedShrink,
+		"Unnamed": unnamedMembers, "Regrown": regrown, "Allowed": allowedNames,
+		"Kept": keptCAs, "Rendered": renderedCAs, "Reset": resetValues,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
@@ -70,7 +72,7 @@ func growAndShrink(t *testing.T, i *installation) {
 	// The order to remove a member does not apply to its successor.
 	i.refuses("removeMembers names quorate-3", "--reuse-values", "--set=replicas=4")
 	i.delete("persistentvolumeclaims/data-quorate-3")
-	i.set("replicas=4,removeMembers=")
+	i.set("replicas=4,removeMembers=", "--wait")
 	i.awaitMembers(4, 0)
 
 	if !slices.Equal(i.uids()[:3], before[:3]) {
@@ -227,7 +229,7 @@ func disasters(t *testing.T, i *installation) {
 	i.refuses("changes storage.folder", "--reuse-values", "--set=storage.folder=restored")
 	i.set("stopped=true")
 	i.awaitPods(0)
-	i.set("stopped=false,storage.folder=restored", "--no-hooks")
+	i.confirms("could bootstrap an empty cluster", "stopped=false,storage.folder=restored", "--no-hooks")
 	recoverWith("--to=2")
 }
 
@@ -278,7 +280,7 @@ func restoreAFile(t *testing.T, i *installation) {
 // A release of chart 0.4.0 keeps its values, and gets a certificate that OpenSSL accepts and larger volumes. Only its first
 // upgrade restarts the pods.
 func upgradeFromTheRelease(t *testing.T, i *installation) {
-	i.chart = releasedChart(t)
+	i.chart = releasedChart(t, firstCommit)
 	i.set(withUsers + ",replicas=2,tls.enabled=true,storage.size=1.5Gi")
 	i.awaitMembers(2, 0)
 	old := i.data("secrets", release+"-tls")

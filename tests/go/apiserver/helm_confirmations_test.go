@@ -85,10 +85,7 @@ func unfinishedRestore(t *testing.T, i *installation) {
 
 func ownSecrets(t *testing.T, i *installation) {
 	i.set("stopped=true,tls.enabled=true")
-	secrets := func() []map[string]string {
-		return []map[string]string{i.data("secrets", release+"-tls"), i.data("secrets", release+"-peer-tls")}
-	}
-	before := secrets()
+	before := i.certificates()
 	i.set("tls.secretName=mine,tls.requireClientCertificates=true,peerTls.secretName=peers")
 	i.refuses("replaces peerTls.secretName=peers with a certificate that the chart generates, and turns TLS off, and stops requiring client",
 		"--set=stopped=true")
@@ -97,7 +94,7 @@ func ownSecrets(t *testing.T, i *installation) {
 
 	// The chart's CAs are still there when the operator returns to them.
 	i.confirms("replaces tls.secretName=renewed", "tls.secretName=,tls.requireClientCertificates=false,peerTls.secretName=")
-	if !reflect.DeepEqual(secrets(), before) {
+	if !reflect.DeepEqual(i.certificates(), before) {
 		t.Error("the chart has made new certificates")
 	}
 }
@@ -112,8 +109,8 @@ func unusedFolders(t *testing.T, i *installation) {
 	i.set("stopped=false,storage.folder=first")
 	i.expectSet(3, "first")
 
-	// The operator may want an empty cluster.
-	i.set("stopped=true")
+	// The operator may want an empty cluster. A backup does not prevent it, because its destination may be empty.
+	i.set("stopped=true,backup.url=/new")
 	i.confirms("could bootstrap an empty cluster", "stopped=false,storage.folder=empty")
 	i.expectSet(3, "empty")
 }
@@ -179,7 +176,7 @@ func failedUpgrades(t *testing.T, i *installation) {
 
 func oldFolders(t *testing.T, i *installation) {
 	// Chart 0.4.0 names the directory after a float.
-	i.chart = releasedChart(t)
+	i.chart = releasedChart(t, firstCommit)
 	i.set(withoutProcesses+",stopped=true", "--set-json=storage.folder=20261230")
 	i.chart = chart
 	i.set("monitoring.labels.a=b")
@@ -205,11 +202,23 @@ func scaledByHand(t *testing.T, i *installation) {
 
 	// Five members have one to spare, but the three that stay do not.
 	i.refuses("Not ready: quorate-0", "--reuse-values", "--set="+shrink+",image.repository=other")
-	i.set(shrink, "--no-hooks")
+
+	// The permission for an outage does not pass to a later upgrade.
+	i.set(shrink+",restartWithoutSpare=true", "--no-hooks")
+	i.confirms("restartWithoutSpare may be from an earlier upgrade", "image.repository=other", "--dry-run=server")
 
 	Must(t, i.k.ask("PATCH", i.setPath(release), object{"spec": object{"replicas": 5}}, nil))
 	said := i.confirms("removeMembers is from an earlier upgrade", "monitoring.labels.a=b", "--dry-run=server")
 	if !strings.Contains(said, `"keep"`) {
 		t.Errorf("the confirmed upgrade removes no member: %s", said)
 	}
+}
+
+// A forgotten --reuse-values must not stop the backup, lower the quota or compact the history.
+func resetValues(t *testing.T, i *installation) {
+	const stopped = withoutProcesses + ",stopped=true"
+	i.set(stopped + ",backup.url=/backups,backup.keySecret=key,quotaBytes=8589934592,compactionRetention=0")
+	i.refuses("resets backup.url, backup.keySecret, quotaBytes, compactionRetention to the default", "--set="+stopped)
+	i.set("backup.url=/other,quotaBytes=4294967296,compactionRetention=2h")
+	i.confirms("resets backup.url to the default", "backup.url=")
 }

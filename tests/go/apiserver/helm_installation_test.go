@@ -16,8 +16,8 @@ import (
 const (
 	chart   = "../../../deploy/helm/quorate"
 	release = "quorate"
-	// releasedCommit has the chart of 0.4.0.
-	releasedCommit = "ff33791"
+	// These commits have the charts of 0.4.0 and of 0.7.0.
+	firstCommit, lastCommit = "ff33791", "0992b926"
 	// rolloutLimit is how long the controllers may take to replace all pods on a busy machine.
 	rolloutLimit = 4 * time.Minute
 	// syncPause spares the API server, which each sync asks for all pods.
@@ -28,12 +28,12 @@ func podName(number int) string { return fmt.Sprintf("%s-%d", release, number) }
 
 func replicaName(number int) string { return fmt.Sprintf("%s-replica-%d", release, number) }
 
-// releasedChart unpacks the chart of 0.4.0.
-func releasedChart(t *testing.T) string {
+// releasedChart unpacks the chart of a release.
+func releasedChart(t *testing.T, commit string) string {
 	folder := t.TempDir()
 	script := `git -C ../../.. archive "$1" deploy/helm deploy/prometheus | tar -x -C "$2"`
-	if said, err := exec.Command("sh", "-c", script, "-", releasedCommit, folder).CombinedOutput(); err != nil {
-		t.Fatalf("the chart of 0.4.0: %v: %s", err, said)
+	if said, err := exec.Command("sh", "-c", script, "-", commit, folder).CombinedOutput(); err != nil {
+		t.Fatalf("the chart of %s: %v: %s", commit, err, said)
 	}
 	return filepath.Join(folder, "deploy/helm/quorate")
 }
@@ -118,11 +118,16 @@ func (i *installation) uninstall() {
 	}
 }
 
+func (i *installation) helmCommand(words ...string) *exec.Cmd {
+	command := exec.Command("helm", append(words, "--namespace", i.namespace)...)
+	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig, "GOGC=off")
+	return command
+}
+
 // runHelm lets the pods make progress while a command of Helm runs.
 func (i *installation) runHelm(words ...string) (string, error) {
 	i.t.Helper()
-	command := exec.Command("helm", append(words, "--namespace", i.namespace)...)
-	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig, "GOGC=off")
+	command := i.helmCommand(words...)
 	said := &Log{}
 	command.Stdout, command.Stderr = said, said
 	Must(i.t, command.Start())

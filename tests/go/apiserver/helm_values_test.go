@@ -82,6 +82,20 @@ func TestTheChartRefusesWrongValues(t *testing.T) {
 	}
 }
 
+// A rendering cannot see where the data is, so a confirmation is valid for one directory.
+func TestARenderingConfirmsItsDataDirectory(t *testing.T) {
+	said, err := render(chart, ownPeerSecret, "--set=storage.folder=first")
+	confirmation := regexp.MustCompile(`confirmRevision=\S+`).FindString(said)
+	if err == nil || confirmation == "" {
+		t.Fatalf("%v: %s", err, said)
+	}
+	for folder, isAccepted := range map[string]bool{"first": true, "second": false} {
+		if said, err := render(chart, ownPeerSecret, "--set=storage.folder="+folder+","+confirmation); (err == nil) != isAccepted {
+			t.Errorf("%s: %v: %s", folder, err, said)
+		}
+	}
+}
+
 // Helm reads the numbers of a file as floats, as it does those of --reuse-values.
 func TestTheChartKeepsTheDigitsOfNumbers(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "numbers.yaml")
@@ -114,7 +128,7 @@ readReplicas: null
 resources: null
 auth: {enabled: true, secretName: passwords, users: {web: null, job: {write: [""]}}}
 `
-	folder, released := t.TempDir(), releasedChart(t)
+	folder, released := t.TempDir(), releasedChart(t, firstCommit)
 	write := func(name, text string) string {
 		Must(t, os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600))
 		return filepath.Join(folder, name)

@@ -100,7 +100,7 @@ func (r *release) installWith(values string) {
 }
 
 func (r *release) reinstallLastRelease() {
-	r.run(`helm uninstall quorate --wait; kubectl delete pvc --all; kubectl delete configmap/quorate-data-directories secret/passwords`)
+	r.run(`helm uninstall quorate --wait; kubectl delete pvc --all; kubectl delete configmap/quorate-data-directories secret/{passwords,quorate-tls,quorate-peer-tls}`)
 	r.run("curl -fsS -X DELETE 'http://127.0.0.1:8888/buckets/backups/prod?recursive=true'")
 	r.installWith("image: {tag: " + lastChartTag + "}\n")
 	r.expect("quorate "+lastChartTag, "kubectl exec quorate-0 -- quorate --version")
@@ -176,6 +176,7 @@ func (r *release) shrink() {
 // scaleByHand makes kubectl the owner of the number of pods, which Helm 4 does not overwrite by default.
 func (r *release) scaleByHand() {
 	r.run("kubectl scale statefulset quorate --replicas=5")
+	r.run(asRoot + "member allow quorate-3 quorate-4")
 	r.await("quorate-4", "kubectl get pvc")
 	r.shrink()
 }

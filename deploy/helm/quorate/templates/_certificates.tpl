@@ -3,7 +3,9 @@ The Secret that the release has, or one with a new CA and its certificate. Takes
 kept, so a renewal makes a new CA, and the new certificate waits in next.crt until the clients trust that CA.
 */}}
 {{- define "quorate.certificate" -}}
-{{- $data := (lookup "v1" "Secret" .root.Release.Namespace .name).data | default dict }}
+{{- $present := lookup "v1" "Secret" .root.Release.Namespace .name }}
+{{- $data := $present.data | default dict }}
+{{- $isOnlyRendered := and (not $present) (include "quorate.isOnlyRendered" .root) }}
 {{- $renewal := .renewal | default "" }}
 {{- $isPrepared := hasKey $data "next.crt" }}
 {{- if or (not $data) (and (eq $renewal "prepare") (not $isPrepared)) }}
@@ -21,22 +23,37 @@ kept, so a renewal makes a new CA, and the new certificate waits in next.crt unt
 {{- end -}}
 apiVersion: v1
 kind: Secret
-type: kubernetes.io/tls
+{{- if $isOnlyRendered }}
+{{- /* Kubernetes also refuses to change a type, which protects a Secret that Helm or an earlier chart has made. */}}
+# Each rendering generates another CA, which would lock out clients and members. So Kubernetes must accept only the first one.
+immutable: true
+type: Opaque
+{{- else }}
+type: {{ $present.type | default "kubernetes.io/tls" }}
+{{- end }}
 metadata:
   name: {{ .name }}
   labels: {{- include "quorate.labels" .root | nindent 4 }}
+  annotations:
+    # The volumes outlive the release, and the clients of their data trust this CA.
+    helm.sh/resource-policy: keep
+    quorate/generated: "true"
+    {{- if $isOnlyRendered }}
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    {{- end }}
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
 {{/*
-Keeps a Secret of the chart in the release although the values do not use it. Helm would delete it, and a CA cannot be made again.
-An operator who has set the resource policy `keep` has taken the Secret over. Takes root and name.
+Keeps a Secret of the chart in the release although the values do not use it. A CA cannot be made again, and a rollback may need it.
+An operator has taken the Secret over if it has the resource policy `keep` without the chart's own annotation. Takes root and name.
 */}}
 {{- define "quorate.unusedCertificate" -}}
 {{- $secret := lookup "v1" "Secret" .root.Release.Namespace .name }}
 {{- $annotations := dig "metadata" "annotations" dict $secret }}
 {{- $isOurs := and (eq .root.Release.Name (get $annotations "meta.helm.sh/release-name")) (eq "quorate" (dig "metadata" "labels" "app.kubernetes.io/name" "" $secret)) }}
-{{- if and $isOurs $secret.data (ne "keep" (get $annotations "helm.sh/resource-policy")) }}
+{{- $isTakenOver := and (eq "keep" (get $annotations "helm.sh/resource-policy")) (not (hasKey $annotations "quorate/generated")) }}
+{{- if and $isOurs $secret.data (not $isTakenOver) }}
 ---
 {{ include "quorate.certificate" . }}
 {{- end }}

@@ -4,10 +4,11 @@ operator has typed from one that Helm has reused or reset, so the guard asks the
 */}}
 
 {{/*
-The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings, its removeMembers,
-and the members that it was removing. Its `before` has the settings that --reuse-values takes if that revision fails. They are null if
-chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the revision's values. It also
-adds followsFailure, which is true if this revision or a later one has failed, even if a rollback came next.
+The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings, its removeMembers and
+restartWithoutSpare, and the members that it was removing and allowing. Its `before` has the settings that --reuse-values takes if that
+revision fails. They are null if chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the
+revision's values. It also adds mayHaveLeftJob, which is true if a revision has failed that may have been removing members, even if a
+rollback came next. That is unknown for a later revision, which has failed before it could write its record.
 */}}
 {{- define "quorate.applied" -}}
 {{- $name := include "quorate.name" . }}
@@ -19,7 +20,9 @@ adds followsFailure, which is true if this revision or a later one has failed, e
     {{- $stored := lookup "v1" "Secret" $.Release.Namespace (printf "sh.helm.release.v1.%s.v%d" $.Release.Name $revision) }}
     {{- $status := dig "metadata" "labels" "status" "" $stored }}
     {{- $isFailed := regexMatch "^(failed|pending)" $status }}
-    {{- if $isFailed }}{{ $_ := set $applied "followsFailure" true }}{{ end }}
+    {{- if and $isFailed (or $applied.removing (ne $revision (int $applied.revision))) }}
+      {{- $_ := set $applied "mayHaveLeftJob" true }}
+    {{- end }}
     {{- /* A later revision is deployed after a rollback, which brings back an old record. */}}
     {{- if or (eq $revision (int $applied.revision)) (eq $status "deployed") }}
       {{- $_ := set $applied "hasFailed" $isFailed }}
@@ -35,6 +38,8 @@ adds followsFailure, which is true if this revision or a later one has failed, e
 {{- $record := dict "revision" .Release.Revision "settings" (include "quorate.settings" . | fromJson) }}
 {{- $_ := set $record "removeMembers" (include "quorate.namedForRemoval" . | fromJsonArray) }}
 {{- $_ = set $record "removing" (include "quorate.removing" . | fromJsonArray) }}
+{{- $_ = set $record "allowing" (include "quorate.allowing" . | fromJsonArray) }}
+{{- $_ = set $record "restartWithoutSpare" (or .Values.restartWithoutSpare (and $applied.hasFailed $applied.restartWithoutSpare) false) }}
 {{- $_ = set $record "before" $applied.settings }}
 {{- if $applied.hasFailed }}{{ $_ = set $record "before" $applied.before }}{{ end }}
 {{- /* Until a revision is deployed, Helm reuses the values of the last one, although it has failed. */}}
@@ -69,6 +74,22 @@ adds followsFailure, which is true if this revision or a later one has failed, e
 {{- empty $losses | ternary list (list $doubt) | toJson }}
 {{- end }}
 
+{{/* The settings that this upgrade would reset to their defaults, where that stops the backup, refuses writes or deletes history. */}}
+{{- define "quorate.resetDoubts" -}}
+{{- $before := (include "quorate.applied" . | fromJson).settings | default dict }}
+{{- $after := include "quorate.settings" . | fromJson }}
+{{- $reset := list }}
+{{- range list "backup.url" "backup.credentialsSecret" "backup.keySecret" }}
+  {{- if and (get $before .) (not (get $after .)) }}{{ $reset = append $reset . }}{{ end }}
+{{- end }}
+{{- if and (eq $after.quotaBytes "2147483648") (gt (int64 $before.quotaBytes) 2147483648) }}{{ $reset = append $reset "quotaBytes" }}{{ end }}
+{{- if and $before (eq (get $after "compactionRetention") "1h") (ne (get $before "compactionRetention") "1h") }}
+  {{- $reset = append $reset "compactionRetention" }}
+{{- end }}
+{{- $doubt := printf "This upgrade resets %s to the default. To keep the current configuration, add --reuse-values or correct your values." (join ", " $reset) }}
+{{- empty $reset | ternary list (list $doubt) | toJson }}
+{{- end }}
+
 {{/* The settings of a failed upgrade that this one would undo, with their current values. */}}
 {{- define "quorate.undone" -}}
 {{- $applied := include "quorate.applied" . | fromJson }}
@@ -96,16 +117,19 @@ adds followsFailure, which is true if this revision or a later one has failed, e
 {{/*
 Refuses what outdated values would do, and lists all reasons at once. The confirmation stays in the values, so it has a digest of
 those reasons and of this installation. It is then not valid for another change, another revision or another installation.
+Takes root and the doubts of other guards.
 */}}
 {{- define "quorate.guardOldValues" -}}
+{{- $doubts := .doubts }}
+{{- with .root }}
 {{- $applied := include "quorate.applied" . | fromJson }}
-{{- $doubts := list }}
 
 {{- with include "quorate.undone" . | fromJsonArray }}
   {{- $doubts = append $doubts (printf "Revision %d failed, so --reuse-values ignores its values, although they are in effect. This upgrade would undo some of them. To keep them, set them again: %s." (int $applied.revision) (join ", " .)) }}
 {{- end }}
 
 {{- $doubts = concat $doubts (include "quorate.folderDoubts" . | fromJsonArray) (include "quorate.tlsDoubts" . | fromJsonArray) }}
+{{- $doubts = concat $doubts (include "quorate.resetDoubts" . | fromJsonArray) }}
 
 {{- $returned := list }}
 {{- range (include "quorate.members" . | fromJson).leaving }}
@@ -123,5 +147,6 @@ those reasons and of this installation. It is then not valid for another change,
   {{- if ne (toString .Values.confirmRevision) $confirmation }}
   {{- fail (printf "%s If you intend this change, add --set confirmRevision=%s" (join " " $doubts) $confirmation) }}
   {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

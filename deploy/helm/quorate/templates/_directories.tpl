@@ -72,21 +72,17 @@ named while the pods were stopped does not count, and that of a restore counts o
 {{- else if not $folders }}
   {{- if and (include "quorate.folderRecord" . | fromJson) (not $isRestoring) }}
     {{- $doubts = list "The restore is not known to be finished, so the members could bootstrap an empty cluster. Finish the restore first, with restore.enabled=true." }}
+  {{- else if and (ne $folder "data") (not $isRestoring) (include "quorate.isOnlyRendered" .) }}
+    {{- $doubts = list (printf "A rendering cannot see whether the members last ran in storage.folder %q. If their data is in another directory, they could bootstrap an empty cluster." $folder) }}
   {{- end }}
 {{- else if ne $folder (last $folders) }}
   {{- $change := printf "This upgrade changes storage.folder from %q, where the members last ran, to %q." (last $folders) $folder }}
   {{- $advice := printf "Add --set restore.enabled=false --set-string storage.folder=%s to keep the members' data." (last $folders) }}
 
-  {{- /* In a point-in-time recovery, members without data find the cluster's backup, and wait for `quorate recover`. */}}
-  {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) }}
-  {{- $arguments := (dig "spec" "template" "spec" "containers" (list dict) $set | first).args | default list }}
-  {{- $keepsBackup := has (printf "--quorate-backup-to=%v" .Values.backup.url) $arguments }}
-  {{- $isRecovery := and $folder $keepsBackup (not (dig "metadata" "annotations" "quorate/restoring" "" $set)) }}
-
   {{- /* The default directory may be older than the record. */}}
   {{- if has $folder (append $folders "data") }}
     {{- $doubts = list (printf "%s That directory has older data or none. %s" $change $advice) }}
-  {{- else if not (or $isRestoring $isRecovery) }}
+  {{- else if not $isRestoring }}
     {{- $doubts = list (printf "%s No member is known to have served from that directory, so the members could bootstrap an empty cluster. %s" $change $advice) }}
   {{- end }}
 {{- end }}

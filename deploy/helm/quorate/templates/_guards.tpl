@@ -1,5 +1,10 @@
 {{/* The state of the running release, and the upgrades that the chart refuses. Tools that only render the chart see no state. */}}
 
+{{/* Is not empty if a tool only renders the chart. A cluster answers with a list even if it is empty, and Helm itself lists Secrets. */}}
+{{- define "quorate.isOnlyRendered" -}}
+{{ if not (lookup "v1" "Secret" .Release.Namespace "") }}true{{ end }}
+{{- end }}
+
 {{/* The names of the members that the values ask for (wanted), and of those that this upgrade adds (joining) and removes (leaving). */}}
 {{- define "quorate.members" -}}
 {{- $name := include "quorate.name" . }}
@@ -29,8 +34,8 @@
 {{- end }}
 
 {{/*
-The members that this upgrade removes. It finishes what the operator has ordered in a failed upgrade: members whose pods that upgrade
-has deleted no longer count as leaving, but may still be in the cluster.
+The members that this upgrade has to remove. Members whose pods a failed upgrade has deleted no longer count as leaving, but may still
+be in the cluster.
 */}}
 {{- define "quorate.removing" -}}
 {{- $members := include "quorate.members" . | fromJson }}
@@ -45,6 +50,28 @@ has deleted no longer count as leaving, but may still be in the cluster.
 {{- end }}
 
 {{/*
+The names that this upgrade lets join although the cluster may have removed them. These are the members that it adds, and those of the
+last upgrade if its Job has not finished, because this upgrade deletes that Job. A first installation and a rendering add no members.
+*/}}
+{{- define "quorate.allowing" -}}
+{{- $name := include "quorate.name" . }}
+{{- $members := include "quorate.members" . | fromJson }}
+{{- $exists := or (lookup "v1" "ConfigMap" .Release.Namespace $name) (include "quorate.folderRecord" . | fromJson) }}
+{{- $allowing := empty $exists | ternary list $members.joining }}
+{{- $applied := include "quorate.applied" . | fromJson }}
+{{- if $applied.allowing }}
+  {{- $job := lookup "batch/v1" "Job" .Release.Namespace (printf "%s-allow-%d" $name (int $applied.revision)) }}
+  {{- $wasDue := or $job $applied.hasFailed $applied.settings.stopped (get $applied.settings "restore.enabled") }}
+  {{- if and $wasDue (not ($job.status).succeeded) }}
+    {{- range $applied.allowing }}
+      {{- if has . $members.wanted }}{{ $allowing = append $allowing . }}{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- include "quorate.hasOldImage" . | empty | ternary (uniq $allowing | sortAlpha) list | toJson }}
+{{- end }}
+
+{{/*
 Refuses to remove a member that the operator has not named. A lower number is not enough, because it can also come from a forgotten
 --reuse-values or an old values file. Takes root, members and isServing.
 */}}
@@ -56,6 +83,13 @@ Refuses to remove a member that the operator has not named. A lower number is no
   {{- fail (printf "This upgrade lowers replicas or readReplicas.count, and would remove %s from the cluster. To keep them, add --reuse-values or correct your values. To remove them permanently, add --set 'removeMembers={%s}'" (join ", " $leaving) (join "," $leaving)) }}
   {{- end }}
 {{- end }}
+{{- /* The order of a failed upgrade is not an order of this one. */}}
+{{- $removing := include "quorate.removing" .root | fromJsonArray }}
+{{- range $removing }}
+  {{- if not (has . $named) }}
+  {{- fail (printf "A failed upgrade has deleted the pod %s, which may still be a member. To keep the member, raise replicas or readReplicas.count. To remove it permanently, add --set 'removeMembers={%s}'" . (join "," $removing)) }}
+  {{- end }}
+{{- end }}
 {{- /* A name that stayed in the values would let a later mistake remove the new member of that name. */}}
 {{- range $named }}
   {{- if has . $.members.wanted }}
@@ -65,6 +99,9 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- /* `member keep` refuses the names of members that have not joined. */}}
 {{- if and $leaving .members.joining }}
 {{- fail "One upgrade cannot both add and remove members. Change replicas and readReplicas.count in separate upgrades" }}
+{{- end }}
+{{- if and $removing (include "quorate.hasOldImage" .root) }}
+{{- fail (printf "The image %v cannot limit a removal to the members that you have named. Upgrade image.tag first" .root.Values.image.tag) }}
 {{- end }}
 {{- if and $leaving (not .isServing) }}
 {{- fail "Members can be removed only from a running cluster. Remove them in an upgrade without stopped and restore.enabled" }}
@@ -114,7 +151,8 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- end }}
 
 {{/*
-Refuses a rolling restart that would lose the quorum. Kubernetes replaces the last pod first, even while another one is down.
+Refuses a rolling restart that would lose the quorum, or prints a doubt if the permission for it may be left over. Kubernetes replaces
+the last pod first, even while another one is down.
 This guard and the following ones take root, the present StatefulSet, whether its pods change, and the pods that are down.
 */}}
 {{- define "quorate.guardQuorum" -}}
@@ -124,8 +162,13 @@ This guard and the following ones take root, the present StatefulSet, whether it
 {{- range (include "quorate.members" .root | fromJson).leaving }}{{ $down = without $down . }}{{ end }}
 {{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) }}
 {{- $isLastDown := has (printf "%s-%d" .present.metadata.name (sub $count 1)) $down }}
-{{- if and .changes $down $hasNoSpare (not $isLastDown) (not .root.Values.restartWithoutSpare) }}
-{{- fail (printf "This upgrade restarts the pods, and the cluster would lose its quorum. Not ready: %s. Repair those pods first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
+{{- if and .changes $down $hasNoSpare (not $isLastDown) }}
+  {{- $loss := printf "This upgrade restarts the pods, and the cluster would lose its quorum. Not ready: %s." (join ", " $down) }}
+  {{- if not .root.Values.restartWithoutSpare }}
+  {{- fail (print $loss " Repair those pods first, or accept an outage with --set restartWithoutSpare=true") }}
+  {{- else if dig "restartWithoutSpare" true (include "quorate.applied" .root | fromJson) }}
+    {{- print $loss " restartWithoutSpare may be from an earlier upgrade." }}
+  {{- end }}
 {{- end }}
 {{- end }}
 

@@ -1,4 +1,4 @@
-{{/* The names of Services and Jobs add up to 11 characters to this name, and that of a StatefulSet may have only 52. */}}
+{{/* The names of Services and Jobs add up to 13 characters to this name, and that of a StatefulSet may have only 52. */}}
 {{- define "quorate.name" -}}
 {{ ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) | trunc 50 | trimSuffix "-" }}
 {{- end }}
@@ -34,6 +34,11 @@
 
 {{- define "quorate.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Is not empty for a release that lacks `member allow` and `member keep --remove-only`. Its cluster remembers no removed names. */}}
+{{- define "quorate.hasOldImage" -}}
+{{ if regexMatch `^0\.[4-7]\.\d+$` (toString .Values.image.tag) }}true{{ end }}
 {{- end }}
 
 {{/* Selects the voters, or the read replicas if the context has isReplica. */}}
@@ -90,7 +95,7 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
-{{/* A hook that runs `quorate ctl` as root. Takes root, name, hook, args, and further fields for its spec. */}}
+{{/* A Job that runs `quorate ctl` as root. Takes root, name, hook (which may be empty), args, and further fields for its spec. */}}
 {{- define "quorate.job" -}}
 {{- $values := .root.Values }}
 {{- $name := include "quorate.name" .root }}
@@ -99,9 +104,16 @@ kind: Job
 metadata:
   name: {{ $name }}-{{ .name }}
   labels: {{- include "quorate.labels" .root | nindent 4 }}
+  {{- if .hook }}
   annotations:
     helm.sh/hook: {{ .hook }}
+    {{- if eq .name "shrink" }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-output-log-policy: hook-failed
+    {{- else }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- end }}
+  {{- end }}
 spec:
   backoffLimit: {{ eq .hook "test" | ternary 0 6 }}
   {{- with .spec }}{{ toYaml . | nindent 2 }}{{ end }}

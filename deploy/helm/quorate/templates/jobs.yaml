@@ -5,23 +5,33 @@
 {{- include "quorate.guardMembers" (dict "root" . "members" $members "isServing" $isServing) }}
 {{- /*
 Members leave the cluster before their pods are deleted. A pod that is just starting can join until then, and would stay behind as a
-voter without a pod, so the Job runs again afterwards. Its deadline is below Helm's default timeout, so it ends with the upgrade.
+voter without a pod, so the Job runs again afterwards. It must end with its upgrade, so Helm deletes it after a failure or a timeout.
+Its deadline is for a Helm that was interrupted.
 */}}
-{{- if include "quorate.removing" . | fromJsonArray }}
+{{- $removing := include "quorate.removing" . | fromJsonArray }}
+{{- if $removing }}
 {{- $hook := empty $members.leaving | ternary "post-upgrade" "pre-upgrade,post-upgrade" }}
-{{- $only := printf "--only-pods-of=%s,%s" $name (include "quorate.replicaName" .) }}
-{{- $args := concat (list "member" "keep" $only) $members.wanted }}
+{{- $args := concat (list "member" "keep" (print "--remove-only=" (join "," $removing))) $members.wanted }}
 ---
 {{- include "quorate.job" (dict "root" . "name" "shrink" "hook" $hook "args" $args "spec" (dict "activeDeadlineSeconds" 280)) }}
-{{- else if and $members.joining (include "quorate.applied" . | fromJson).followsFailure }}
+{{- else if (include "quorate.applied" . | fromJson).mayHaveLeftJob }}
 {{- /*
-After a shorter timeout or an interrupt, that Job is still running, and would remove the members that this upgrade adds. So a Job of
-the same name replaces it, and completes without a pod. No other upgrade looks for it, because that takes permissions on Jobs.
+After an interrupt, that Job is still running, and would remove members that this upgrade keeps. So a Job of the same name replaces
+it, and completes without a pod. No other upgrade looks for it, because that takes permissions on Jobs.
 */}}
 {{- if lookup "batch/v1" "Job" .Release.Namespace (print $name "-shrink") }}
 ---
 {{- include "quorate.job" (dict "root" . "name" "shrink" "hook" "pre-upgrade" "args" (list "version") "spec" (dict "completions" 0)) }}
 {{- end }}
+{{- end }}
+{{- /*
+The cluster does not admit an empty member under a name that it has removed, until this Job allows it. The Job is no hook. A hook after
+the upgrade would wait for the new pods under --wait, and a hook before it for a quorum that may need them.
+*/}}
+{{- $allowing := include "quorate.allowing" . | fromJsonArray }}
+{{- if and $allowing $isServing }}
+---
+{{- include "quorate.job" (dict "root" . "name" (printf "allow-%d" (int .Release.Revision)) "hook" "" "args" (concat (list "member" "allow") $allowing)) }}
 {{- end }}
 {{- if and .Values.auth.enabled $isServing }}
 ---

@@ -9,11 +9,10 @@
 {{- /* The refusals that the operator cannot override come first. */}}
 {{- if $present }}{{ include "quorate.guardVolumes" $upgrade }}{{ end }}
 {{- if $keepsRunning }}{{ include "quorate.guardData" $upgrade }}{{ end }}
-{{- include "quorate.guardOldValues" . }}
-{{- if $keepsRunning }}
-{{- include "quorate.guardQuorum" $upgrade }}
-{{- include "quorate.restartHook" $upgrade }}
-{{- end }}
+{{- $quorumDoubt := "" }}
+{{- if $keepsRunning }}{{ $quorumDoubt = include "quorate.guardQuorum" $upgrade }}{{ end }}
+{{- include "quorate.guardOldValues" (dict "root" . "doubts" (list $quorumDoubt | compact)) }}
+{{- if $keepsRunning }}{{ include "quorate.restartHook" $upgrade }}{{ end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
