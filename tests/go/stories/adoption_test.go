@@ -80,6 +80,10 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	}
 	s.survivesReboot("m1 m2")
 
+	// No member of an adopted cluster adds a newcomer by itself.
+	s.prints("quorate cert member prod m5=10.0.0.5 && quorate deploy prod", "m5 has joined")
+	s.prints("quorate retire prod m5 --delete-data", "m5 is removed")
+
 	s.succeeds("ssh 10.0.0.2 'touch /var/lib/etcd/log/other; cp /etc/quorate/{server,web}.key'")
 	s.prints("quorate retire prod m2 --delete-data", "other files are left: /var/lib/etcd/log/other\n", "/etc/quorate/web.key")
 	s.prints("echo \"<$(ls $MACHINES/10.0.0.2/etc/quorate)>\"", "<web.key>")
