@@ -93,13 +93,15 @@ impl Start {
 
     /// Whether the backup does not run at that destination yet.
     pub(super) fn is_new_destination(&self) -> bool {
-        self.last.series_id == 0 || self.last.url != self.url()
+        self.request.new_destination || self.last.series_id == 0 || self.last.url != self.url()
     }
 
     /// Whether the destination must hold a backup already, because this cluster has uploaded there.
     pub(super) fn expects_backup(&self) -> bool {
         let place = |url: &str| url.trim_start_matches("file://").trim_end_matches('/').to_owned();
-        place(&self.last.url) == place(self.url()) && !may_find_nothing(&self.last, &self.mark)
+        !self.request.new_destination
+            && place(&self.last.url) == place(self.url())
+            && !may_find_nothing(&self.last, &self.mark)
     }
 
     fn may_continue(&self) -> bool {

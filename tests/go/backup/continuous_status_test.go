@@ -44,6 +44,8 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 	}
 	Must(t, os.Mkdir(p.path, 0o700))
 	p.await(s, 1, lacksBackup)
+	p.start(s, "--new-destination")
+	p.expect(p.value(), 0, "fourth")
 }
 
 func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {

@@ -288,3 +288,12 @@ fn the_key_changes_by_itself_only_to_another_key_and_within_the_lineage() {
     assert_eq!(changes(changed(|series, _| series.series_id = 0), KEY, false), None);
     assert_eq!(changes(changed(|_, mark| mark.has_foreign_writer = true), KEY, false), None);
 }
+
+#[test]
+fn a_destination_that_is_called_new_gets_a_new_series_of_the_same_lineage() {
+    let again = start(running(), BackupRequest { new_destination: true, retention: KEPT, ..to("") });
+    assert!(!again.expects_backup() && again.retention_change().is_none());
+
+    let series = again.series(0, false).unwrap();
+    assert_eq!((series.series_id, series.lineage), (NEW, LINEAGE));
+}

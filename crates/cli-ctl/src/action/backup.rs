@@ -29,8 +29,9 @@ pub(crate) async fn start(invocation: Invocation) -> Result<(), Failure> {
     };
     let flags = RetentionFlags::read(&invocation.values).map_err(|error| Failure::arguments(error.to_string()))?;
     let unencrypted = invocation.values.is_set("unencrypted");
-    send(invocation, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(flags))
-        .await
+    let new_destination = invocation.values.is_set("new-destination");
+    let request = BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted, new_destination };
+    send(invocation, request, Some(flags)).await
 }
 
 /// `backup stop`

@@ -13,10 +13,15 @@ pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related command
     leaf("list", "Lists all alarms", &alarm::list).example("PROGRAM alarm list"),
 ]);
 
-const BACKUP_START_FLAGS: [Flag; 5] = [
+const BACKUP_START_FLAGS: [Flag; 6] = [
     KEEP,
     KEEP_HOURLY,
     KEEP_DAILY,
+    Flag::new(
+        "new-destination",
+        Kind::Bool,
+        "Begin again in a directory whose backup was destroyed, and is not just unmounted",
+    ),
     Flag::new("unencrypted", Kind::Bool, "Continue without encryption after the members' key file has been removed"),
     ONLY_CLUSTER,
 ];

@@ -1171,6 +1171,9 @@ pub struct BackupRequest {
     /// For START: allows an unencrypted series to follow an encrypted one.
     #[prost(bool, tag = "4")]
     pub unencrypted: bool,
+    /// For START: begins a new series even in a directory that has lost this cluster's backup.
+    #[prost(bool, tag = "5")]
+    pub new_destination: bool,
 }
 /// Nested message and enum types in `BackupRequest`.
 pub mod backup_request {
