@@ -23,6 +23,9 @@ use quorate_store::apply::outcome::{Reply as Applied, ReplyBody};
 use quorate_store::apply::reply::TxnReply;
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
+use quorate_store::kv::lock_queue::is_queue_key;
+use quorate_store::lock_pause;
+use quorate_store::meta::timeline::CLOCK_LEASE;
 use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, RangeStart, ReadOnlyTxn, StoreReader, TxnProgress};
 use std::time::Duration;
@@ -165,7 +168,7 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     } else {
         // A client's lock recipe takes the lock without a put if its key already exists. A recovery may have restored that key,
         // so refuse the transaction if its lease is frozen.
-        if any_lease(&request, &|id| call.reader().leases().is_frozen(id)) {
+        if any_lease(&request, &mut |put| call.reader().leases().is_frozen(put.lease)) {
             return Err(Error::LeaseNotFound.into());
         }
 
@@ -181,10 +184,10 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     write_reply(&header, result.into_fields(), call.connection()).await
 }
 
-/// Returns whether a put in any branch names a lease for which `predicate` holds.
-fn any_lease(txn: &TxnRequest, predicate: &dyn Fn(i64) -> bool) -> bool {
+/// Returns whether `predicate` holds for a put in any branch that names a lease.
+fn any_lease(txn: &TxnRequest, predicate: &mut dyn FnMut(&PutRequest) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
-        Some(request_op::Request::RequestPut(put)) => put.lease != 0 && predicate(put.lease),
+        Some(request_op::Request::RequestPut(put)) => put.lease != 0 && predicate(put),
         Some(request_op::Request::RequestTxn(nested)) => any_lease(nested, predicate),
         _ => false,
     })
@@ -276,7 +279,9 @@ async fn read_txn<'a>(
 pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnReply, Status> {
     // Wait while locks are paused, because clients' lock recipes expect to wait but give up on an error. If the pause begins
     // after this check, the store refuses the transaction.
-    while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().leases().are_locks_paused())) {
+    while let Operation::Txn(request) = &txn
+        && is_paused(call, request).await?
+    {
         ticker::tick(PAUSE_POLL_INTERVAL).await;
     }
 
@@ -284,6 +289,28 @@ pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnRe
         ReplyBody::Txn(result) => Ok(*result),
         body => Err(unexpected_reply(&body)),
     }
+}
+
+/// Returns whether a transaction may take a lock that a client of the cluster before a recovery still relies on.
+async fn is_paused(call: &Authorized, txn: &TxnRequest) -> Result<bool, Status> {
+    let leases = call.reader().leases();
+    if any_lease(txn, &mut |_| leases.are_locks_paused()) {
+        return Ok(true);
+    }
+
+    let mut ttl_s = 0;
+    any_lease(txn, &mut |put| {
+        if leases.is_frozen(CLOCK_LEASE) && is_queue_key(&put.key, put.lease) {
+            ttl_s = ttl_s.max(leases.ttl(put.lease).unwrap_or(0));
+        }
+        false
+    });
+    // Only the leader knows the remaining time, and it is asked only if that matters.
+    if ttl_s <= lock_pause::PAUSE_S_MIN {
+        return Ok(false);
+    }
+    let remaining_ms = call.member().lease_remaining(CLOCK_LEASE).await?;
+    Ok(remaining_ms.is_some_and(|remaining_ms| lock_pause::must_wait(ttl_s, remaining_ms)))
 }
 
 pub(super) async fn compact(call: &Authorized, request: CompactionRequest) -> Result<Bytes, Status> {

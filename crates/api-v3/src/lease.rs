@@ -26,7 +26,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::timeline::PAUSE_LEASE;
+use quorate_store::meta::timeline::{CLOCK_LEASE, PAUSE_LEASE, is_pause_lease};
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -78,10 +78,20 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
 }
 
 pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
-    // Any user may revoke a lease without keys. But revoking this one ends the pause of all locks, so it needs the role root, as
-    // a compaction does.
-    if request.id == PAUSE_LEASE && call.reader().leases().are_locks_paused() {
+    // Any user may revoke a lease without keys. But revoking these ends the pause of locks, so it needs the role root, as a
+    // compaction does.
+    let leases = call.reader().leases();
+    let (is_paused, has_clock) = (leases.are_locks_paused(), leases.is_frozen(CLOCK_LEASE));
+    if is_pause_lease(request.id) && (is_paused || has_clock) {
         call.check(AuthAction::Compact)?;
+    }
+
+    // One command ends the whole pause, even when only locks with long TTLs still wait.
+    if request.id == PAUSE_LEASE && has_clock {
+        let applied = call.propose(Operation::LeaseRevoke(LeaseRevokeRequest { id: CLOCK_LEASE })).await?;
+        if !is_paused {
+            return Ok(header_only_reply(call, &applied));
+        }
     }
 
     let keys = call.reader().leases().key_count(request.id);
@@ -223,7 +233,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
     let reader = call.reader();
     let id = request.id;
     let remaining_ms =
-        call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.leases().is_frozen(id));
+        call.member().lease_remaining(id).await?.filter(|_| is_pause_lease(id) || !reader.leases().is_frozen(id));
     if request.keys {
         scheduler::acquire_slot(call.connection()).await;
     }

@@ -16,6 +16,7 @@ use quorate_consensus::api::{HardState, Persist, SnapshotPoint};
 use quorate_consensus::wal::{Identity, Wal};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
+use quorate_store::lock_pause;
 use quorate_store::meta::members::{Membership, is_plain_learner};
 use quorate_store::meta::timeline::{self, TimelineStart};
 use quorate_store::storage::disk::Disk;
@@ -175,11 +176,13 @@ fn make<'a>(
 ) -> anyhow::Result<Built> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directories.member(), Durability::Synced));
     let mut store_builder = StoreBuilder::begin(disk.clone(), STORE, REVISION_LOG)?;
-    let (checkpoint, plan) = builder(&mut store_builder)?;
+    let (checkpoint, mut plan) = builder(&mut store_builder)?;
     let leases = store_builder.finish(checkpoint)?.leases;
-    if let Some(replay_step) = plan.replay_step {
+    let (outage_s, mut lock_ttl_s) = (plan.timeline_start.loss.and_then(|loss| loss.outage_s), 0);
+    if plan.replay_step.is_some() || outage_s.is_some() {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
-        replay_step(&mut store)?;
+        plan.replay_step.take().map_or(Ok(()), |replay_step| replay_step(&mut store))?;
+        lock_ttl_s = outage_s.map_or(0, |_| lock_pause::longest_ttl_s(store.reader().leases()));
         store.close()?;
     }
     i64::try_from(plan.timeline_start.revision_bump).ok().context("--bump-revision is too large")?;
@@ -203,7 +206,11 @@ fn make<'a>(
         checkpoint.downgrade_target = String::new();
         // It also starts the clock of the v2 tree at the time of day. The feature level stays, since the records may need it.
         if let Some(tree) = &mut checkpoint.v2 {
+            lock_ttl_s = lock_ttl_s.max(lock_pause::longest_v2_ttl_s(tree));
             tree.time_ns = 0;
+        }
+        if let (Some(loss), Some(outage_s)) = (&mut plan.timeline_start.loss, outage_s) {
+            loss.lock_pause_s = loss.lock_pause_s.max(lock_ttl_s.saturating_sub(outage_s));
         }
         let parent_term = plan.timeline_start.parent_term.max(checkpoint.applied_term);
         if let Some((index, term)) = plan.position {

@@ -5,6 +5,7 @@ use quorate_backup::target::Target;
 use quorate_go_compat::parse_nanoseconds;
 use quorate_recovery_rules::flags::RecoveryFlags;
 use quorate_server_config::{Config, Parsed};
+use quorate_store::lock_pause::PAUSE_S_MAX;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -30,7 +31,8 @@ Flags:
   --drill               make a harmless copy: it has another cluster ID, never writes to the source, and replaces only earlier drills
   --undo                go back to the data from before the last recovery, or serve again after a fence that was a mistake
   --fence=ID            stop the cluster with this timeline ID although it serves; the refusal prints the ID
-  --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
+  --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice. With less than a
+                        lock's TTL, it can have two holders (default: as long as the locks' TTLs, and at least 60s)
   --dry-run             only show the members and the backup, and change nothing
   --yes                 do not ask for confirmation
 
@@ -57,9 +59,6 @@ pub const FLAGS: &[&str] = &[
 
 const PACKAGE_SETTINGS: &str = "/etc/quorate/quorate.yaml";
 const SETTINGS_VARIABLE: &str = "QUORATE_RECOVER_FLAGS";
-/// The TTL of a session in etcd's recipes.
-const LOCK_PAUSE_S: i64 = 60;
-const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The options that the operator gave.
 #[derive(Debug, Default)]
@@ -100,7 +99,7 @@ fn member_flags(words: Vec<String>, environment: &[(String, String)], has_packag
 /// Returns the command's own flags, and all other words. `now` is the time since 1970.
 fn split(arguments: &[String], now: Duration) -> Result<(Options, Vec<String>), OptionsError> {
     let (mut options, mut others) = (Options::default(), Vec::new());
-    let mut flags = RecoveryFlags { lock_pause_s: LOCK_PAUSE_S, ..RecoveryFlags::default() };
+    let mut flags = RecoveryFlags::default();
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         let (name, attached) = word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
@@ -116,7 +115,7 @@ fn split(arguments: &[String], now: Duration) -> Result<(Options, Vec<String>), 
             "--lock-pause" => {
                 let pause_ns = parse_nanoseconds(value()?).map_err(OptionsError::InvalidLockPause)?;
                 let pause = Duration::from_nanos(pause_ns.try_into().map_err(|_| OptionsError::NegativeLockPause)?);
-                flags.lock_pause_s = pause.min(LOCK_PAUSE_MAX).as_secs().cast_signed();
+                flags.lock_pause_s = Some(pause.as_secs().cast_signed().min(PAUSE_S_MAX));
             }
             "--fence" => {
                 let id = u64::from_str_radix(value()?, 16);
@@ -186,10 +185,10 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_pause_has_a_default_and_a_maximum() {
+    fn the_lock_pause_is_optional_and_has_a_maximum() {
         let pauses =
             ["", "--lock-pause=0s", "--lock-pause=2m", "--lock-pause=100h"].map(|line| flags(line).lock_pause_s);
-        assert_eq!(pauses, [60, 0, 120, 86_400]);
+        assert_eq!(pauses, [None, Some(0), Some(120), Some(86_400)]);
     }
 
     #[test]

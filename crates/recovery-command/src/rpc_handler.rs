@@ -23,6 +23,7 @@ use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::member_report::{applied_index_of, fence_id};
 use quorate_server_config::Config;
 use quorate_store::error::Error;
+use quorate_store::lock_pause::longest_ttl_s;
 use quorate_telemetry::logging::FATAL;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -157,7 +158,7 @@ impl RecoveryHandler {
                 let work = move |config: &Config| Ok(source::probe_destinations(config, &probe_request));
                 self.run_blocking(work).await.map(|destinations| reply.destinations = destinations)
             }
-            Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
+            Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index, handle.cloned()),
             Some(Step::Begin(true)) => self.begin(request.run, last_index, keep).map(|kept_in| reply.kept_in = kept_in),
             Some(Step::SetDataAside(_)) => self.set_data_aside(keep).map(|kept_in| reply.kept_in = kept_in),
         };
@@ -205,7 +206,13 @@ impl RecoveryHandler {
         spawn_low_priority("recovery", work).map_err(StepError::Spawn)?.await.map_err(StepError::Panicked)?
     }
 
-    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: Option<u64>) -> Result<(), StepError> {
+    fn prepare(
+        self: &Arc<Self>,
+        run: u64,
+        mut plan: RecoveryPlan,
+        last_index: Option<u64>,
+        handle: Option<MemberHandle>,
+    ) -> Result<(), StepError> {
         let mut state = self.state.lock();
         if state.is_switching
             || state.job.as_ref().is_some_and(|job| job.is_running() || job.polled_at.elapsed() < ABANDONED_AFTER)
@@ -215,6 +222,12 @@ impl RecoveryHandler {
 
         let handler = self.clone();
         let work = move || {
+            // If the recovery goes back in time, only the present data has the locks that it drops.
+            if let (Some(handle), Some(outage_s)) = (handle, plan.outage_s) {
+                let ttl_s = longest_ttl_s(handle.reader().leases());
+                plan.lock_pause_s = plan.lock_pause_s.max(ttl_s.saturating_sub(outage_s));
+            }
+
             let report = |change: &dyn Fn(&mut RecoveryJob)| {
                 handler.state.lock().job.iter_mut().for_each(|job| change(&mut job.report))
             };
@@ -414,7 +427,7 @@ mod tests {
 
         let ready = handler_with_job(&directory, true);
         ready.cancel(RUN + 1).unwrap();
-        assert!(matches!(ready.prepare(RUN + 1, RecoveryPlan::default(), None), Err(StepError::JobExists)));
+        assert!(matches!(ready.prepare(RUN + 1, RecoveryPlan::default(), None, None), Err(StepError::JobExists)));
         ready.cancel(RUN).unwrap();
         assert!(ready.state.lock().job.is_none());
     }

@@ -25,7 +25,7 @@ use quorate_proto::quoratepb::{
 use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
 use quorate_recovery_rules::{liveness, plan, votes};
 use quorate_server_config::Config;
-use quorate_store::meta::timeline::{NextSeries, PAUSE_LEASE, TimelineStart};
+use quorate_store::meta::timeline::{CLOCK_LEASE, NextSeries, PAUSE_LEASE, TimelineStart, is_pause_lease};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -231,7 +231,7 @@ pub(super) fn prepare(
             built
         }
     };
-    notes.extend(result_lines(config, &built, plan.lock_pause_s));
+    notes.extend(result_lines(config, &built));
     Ok(notes)
 }
 
@@ -298,9 +298,9 @@ fn reach_destination(config: &Config, series: &BackupSeries) -> Result<(), Stora
     if storage.may_be_unmounted() { storage.list(&directory).map(drop) } else { Ok(()) }
 }
 
-fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String> {
+fn result_lines(config: &Config, built: &Built) -> Vec<String> {
     let checkpoint = &built.checkpoint;
-    let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
+    let leases = checkpoint.leases.iter().filter(|lease| !is_pause_lease(lease.id)).count() as u64;
     let mut lines = vec![format!(
         "Prepared on {}: the data of revision {} with {}, as revision {}",
         config.cluster.name,
@@ -309,10 +309,14 @@ fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String
         checkpoint.revision
     )];
 
-    if lock_pause_s > 0 {
+    let ttl_of = |id| checkpoint.leases.iter().find(|lease| lease.id == id).map(|lease| lease.ttl_s);
+    if let Some(lock_pause_s) = ttl_of(PAUSE_LEASE) {
         lines.push(format!(
             "Locks: for the first {lock_pause_s} s no new lock is granted, so that holders of lost locks notice first"
         ));
+    }
+    if ttl_of(CLOCK_LEASE).is_some() {
+        lines.push("Locks: a client with a long TTL waits until that has passed since the loss. --lock-pause sets one pause for all".to_owned());
     }
     let series = checkpoint.backup.as_ref().and_then(|backup| backup.series.as_ref());
     lines.push(match series {

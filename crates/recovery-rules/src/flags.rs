@@ -16,8 +16,8 @@ pub struct RecoveryFlags {
     pub lost: Vec<String>,
     /// `--fence`: the clusters that may be stopped although they serve.
     pub may_fence: Vec<u64>,
-    /// `--lock-pause`.
-    pub lock_pause_s: i64,
+    /// `--lock-pause`. Without it, the pause follows the TTLs of the locks.
+    pub lock_pause_s: Option<i64>,
     /// `--drill`.
     pub is_drill: bool,
     /// `--undo`.

@@ -11,6 +11,7 @@ use crate::votes;
 use quorate_backup::catalog::StoredSeries;
 use quorate_go_compat::Timestamp;
 use quorate_proto::quoratepb::{DataSummary, LivenessRequest, RecoveryPlan, RecoverySource, Replaced, Succession};
+use quorate_store::lock_pause::PAUSE_S_MIN;
 use quorate_store::meta::timeline::{DataLoss, NextSeries, TimelineStart};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -206,6 +207,7 @@ impl<'a> Plan<'a> {
             earlier_drills.push(id);
         }
 
+        let outage_s = proven_outage_s(reports, flags);
         let instructions = RecoveryPlan {
             source: chosen.source.clone(),
             known_revision: summaries()
@@ -216,7 +218,9 @@ impl<'a> Plan<'a> {
                 .map(|data_summary| data_summary.term.max(data_summary.current_term))
                 .max()
                 .unwrap_or(0),
-            lock_pause_s: (flags.lock_pause_s - proven_outage_s(reports, flags)).max(0),
+            lock_pause_s: (flags.lock_pause_s.unwrap_or(PAUSE_S_MIN) - outage_s).max(0),
+            // The locks in a drill's data are held in the original.
+            outage_s: (flags.lock_pause_s.is_none() && !flags.is_drill).then_some(outage_s),
             witnessed: witnessed.into_iter().collect(),
             lost_voters: lost_voters.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(others(), &voters),
@@ -312,6 +316,7 @@ pub fn timeline_start(instructions: &RecoveryPlan, known: &[StoredSeries], next:
         known_revision: revisions.fold(instructions.known_revision, i64::max),
         unix_s: next.unix_s,
         lock_pause_s: instructions.lock_pause_s,
+        outage_s: instructions.outage_s,
     };
 
     let begun = known.iter().filter_map(|series| Timestamp::unix_s_of_file_name(&series.directory));
@@ -479,7 +484,7 @@ mod tests {
             let mut reports = [member("m1", false, data_summary(7, 2, 9))];
             let reply = reports[0].answer.as_mut().unwrap();
             (reply.leaderless_s, reply.data_summary) = (45, reply.data_summary.take().filter(|_| has_data));
-            let flags = RecoveryFlags { lock_pause_s: 60, may_fence: fenced.to_vec(), ..RecoveryFlags::default() };
+            let flags = RecoveryFlags { may_fence: fenced.to_vec(), ..RecoveryFlags::default() };
             from_backup(&reports, &flags).instructions.lock_pause_s
         };
         assert_eq!(

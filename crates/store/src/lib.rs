@@ -10,6 +10,7 @@ pub mod apply;
 pub mod auth;
 pub mod error;
 pub mod kv;
+pub mod lock_pause;
 pub mod meta;
 pub mod mvcc;
 pub mod reader;

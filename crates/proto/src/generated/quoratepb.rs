@@ -2583,6 +2583,10 @@ pub struct RecoveryPlan {
     /// The names that were removed. A copy of the data lacks those since its checkpoint, because it replays no membership change.
     #[prost(string, repeated, tag = "21")]
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Present unless the operator has set the pause of locks, which then grows with their TTLs: for how long the old cluster has
+    /// certainly renewed no lease, s. It is already deducted from `lock_pause_s`.
+    #[prost(int64, optional, tag = "16")]
+    pub outage_s: ::core::option::Option<i64>,
 }
 /// The data of a member, a backup or a snapshot file.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -91,6 +91,11 @@ impl Queue {
     }
 }
 
+/// Whether `key` is the key of `lease` in some queue. etcd's own recipes and services name their keys alike.
+pub fn is_queue_key(key: &[u8], lease: i64) -> bool {
+    key.ends_with(&Queue::new(b"").key(lease))
+}
+
 /// Returns a comparison that holds if the key was created at `revision`. For revision 0, it holds if the key does not exist.
 pub fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {

@@ -21,6 +21,11 @@ use quorate_proto::quoratepb::{
 
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
+/// While this lease is left from a recovery, its remaining time says how long ago the old cluster can last have renewed a lease. Its
+/// digits spell "pause2".
+pub const CLOCK_LEASE: i64 = 0x7061_7573_6532;
+/// The remaining time that [`CLOCK_LEASE`] would have had at that renewal, s.
+pub const CLOCK_S: i64 = 3_600;
 
 /// After a loss of data, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline
 /// makes a million revisions a second, so the result exceeds the revisions of every earlier timeline, even of an unknown one.
@@ -71,6 +76,8 @@ pub struct DataLoss {
     pub unix_s: i64,
     /// For how long holders of lost locks may still believe in them.
     pub lock_pause_s: i64,
+    /// Set if the pause is to follow the TTLs of the locks: for how long the parent has certainly renewed no lease, s.
+    pub outage_s: Option<i64>,
 }
 
 /// The series with which the backup goes on.
@@ -206,17 +213,23 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), Re
     tree.index = beyond(tree.index.cast_signed())?.cast_unsigned();
     tree.events.clear();
 
-    checkpoint.leases.retain(|lease| lease.id != PAUSE_LEASE);
-    if loss.lock_pause_s > 0 {
-        checkpoint.lease_count += 1;
-        let pause =
-            LeaseRecord { id: PAUSE_LEASE, ttl_s: loss.lock_pause_s, renewals: checkpoint.lease_count, remaining_s: 0 };
-        checkpoint.leases.push(pause);
+    checkpoint.leases.retain(|lease| !is_pause_lease(lease.id));
+    let clock_s = loss.outage_s.map_or(0, |outage_s| CLOCK_S.saturating_sub(outage_s));
+    for (id, ttl_s) in [(PAUSE_LEASE, loss.lock_pause_s), (CLOCK_LEASE, clock_s)] {
+        if ttl_s > 0 {
+            checkpoint.lease_count += 1;
+            checkpoint.leases.push(LeaseRecord { id, ttl_s, renewals: checkpoint.lease_count, remaining_s: 0 });
+        }
     }
 
     // Earlier releases would renew the old leases.
     checkpoint.feature_level = checkpoint.feature_level.max(FeatureLevel::V0_4.0);
     Ok(())
+}
+
+/// Whether a recovery has made this lease.
+pub fn is_pause_lease(id: i64) -> bool {
+    id == PAUSE_LEASE || id == CLOCK_LEASE
 }
 
 /// The parent's members may have uploaded entries that this timeline lacks, so its series never goes on.
@@ -321,7 +334,7 @@ mod tests {
         begun(
             checkpoint,
             TimelineStart {
-                loss: Some(DataLoss { known_revision, unix_s, lock_pause_s: 60 }),
+                loss: Some(DataLoss { known_revision, unix_s, lock_pause_s: 60, outage_s: None }),
                 ..TimelineStart::default()
             },
         )
