@@ -1,6 +1,6 @@
 //! `import`: converts the data directory of a stopped etcd into a new data directory for Quorate.
 
-use super::directories::{cluster, directories, next_step, path, timeline_start};
+use super::directories::{cluster, directories, next_step, path, revision_note, timeline_start};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::fingerprint_note;
 use quorate_cli_common::progress::Progress;
@@ -12,14 +12,14 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {
         return Err(Failure::arguments("import requires exactly one argument: the data directory of a stopped etcd"));
     };
-    let revision_bump = timeline_start(values)?.revision_bump;
+    let timeline_start = timeline_start(values)?;
     let cluster = cluster(values)?;
     let directories = directories(values, &format!("{}.quorate", values.text("name")));
     let old_wal = values.text("etcd-wal-dir");
     let old_wal = (!old_wal.is_empty()).then(|| path(old_wal));
     let mut progress = Progress::new("records");
     let imported =
-        import_directory(&path(from), old_wal.as_deref(), &directories, &cluster, revision_bump, &mut |count| {
+        import_directory(&path(from), old_wal.as_deref(), &directories, &cluster, timeline_start, &mut |count| {
             progress.update(count)
         })?;
     drop(progress);
@@ -54,7 +54,12 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
              the directory with the highest revision."
         );
     }
-    println!("{}{}", fingerprint_note(&cluster, &imported.built), next_step(values, &directories));
+    println!(
+        "{}{}{}",
+        fingerprint_note(&cluster, &imported.built),
+        revision_note(&imported.built),
+        next_step(values, &directories)
+    );
     Ok(())
 }
 

@@ -89,7 +89,7 @@ pub fn import(
     wal: Option<&Path>,
     directories: &DataDirectories,
     cluster: &NewCluster,
-    revision_bump: u64,
+    timeline_start: TimelineStart,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Imported> {
     let source = DataDirectories::new(from);
@@ -102,7 +102,6 @@ pub fn import(
     ensure_unused(&source.member())?;
     ensure_stopped(&file)?;
     let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
-    let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
     EtcdFiles::open(&file, &source.snapshots(), &wal_directory)?.import(
         directories,
         cluster,
@@ -152,6 +151,9 @@ impl EtcdFiles {
         // The only voter's log is all committed: it alone decides.
         let table = members::table(&content, &v2, &tail);
         let has_other_voters = table.members.iter().any(|member| !member.is_learner && member.id != tail.member_id);
+        // Only another voter can have given clients a revision that this member lacks.
+        let timeline_start =
+            TimelineStart { bumps_at_start: timeline_start.bumps_at_start && has_other_voters, ..timeline_start };
         let uncommitted =
             tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
         let v2 = tail

@@ -40,7 +40,7 @@ The member's configuration names the other members and proves that you may do th
 QUORATE_RECOVER_FLAGS, or else from /etc/quorate/quorate.yaml.
 
 To undo changes of some keys, use `quorate ctl rollback`. If the only data directory that is left is damaged, use `quorate utl recover`.
-`quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way, which protects no running client.
+`quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way, which can give a lock two holders.
 ";
 
 /// The flags of the command, for a shell that completes them. Those that take a value end in `=`.
