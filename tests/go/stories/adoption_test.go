@@ -81,6 +81,7 @@ func TestAdoptionAndRetirement(t *testing.T) {
 	s.survivesReboot("m1 m2")
 
 	// No member of an adopted cluster adds a newcomer by itself.
+	s.succeeds("add_machines machines 5")
 	s.prints("quorate cert member prod m5=10.0.0.5 && quorate deploy prod", "m5 has joined")
 	s.prints("quorate retire prod m5 --delete-data", "m5 is removed")
 

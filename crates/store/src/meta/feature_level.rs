@@ -20,7 +20,8 @@ impl FeatureLevel {
     pub const V0_4: Self = Self(4);
     /// Release 0.5.0: snapshots in which compressed segments travel as they are stored.
     pub const V0_5: Self = Self(5);
-    /// Release 0.8.0: the names of removed members.
+    /// Release 0.8.0: the names of removed members, the revision that a restored cluster raises at its first start, and
+    /// limits that suspend a permanent one.
     pub const V0_8: Self = Self(6);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_8;
