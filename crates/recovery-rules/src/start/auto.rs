@@ -71,9 +71,7 @@ pub(super) fn wait_reason(facts: &Facts) -> String {
 
     let objection = facts.objection();
     let goal = match &objection {
-        _ if facts.settings.own.is_replica => {
-            "a leader must add this replica, and all members must run release 0.4 or later"
-        }
+        _ if facts.settings.own.is_replica => "a leader must add this replica",
         _ if has_cluster => "a cluster exists, and its leader must add this member",
         _ if !facts.is_listed() => {
             "--initial-cluster does not name this member, so it can only join a cluster that runs"
