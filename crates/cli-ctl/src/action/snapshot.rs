@@ -1,7 +1,7 @@
 //! `snapshot save`: saves a member's whole state to a file.
 //!
-//! Invariants: the file appears under its name only when it is complete and synced. A snapshot that no quorum has confirmed
-//! never replaces a newer one.
+//! Invariants: the file appears under its name only when it is complete and synced. A snapshot with a higher revision
+//! at that name is not overwritten: the command refuses, or keeps it under another name.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write;
@@ -68,19 +68,22 @@ pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
     });
 
     // etcd's runbook saves from the last survivor of a lost quorum, so `etcdctl` needs no flag for that.
-    let allows_stale = invocation.program != QUORATE_PROGRAM || invocation.values.is_set("allow-stale");
+    let is_etcdctl = invocation.program != QUORATE_PROGRAM;
+    let allows_stale = is_etcdctl || invocation.values.is_set("allow-stale");
     let is_unconfirmed = match &received {
         Ok(version) if version.ends_with(MAY_BE_STALE) => true,
         Ok(_) if is_replaced || !allows_stale => is_etcd_without_quorum(&mut client).await,
         _ => false,
     };
     let saved = received.and_then(|version| {
-        if is_unconfirmed {
-            check_unconfirmed(&path, &part, allows_stale)?;
+        let existing = Existing::at(&path, &part);
+        if let Some(refusal) = refusal(&path, &existing, is_unconfirmed, allows_stale, is_etcdctl) {
+            return Err(interrupted(refusal));
         }
         file.sync_all().map_err(|error| {
             interrupted(format!("could not fsync snapshot: sync {part}: {}", io_text::reason(&error)))
         })?;
+        keep_aside(&path, &existing)?;
         let renamed = std::fs::rename(&os_part_path, &os_path).and_then(|()| sync_directory(Path::new(&os_path)));
         renamed.map_err(|error| {
             // Go checks the target itself before it renames, and reports this text for a directory.
@@ -115,35 +118,81 @@ async fn is_etcd_without_quorum(client: &mut Client) -> bool {
     client.call_with_timeout(read).await.is_err()
 }
 
-/// Fails unless the snapshot in the file `part`, which no quorum has confirmed, may become the file `path`.
-fn check_unconfirmed(path: &str, part: &str, allows_stale: bool) -> Result<(), Failure> {
-    let existing = match File::open(word::os_string(path)) {
-        Ok(_) => snapshot_revisions(path),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => {
-            let reason = io_text::reason(&error);
-            return Err(interrupted(format!(
-                "{UNCONFIRMED}, and {path} may be newer (open {path}: {reason}). Use another file name"
-            )));
-        }
-    };
-    let newer = existing.filter(|existing| Some(*existing) > snapshot_revisions(part));
-    refusal(path, newer, allows_stale).map_or(Ok(()), |refusal| Err(interrupted(refusal)))
+/// What a new snapshot would replace.
+enum Existing {
+    /// No file, no intact snapshot, or a snapshot that is not newer.
+    Replaceable,
+    Newer(Revisions),
+    /// The file may be newer. The text is the reason why it cannot be opened.
+    Unreadable(String),
 }
 
-/// Returns why an unconfirmed snapshot is not saved. `newer` describes the file at `path` if that has newer data.
-fn refusal(path: &str, newer: Option<Revisions>, allows_stale: bool) -> Option<String> {
-    let step = match (newer, allows_stale) {
+impl Existing {
+    /// Compares the file `path` with the new snapshot in the file `part`.
+    fn at(path: &str, part: &str) -> Self {
+        match File::open(word::os_string(path)) {
+            Ok(_) => snapshot_revisions(path)
+                .filter(|existing| Some(*existing) > snapshot_revisions(part))
+                .map_or(Self::Replaceable, Self::Newer),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::Replaceable,
+            Err(error) => Self::Unreadable(io_text::reason(&error)),
+        }
+    }
+
+    /// Returns why the file must not be overwritten.
+    fn objection(&self, path: &str) -> Option<String> {
+        match self {
+            Self::Replaceable => None,
+            Self::Newer(newer) => Some(format!("{path} has newer data, of revision {}", newer.keys)),
+            Self::Unreadable(reason) => Some(format!("{path} may have newer data (open {path}: {reason})")),
+        }
+    }
+}
+
+/// Returns why the snapshot is not saved. A job for etcd may save a restored cluster, or several clusters, to one name. So
+/// `etcdctl` refuses only what no quorum has confirmed.
+fn refusal(
+    path: &str,
+    existing: &Existing,
+    is_unconfirmed: bool,
+    allows_stale: bool,
+    is_etcdctl: bool,
+) -> Option<String> {
+    let objection = existing.objection(path);
+    if !is_unconfirmed {
+        return objection.filter(|_| !is_etcdctl).map(|objection| {
+            format!(
+                "{objection}, and is unchanged. The cluster may have lost its data, or the file is of another cluster. To save \
+                 this snapshot, use another file name, or move the file away"
+            )
+        });
+    }
+    let step = match (&objection, allows_stale) {
         (None, true) => return None,
         (None, false) => "add --allow-stale",
         (Some(_), true) => "use another file name",
         (Some(_), false) => "use another file name, and add --allow-stale",
     };
-    let kept = newer.map(|newer| format!(" {path} has newer data, of revision {}, and is unchanged.", newer.keys));
+    let kept = objection.map(|objection| format!(" {objection}, and is unchanged."));
     Some(format!(
         "{UNCONFIRMED}.{} If the cluster still works, save from another member. To save this member's data, {step}",
         kept.unwrap_or_default()
     ))
+}
+
+/// Renames the file `path` if it must not be overwritten. Two names bound the space: one for the highest revision, which
+/// repeated losses cannot push out, and one for the latest other file, because a restore may have lowered the revision for good.
+fn keep_aside(path: &str, existing: &Existing) -> Result<(), Failure> {
+    let Some(objection) = existing.objection(path) else { return Ok(()) };
+    let highest = format!("{path}.kept-highest");
+    let is_highest = !Path::new(&word::os_string(&highest)).exists()
+        || matches!(existing, Existing::Newer(newer) if snapshot_revisions(&highest).is_some_and(|kept| kept <= *newer));
+    let kept = if is_highest { highest } else { format!("{path}.kept-latest") };
+    std::fs::rename(word::os_string(path), word::os_string(&kept)).map_err(|error| {
+        interrupted(format!("{objection}, and could not be kept (rename {path} {kept}: {})", io_text::reason(&error)))
+    })?;
+    eprintln!("Warning: {objection}, so it is kept as {kept}. Check that the cluster has not lost its data.");
+    Ok(())
 }
 
 /// Opens, locks and truncates a file. Without the lock, two saves to one name would corrupt each other.
