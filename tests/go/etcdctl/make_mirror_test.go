@@ -84,7 +84,7 @@ func TestAMirrorDividesWhatIsTooMuch(t *testing.T) {
 	count(101)
 }
 
-func TestAMirrorKeepsARevisionWholeOrStops(t *testing.T) {
+func TestAMirrorKeepsARevisionWholeOrWarns(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	source, destination := Single(t, programs.Server), Single(t, programs.Peer, "--max-request-bytes=50000")
@@ -96,15 +96,52 @@ func TestAMirrorKeepsARevisionWholeOrStops(t *testing.T) {
 		}
 		Must(t, second(from.Txn(t.Context()).Then(puts...).Commit()))
 	}
-	putMany("a", "")
-	putMany("b", "")
-	Must(t, second(from.Delete(t.Context(), "", clientv3.WithPrefix())))
-	putMany("large", strings.Repeat("v", 1_000))
+	_, said, _ := started(t, programs.Control, "--endpoints", source.ClientURL, "make-mirror", destination.ClientURL)
+	// await returns the destination's revision once it has that many keys.
+	await := func(count int64) (revision int64) {
+		t.Helper()
+		Eventually(t, ReadyLimit, "the mirror", func() error {
+			reply, err := to.Get(t.Context(), "", clientv3.WithPrefix(), clientv3.WithCountOnly())
+			if err != nil || reply.Count != count {
+				return Wanted("%d keys: %v, %v: %s", count, reply, err, said.Text())
+			}
+			revision = reply.Header.Revision
+			return nil
+		})
+		return revision
+	}
+	Must(t, second(from.Put(t.Context(), "begun", "")))
+	await(1)
 
-	says(t, "ctl --endpoints="+source.ClientURL+" make-mirror --rev=2 "+destination.ClientURL, 1, "--max-txn-ops=0. To continue from there, add --rev=5")
-	reply, err := to.Get(t.Context(), "", clientv3.WithPrefix())
-	if err != nil || reply.Count != 0 || reply.Header.Revision != 4 {
-		t.Errorf("the deletion of 200 keys is not the destination's fourth revision: %v, %v", reply, err)
+	// With the long names, the deletions exceed the destination's request size.
+	long := strings.Repeat("k", 300)
+	for _, name := range []string{"", long} {
+		putMany("p/a"+name, "")
+		putMany("p/c"+name, "")
+		before := await(201)
+		Must(t, second(from.Delete(t.Context(), "p/", clientv3.WithPrefix())))
+		if after := await(1); after != before+1 || strings.Contains(said.Text(), "Warning") {
+			t.Errorf("the deletion took %d revisions: %s", after-before, said.Text())
+		}
+	}
+
+	putMany("p/a"+long, "")
+	putMany("p/c"+long, "")
+	Must(t, second(to.Put(t.Context(), "p/b", "only at the destination")))
+	await(202)
+	Must(t, second(from.Delete(t.Context(), "p/", clientv3.WithPrefix())))
+	putMany("large", strings.Repeat("v", 1_000))
+	Must(t, second(from.Put(t.Context(), "last", "")))
+	Eventually(t, ReadyLimit, "the last key and two warnings", func() error {
+		reply, err := to.Get(t.Context(), "last")
+		if err != nil || reply.Count != 1 || strings.Count(said.Text(), "accept such splits with --max-txn-ops=0") != 2 {
+			return Wanted("%v, %v: %s", reply, err, said.Text())
+		}
+		return nil
+	})
+	await(103)
+	if reply, err := to.Get(t.Context(), "p/b"); err != nil || reply.Count != 1 {
+		t.Errorf("the destination's own key: %v, %v", reply, err)
 	}
 }
 

@@ -1,8 +1,10 @@
 //! `make-mirror`: copies a cluster's keys to another cluster, and then forwards every change.
 //!
 //! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless the user
-//! permits to split them. The mirror never writes into the range that it copies.
+//! asks for a split or the destination leaves no other way. The mirror never writes into the range that it copies, and deletes
+//! only keys that the source has deleted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -16,7 +18,7 @@ use super::pages::{Pages, range_of};
 use super::same_cluster::is_same_cluster;
 use super::server_error;
 use crate::client::{Call, Client, Watch};
-use crate::invocation::{Invocation, QUORATE_PROGRAM};
+use crate::invocation::Invocation;
 use crate::settings::{identity, tls};
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::password;
@@ -37,9 +39,9 @@ const NESTED_OPERATIONS_MAX: usize = OPERATIONS_MAX / 4;
 /// When the changes of one revision may be written in several transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Splitting {
-    Never,
-    /// etcdctl splits at [`OPERATIONS_MAX`] operations. Under its name, that is the last resort.
-    AsEtcdctl,
+    /// Only if the destination cannot take them at once, and with a warning. To exit instead would leave a wrong mirror, because
+    /// the full copy of the next run deletes nothing.
+    LastResort,
     /// `--max-txn-ops` was given: at this many operations unless it is 0, and whenever the destination refuses the size.
     Permitted(usize),
 }
@@ -58,8 +60,7 @@ pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failur
     let keeps_no_prefix = values.is_set("no-dest-prefix");
     let splitting = match values.is_given("max-txn-ops") {
         true => Splitting::Permitted(usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX)),
-        false if invocation.program == QUORATE_PROGRAM => Splitting::Never,
-        false => Splitting::AsEtcdctl,
+        false => Splitting::LastResort,
     };
     let start_revision = (values.int("rev") - 1).max(0);
     invocation.is_long_running = true;
@@ -187,43 +188,82 @@ impl Mirror<'_> {
         self.destination.call_idempotent(request, None).await.map(drop)
     }
 
-    /// Makes changes in one transaction, or in several if the destination refuses that and they may be split.
-    async fn apply(&mut self, events: &[Event]) -> Result<(), Failure> {
-        let mut pending = vec![events];
+    /// Makes changes in one transaction, or in several if the destination refuses that.
+    async fn apply(&mut self, batch: &[Event]) -> Result<(), Failure> {
+        let mut pending = vec![batch];
         while let Some(events) = pending.pop() {
             let success = events.iter().map(|event| self.operation(event)).collect::<Result<_, _>>()?;
             let request = match self.splitting {
                 Splitting::Permitted(_) => pb::TxnRequest { success, ..Default::default() },
-                Splitting::Never | Splitting::AsEtcdctl => nested(success),
+                Splitting::LastResort => nested(success),
             };
             match self.write(request).await {
-                Err(error) if events.len() > 1 && server_error::is_request_too_large(&error) => {
-                    let part = match self.splitting {
-                        Splitting::Permitted(_) => events.len().div_ceil(2),
-                        Splitting::AsEtcdctl if events.len() > OPERATIONS_MAX => OPERATIONS_MAX,
-                        _ => return Err(self.too_large(&events[0], &error)),
-                    };
-                    pending.extend(events.chunks(part).rev());
+                Err(error) if server_error::is_request_too_large(&error) => {
+                    if let [event] = events {
+                        return Err(self.too_large(event, &error));
+                    }
+                    let is_unasked = self.splitting == Splitting::LastResort && events.len() == batch.len();
+                    if !is_unasked || !self.delete_as_range(events).await {
+                        if is_unasked {
+                            warn_of_split(&events[0], &error);
+                        }
+                        pending.extend(events.chunks(events.len().div_ceil(2)).rev());
+                        continue;
+                    }
                 }
-                written => {
-                    written?;
-                    self.copied.fetch_add(i64::try_from(events.len()).unwrap_or(i64::MAX), Ordering::Relaxed);
-                }
+                written => written?,
             }
+            self.copied.fetch_add(i64::try_from(events.len()).unwrap_or(i64::MAX), Ordering::Relaxed);
         }
         Ok(())
     }
 
+    /// Sends deletions as one range, if the destination has no other key in that range. Returns whether it did. After an error,
+    /// such as a missing permission to read, the caller's single deletions are still right.
+    async fn delete_as_range(&mut self, events: &[Event]) -> bool {
+        if events.iter().any(|event| event.r#type() != EventType::Delete) {
+            return false;
+        }
+        let deleted: BTreeSet<Bytes> =
+            events.iter().flat_map(|event| &event.kv).map(|kv| self.mapping.rename(&kv.key)).collect();
+        let (Some(key), Some(last)) = (deleted.first().cloned(), deleted.last()) else { return false };
+        let range_end = Bytes::from([last.as_ref(), b"\0"].concat());
+
+        let mut pages = Pages::of_range((key.clone(), range_end.clone()), 0);
+        loop {
+            let destination = &mut self.destination;
+            let fetch = async move |range| destination.call(pb::RangeRequest { keys_only: true, ..range }, None).await;
+            match pages.next_with(fetch).await {
+                Ok(Some(kv)) if deleted.contains(&kv.key) => {}
+                Ok(None) => break,
+                _ => return false,
+            }
+        }
+
+        // Another client may have written into the range since it was read.
+        let unchanged = pb::Compare {
+            result: pb::compare::CompareResult::Less.into(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            key: key.clone(),
+            range_end: range_end.clone(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(pages.revision() + 1)),
+        };
+        let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, ..Default::default() });
+        let success = vec![pb::RequestOp { request: Some(delete) }];
+        let request = pb::TxnRequest { compare: vec![unchanged], success, ..Default::default() };
+        self.destination.call_idempotent(request, None).await.is_ok_and(|reply| reply.succeeded)
+    }
+
     fn too_large(&self, event: &Event, error: &CallError) -> Failure {
-        let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        let revision = revision_of(event);
         // With `--rev`, the destination prefix has no default.
         let prefix = match self.mapping.destination.as_slice() {
             b"" => String::new(),
             prefix => format!(" --dest-prefix={}", quote(prefix)),
         };
         Failure::failed(format!(
-            "the destination refuses revision {revision} as one transaction ({error}). Raise its limits, or permit a copy that is not \
-             atomic with --max-txn-ops=0. To continue from there, add --rev={revision}{prefix}"
+            "the destination refuses a change of revision {revision} ({error}). Raise its --max-request-bytes. To continue from \
+             there, add --rev={revision}{prefix}"
         ))
     }
 
@@ -233,6 +273,18 @@ impl Mirror<'_> {
         self.ensure_outside(&key)?;
         Ok(put_or_delete(key, (event.r#type() == EventType::Put).then_some(kv.value)))
     }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+fn warn_of_split(event: &Event, error: &CallError) {
+    eprintln!(
+        "Warning: the destination refuses revision {} as one transaction ({error}), so its readers can see a part of it for a \
+         moment. Raise its limits, or accept such splits with --max-txn-ops=0.",
+        revision_of(event)
+    );
 }
 
 /// The operation that gives a key a value, or deletes it for `None`.
@@ -260,8 +312,7 @@ fn nested(mut success: Vec<pb::RequestOp>) -> pb::TxnRequest {
 /// Splits events into transactions. Each has events of one revision, and at most `operations_max` unless that is 0.
 fn batches(events: &[Event], operations_max: usize) -> Vec<&[Event]> {
     let operations_max = if operations_max == 0 { usize::MAX } else { operations_max };
-    let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-    let of_one_revision = events.chunk_by(|left, right| revision(left) == revision(right));
+    let of_one_revision = events.chunk_by(|left, right| revision_of(left) == revision_of(right));
     of_one_revision.flat_map(|events| events.chunks(operations_max)).collect()
 }
 
