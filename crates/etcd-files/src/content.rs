@@ -12,6 +12,7 @@ use quorate_etcd_releases::Release;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, Limit, UserRecord, V2Record, limit};
+use quorate_store::meta::admissions::{Admission, Admissions};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_store::reader::space::client_alarms;
@@ -113,6 +114,12 @@ impl Content {
                 checkpoint.downgrade_target = schema::parse_downgrade(value).unwrap_or_default();
             }
             schema::LIMITS => take_limit(checkpoint, value)?,
+            schema::REMOVED_NAMES => {
+                let name = std::str::from_utf8(value).map_err(|_| "a value that is no name")?;
+                let mut admissions = Admissions::load(&checkpoint.admissions);
+                admissions.set(name, Admission::Removed);
+                checkpoint.admissions = admissions.record();
+            }
             schema::V2 => {
                 let tree = checkpoint.v2.get_or_insert_default();
                 v2_bucket::take(tree, key, value).ok_or("a pair that is no part of a tree")?;
@@ -239,6 +246,10 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
         schema::LIMITS => {
             let numbered = (0_u64..).zip(&checkpoint.limits);
             pairs.extend(numbered.map(|(number, limit)| (number.to_be_bytes().into(), limit.encode_to_vec())));
+        }
+        schema::REMOVED_NAMES => {
+            let numbered = (0_u64..).zip(Admissions::load(&checkpoint.admissions).removed());
+            pairs.extend(numbered.map(|(number, name)| (number.to_be_bytes().into(), name.into_bytes())));
         }
         schema::V2 => pairs.extend(checkpoint.v2.iter().flat_map(v2_bucket::pairs)),
         _ => {}

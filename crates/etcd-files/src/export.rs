@@ -12,6 +12,7 @@ use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::revlog::{Record, Records};
+use quorate_store::store::FIRST_REVISION;
 use ring::digest::{Context, SHA256};
 
 /// The length of the checksum that follows the file.
@@ -29,6 +30,8 @@ enum Source {
 struct RecordsWithMarker {
     records: Records,
     marker: Option<i64>,
+    /// The revision of a marker after the last record.
+    last_marker: Option<i64>,
     /// The record that follows the marker.
     held: Option<Record>,
 }
@@ -37,7 +40,10 @@ impl RecordsWithMarker {
     fn next(&mut self) -> Result<Option<Record>, DiskError> {
         let record = self.held.take().map(Ok).or_else(|| self.records.next()).transpose()?;
         let following = record.as_ref().map_or(i64::MAX, |record| record.revision.main);
-        let Some(revision) = marker_before(&mut self.marker, following) else { return Ok(record) };
+        let marker = marker_before(&mut self.marker, following);
+        let Some(revision) = marker.or_else(|| marker_before(&mut self.last_marker, following)) else {
+            return Ok(record);
+        };
         self.held = record;
         Ok(Some(Record { revision, deletion: false, key_value: Bytes::new(), author: Bytes::new() }))
     }
@@ -48,8 +54,16 @@ fn marker_before(marker: &mut Option<i64>, revision: i64) -> Option<Revision> {
     marker.take_if(|main| *main < revision).map(|main| Revision { main, sub: 0 })
 }
 
-/// Measures the pairs that [`RecordsWithMarker`] gives.
-fn measure_records(records: Records, mut marker: Option<i64>, measure: &mut Measure) -> Result<(), DiskError> {
+/// Measures the pairs that [`RecordsWithMarker`] gives, and returns its `last_marker`.
+///
+/// etcd's tools take a file's revision from its last record. So a revision that was raised, and has no write yet, needs a marker.
+fn measure_records(
+    records: Records,
+    mut marker: Option<i64>,
+    store_revision: i64,
+    measure: &mut Measure,
+) -> Result<Option<i64>, DiskError> {
+    let mut newest = marker.unwrap_or(FIRST_REVISION);
     let mut pair = |revision: Revision, deletion, value_bytes| {
         let (key, length) = revision.bucket_key(deletion);
         measure.pair(&key[..length], value_bytes);
@@ -59,11 +73,13 @@ fn measure_records(records: Records, mut marker: Option<i64>, measure: &mut Meas
             pair(revision, false, 0);
         }
         pair(record.revision, record.deletion, record.key_value_bytes);
+        newest = newest.max(record.revision.main);
     })?;
-    if let Some(revision) = marker_before(&mut marker, i64::MAX) {
-        pair(revision, false, 0);
+    let last_marker = (store_revision > newest).then_some(store_revision);
+    for main in marker.into_iter().chain(last_marker) {
+        pair(Revision { main, sub: 0 }, false, 0);
     }
-    Ok(())
+    Ok(last_marker)
 }
 
 impl BucketPairs for Source {
@@ -102,16 +118,19 @@ impl Export {
         let is_written = |name: &&str| match *name {
             schema::V2 => has_v2,
             schema::LIMITS => !checkpoint.limits.is_empty(),
+            schema::REMOVED_NAMES => checkpoint.admissions.iter().any(|admission| !admission.is_allowed),
             _ => true,
         };
         for name in BUCKETS.into_iter().filter(is_written) {
             let source = match name {
                 schema::KEY => {
                     let marker = Some(checkpoint.bump_marker).filter(|&main| main > 0);
-                    measure_records(point_in_time.records()?, marker, &mut measure)?;
+                    let last_marker =
+                        measure_records(point_in_time.records()?, marker, checkpoint.revision, &mut measure)?;
                     Source::Records(Box::new(RecordsWithMarker {
                         records: point_in_time.records()?,
                         marker,
+                        last_marker,
                         held: None,
                     }))
                 }

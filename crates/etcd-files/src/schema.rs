@@ -31,12 +31,27 @@ pub const META: &str = "meta";
 
 /// The operator's limits: our own, which etcd passes over.
 pub const LIMITS: &str = "quorate_limits";
+/// The names of the members that an operator has removed: our own, which etcd passes over.
+pub const REMOVED_NAMES: &str = "quorate_removed_names";
 /// The tree of the v2 API: our own, which etcd passes over.
 pub const V2: &str = "quorate_v2";
 
 /// All buckets, in the order of their names.
-pub const BUCKETS: [&str; 12] =
-    [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, LIMITS, V2];
+pub const BUCKETS: [&str; 13] = [
+    ALARM,
+    AUTH,
+    AUTH_ROLES,
+    AUTH_USERS,
+    CLUSTER,
+    KEY,
+    LEASE,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    META,
+    LIMITS,
+    REMOVED_NAMES,
+    V2,
+];
 
 /// Index of the last applied entry.
 pub const CONSISTENT_INDEX: &str = "consistent_index";

@@ -81,3 +81,54 @@ func TestLimitsSurviveASnapshotThatEtcdCanRestoreToo(t *testing.T) {
 	p.expect(p.ctl(restored, "limit", "list"), 0, "then 7 keys")
 	PutKey(t, Restored(t, Programs(t).PeerUtility, Programs(t).Peer, file), "q/2", "v")
 }
+
+func TestAConfirmedSnapshotNeverDestroysANewerOne(t *testing.T) {
+	p, dir := newPlace(t), t.TempDir()
+	file := filepath.Join(dir, "b.db")
+	withWrites := func(count int) *Server {
+		s := Single(t, Programs(t).Server)
+		for range count {
+			PutKey(t, s, "k", "v")
+		}
+		return s
+	}
+	etcdctl := func(s *Server) Output {
+		return RunTool(t, "", Programs(t).Control, "--endpoints", s.ClientURL, "snapshot", "save", file)
+	}
+	holds := func(suffix, revision string) {
+		t.Helper()
+		p.expect(RunTool(t, "", Programs(t).Utility, "snapshot", "status", "-w", "json", file+suffix), 0, `"revision":`+revision+",")
+	}
+	original, restored, emptied := withWrites(4), withWrites(2), withWrites(0)
+	p.expect(p.ctl(original, "snapshot", "save", file), 0, "Snapshot saved")
+	p.expect(p.ctl(original, "snapshot", "save", file), 0, "Snapshot saved")
+	p.expect(p.ctl(emptied, "snapshot", "save", file), 5, "move the file away")
+	holds("", "5")
+
+	for _, s := range []*Server{restored, restored, emptied, emptied} {
+		p.expect(etcdctl(s), 0, "Snapshot saved")
+	}
+	holds("", "0")
+	holds(".kept-highest", "5")
+	holds(".kept-latest", "3")
+	if files, _ := os.ReadDir(dir); len(files) != 3 {
+		t.Errorf("the directory has %v", files)
+	}
+}
+
+func TestASnapshotHasARaisedRevisionBeforeAnyWrite(t *testing.T) {
+	p, programs := newPlace(t), Programs(t)
+	s := Single(t, programs.Server)
+	PutKey(t, s, "k", "v")
+	file := Save(t, t.TempDir(), "s.db", s)
+	for _, revision := range []string{"1002", "2002"} {
+		raised := Restored(t, programs.Utility, programs.Server, file, "--bump-revision=1000", "--mark-compacted")
+		file = Save(t, t.TempDir(), "s.db", raised)
+		for _, tool := range []string{programs.Utility, programs.PeerUtility} {
+			p.expect(RunTool(t, "", tool, "snapshot", "status", "-w", "json", file), 0, `"revision":`+revision+",")
+		}
+	}
+	etcd := Restored(t, programs.PeerUtility, programs.Peer, file, "--bump-revision=1000", "--mark-compacted")
+	p.expect(p.ctl(etcd, "get", "", "--prefix", "-w", "json"), 0, `"revision":3002,`)
+	p.expect(p.ctl(etcd, "get", "", "--prefix", "-w", "json"), 0, `"count":1`)
+}
