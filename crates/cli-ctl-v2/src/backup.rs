@@ -8,6 +8,7 @@ use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::DataDirectories;
 use quorate_datadir::recover::open_in_use;
+use quorate_store::meta::timeline::TimelineStart;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -31,7 +32,9 @@ fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()
     let cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
     let token = token(&source.data);
     let cluster = NewCluster::parse(&cluster.join(","), &token, name, &urls.join(","))?;
-    member.copy(target, &cluster, Default::default(), &mut |_| {}).map(drop)
+    // The original goes on after the copy, so its clients may have seen later revisions and indexes.
+    let timeline_start = TimelineStart { bumps_at_start: true, ..TimelineStart::default() };
+    member.copy(target, &cluster, timeline_start, &mut |_| {}).map(drop)
 }
 
 /// Returns a cluster token that is unique to this backup, because the cluster and member IDs derive from it.

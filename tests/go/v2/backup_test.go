@@ -147,3 +147,28 @@ func TestBackupOfABusyMember(t *testing.T) {
 		copied.Kill()
 	}
 }
+
+func TestABackupRepeatsNoRevisionOrIndex(t *testing.T) {
+	t.Parallel()
+	programs := harness.Programs(t)
+	member := harness.Single(t, programs.Server)
+	awaitIndex(t, member)
+	folder := filepath.Join(t.TempDir(), "copy")
+	command(t, programs.Control, member, "", "backup", "--data-dir", member.DataDir, "--backup-dir", folder)
+	write := func(s *harness.Server) (revision, index int64) {
+		reply, err := harness.Client(t, s).Put(t.Context(), "k", "v")
+		harness.Must(t, err)
+		answer := ask(s, request{method: "PUT", path: "/v2/keys/k", form: "value=1"})
+		_, rest, _ := strings.Cut(answer, `"modifiedIndex":`)
+		_, err = fmt.Sscanf(rest, "%d", &index)
+		harness.Must(t, err)
+		return reply.Header.Revision, index
+	}
+	for range 10 {
+		write(member)
+	}
+	seenRevision, seenIndex := write(member)
+	if revision, index := write(started(t, programs.Server, folder)); revision <= seenRevision || index <= seenIndex {
+		t.Errorf("revision %d after %d, and index %d after %d", revision, seenRevision, index, seenIndex)
+	}
+}
