@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use quorate_consensus::wal::WalConfig;
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text::reason;
+use quorate_recovery_rules::start::ForceRecord;
 use quorate_store::storage::revlog::RevLogConfig;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -26,6 +27,10 @@ pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
 pub(crate) const KEPT_BY_RETURN: &str = "before-return-";
 /// The beginning of the name under which a recovery keeps the member's earlier data.
 pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
+
+/// The texts of the file `member/forced`.
+const FORCE_RECORDS: [(ForceRecord, &str); 3] =
+    [(ForceRecord::Used, "used\n"), (ForceRecord::Inherited, "inherited\n"), (ForceRecord::Refused, "refused\n")];
 
 /// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
 /// and two spares, apart from the segments that followers may need.
@@ -110,22 +115,26 @@ impl DataDirectories {
         self.set_aside().exists() && !self.has_begun()
     }
 
-    /// The marker file that says that each start has had `--force-new-cluster` since the flag last had an effect.
+    /// The file that says what has become of a `--force-new-cluster` that is still set.
     fn forced(&self) -> PathBuf {
         self.member().join("forced")
     }
 
-    /// Returns whether `--force-new-cluster` has not been removed since it last had an effect.
-    pub fn is_forced(&self) -> bool {
-        self.forced().exists()
+    /// Returns what has become of `--force-new-cluster`, unless the last start was without it. An unknown text counts as a refusal.
+    pub fn force_record(&self) -> Option<ForceRecord> {
+        let text = std::fs::read_to_string(self.forced()).unwrap_or_default();
+        let known = FORCE_RECORDS.into_iter().find(|(_, word)| *word == text).map(|(record, _)| record);
+        self.forced().exists().then(|| known.unwrap_or(ForceRecord::Refused))
     }
 
-    /// Records the result of [`Self::is_forced`] for the next start.
-    pub fn set_forced(&self, is_forced: bool) -> anyhow::Result<()> {
-        let changed = match (self.is_forced(), is_forced) {
-            (false, true) => create_marker(&self.forced()).map(drop),
-            (true, false) => std::fs::remove_file(self.forced()),
-            _ => Ok(()),
+    /// Records the result of [`Self::force_record`] durably for the next start.
+    pub fn set_force_record(&self, record: Option<ForceRecord>) -> anyhow::Result<()> {
+        let changed = match FORCE_RECORDS.into_iter().find(|(known, _)| Some(*known) == record) {
+            _ if record == self.force_record() => Ok(()),
+            Some((_, word)) => create_marker(&self.forced())
+                .and_then(|_| std::fs::write(self.forced(), word))
+                .and_then(|()| std::fs::File::open(self.forced())?.sync_all()),
+            None => std::fs::remove_file(self.forced()),
         };
         changed.with_context(|| format!("cannot write {}", self.forced().display()))
     }

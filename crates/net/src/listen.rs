@@ -120,10 +120,10 @@ pub fn listen_all(sockets: Vec<BoundSocket>) -> anyhow::Result<Vec<Listener>> {
 }
 
 impl BoundSocket {
-    /// Listens as a test, which fails if another socket listens on the address. The socket must be dropped afterwards.
-    pub fn test_listen(&self) -> anyhow::Result<()> {
+    /// Lets connections queue before the socket is served. It fails if another socket listens on the address.
+    pub fn listen_early(&self) -> anyhow::Result<()> {
         let UnopenedSocket::Tcp(socket) = &self.pending else { return Ok(()) };
-        SockRef::from(socket).listen(1).with_context(|| cannot_listen(&self.address))
+        SockRef::from(socket).listen(LISTEN_BACKLOG.cast_signed()).with_context(|| cannot_listen(&self.address))
     }
 
     fn listen(self) -> anyhow::Result<Listener> {

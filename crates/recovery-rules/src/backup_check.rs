@@ -17,8 +17,8 @@ pub enum BackupObjection {
     )]
     HoldsCluster { url: String },
     #[error(
-        "the backup in {url} may hold this cluster's data, and cannot be listed: {error}. Let this member's user read all of it. To \
-         begin empty, name another destination in --quorate-backup-to"
+        "the backup in {url} may hold this cluster's data, and cannot be listed: {error}. Create or mount it, and let this member's \
+         user read all of it. To begin empty, name another destination in --quorate-backup-to"
     )]
     Unlisted { url: String, error: StorageError },
     #[error("the backup in {url} may hold this cluster's data, and its listing has not returned yet")]

@@ -7,7 +7,7 @@
 //! | the member has | module | it goes on when |
 //! |---|---|---|
 //! | no data, and `auto` | `auto` | all peers report that they have no data, or a leader has added it |
-//! | no data, and `new` or `existing` | `manual` | no peer that listens, and no backup, contradicts the flag |
+//! | no data, and `new` or `existing` | `manual` | no peer that listens, and no backup, contradicts the flag; a bootstrap also needs a quorum that listens |
 //! | data, and `--force-new-cluster` | `force` | each peer has answered or failed |
 
 mod auto;
@@ -19,7 +19,7 @@ mod refusal;
 
 pub use cluster::{Cluster, Presence};
 pub use facts::Facts;
-pub use force::{ForceIgnored, HeldData};
+pub use force::{ForceRecord, ForceRefusal, HeldData};
 pub use refusal::StartRefusal;
 
 use quorate_proto::etcdserverpb::Member;
@@ -90,8 +90,8 @@ pub enum Plan {
     Join { cluster_id: u64, member_id: u64, members: Vec<Member> },
     /// It goes on with its data and its peers.
     Resume,
-    /// It does the same, although it has `--force-new-cluster`.
-    ResumeUnforced(ForceIgnored),
+    /// It does the same, although `--force-new-cluster` is left in its configuration.
+    ResumeUnforced,
     /// It removes all other members.
     ForceNewCluster,
 }
@@ -104,6 +104,11 @@ pub fn plan(facts: &Facts) -> Plan {
         LocalData::Empty | LocalData::SetAside if facts.joins_by_itself() => auto::plan(facts),
         LocalData::Empty | LocalData::SetAside => manual::plan(facts),
     }
+}
+
+/// Returns whether nothing but a quorum of the initial members is missing for a bootstrap.
+pub fn awaits_quorum(facts: &Facts) -> bool {
+    !facts.joins_by_itself() && manual::awaits_quorum(facts)
 }
 
 /// Says why a member without data waits, for the log and `/readyz`.

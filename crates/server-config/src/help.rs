@@ -55,7 +55,7 @@ Rate limits and role-based access control (RBAC) are not flags: see `quorate ctl
 pub fn own_flag_help(flag: &Flag) -> &'static str {
     match flag.name {
         "force-new-cluster" => {
-            "Makes a one-member cluster of this member's data, unless the others still serve or the flag was left from an earlier \
+            "Makes a one-member cluster of this member's data, unless the others still run as a quorum or the flag was left from an earlier \
              use. This is etcd's way, which protects no running client. Use \
              `quorate recover` after a loss of the quorum, and `quorate recover --drill` for a copy."
         }

@@ -23,8 +23,7 @@ use crate::state::ServerState;
 use crate::withdrawal::Withdrawal;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
-use etcd_directory::Adopted;
-use ports::{Claims, Clients, Tls};
+use ports::{Claims, Clients, Tls, WaitingPorts};
 use quorate_api_core::activity::Activity;
 use quorate_api_core::auth::Authenticator;
 use quorate_api_core::{ApiState, Observers};
@@ -111,7 +110,7 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
     }
 }
 
-fn serve(mut config: Config, greeting: Greeting) -> anyhow::Result<()> {
+fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     if config.operations.reports_next_release {
         quorate_net::version::report_next();
     }
@@ -130,10 +129,8 @@ fn serve(mut config: Config, greeting: Greeting) -> anyhow::Result<()> {
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
     let adopted = etcd_directory::adopt(&config, &runtime, &prepared.tls)?;
-    // A takeover has dealt with the flag. Its peers restart just now, and would pass for lost.
-    config.cluster.force_new_cluster &= !adopted.as_ref().is_some_and(Adopted::has_peers);
-
-    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.recovery_handler.clone());
+    let Prepared { tls, claims, recovery_handler, .. } = &prepared;
+    let ports = WaitingPorts { config: &config, tls, claims, recovery_handler };
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer, &ports)?;
     let locks = lock_directories(&config)?;
     switch::discard(&config.directories)?;

@@ -25,7 +25,7 @@ use quorate_proto::quoratepb::{JoinReply, JoinRequest};
 use quorate_recovery_command::RecoveryHandler;
 use quorate_recovery_rules::backup_check::{BackupObjection, Owner, ensure_not_backed_up};
 use quorate_recovery_rules::peer_error::PeerError;
-use quorate_recovery_rules::start::{self, Facts, HeldData, LocalData, Plan, Presence, Settings};
+use quorate_recovery_rules::start::{self, Facts, ForceRecord, HeldData, LocalData, Plan, Presence, Settings};
 use quorate_server_config::{Config, DiscoveryMethod, InitialClusterState};
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -35,7 +35,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// Members that the flags do not name connect twice a second. A member listens for so long before it believes that there are none.
-const LISTEN_PERIOD: Duration = Duration::from_secs(2);
+const LISTEN_PERIOD: Duration = Duration::from_secs(1);
+/// With `auto`, a member listens for longer, because it may also join a cluster that its flags do not name.
+const AUTO_LISTEN_PERIOD: Duration = Duration::from_secs(2);
 /// The pause between two requests to the same member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to answer. A leader commits a change first.
@@ -47,6 +49,14 @@ const RETRY_WINDOW: Duration = Duration::from_secs(1);
 const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 
 const WAITING: &str = "this member has no data, and waits for a place in its cluster";
+
+/// Opens the ports of a member without data.
+pub(crate) trait PortOpener {
+    /// Opens those on which it answers while it waits.
+    fn open(&self) -> anyhow::Result<Ports>;
+    /// Lets clients queue for the first leader. Some installations start the next member only once that port is open, as etcd's is.
+    fn queue_clients(&self);
+}
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
@@ -62,7 +72,7 @@ pub(crate) async fn plan_without_data(
     config: &Config,
     token: &str,
     local: LocalData,
-    ports: &dyn Fn() -> anyhow::Result<Ports>,
+    ports: &dyn PortOpener,
     dialer: &TlsDialer,
 ) -> anyhow::Result<Plan> {
     let (settings, token, url) = (settings(config), Token::new(token), &config.backup.to);
@@ -89,18 +99,22 @@ pub(crate) async fn plan_without_data(
         peer_urls: urls.clone(),
         ..Member::default()
     }));
+    // No other machine can know the default peer URL.
+    if config.cluster.explicit_peer_urls.is_empty() && facts.peer_count() == 0 && !facts.joins_by_itself() {
+        facts.end_listening();
+    }
     let plan = start::plan(&facts);
     if plan != Plan::Wait {
         return Ok(plan);
     }
 
     let (facts, listed) = (Arc::new(Mutex::new(facts)), config.cluster.initial_members().0);
-    let server = waiting::Server::start(ports()?, facts.clone(), listed.clone());
+    let server = waiting::Server::start(ports.open()?, facts.clone(), listed.clone());
     let poll = Poll { facts: &facts, request: Some(request), listed, dialer, changed: Notify::new() };
     let plan = tokio::select! {
-        plan = poll.until_planned() => plan,
+        plan = poll.until_planned(|| ports.queue_clients()) => plan,
         never = poll.watch_backup(url, owner) => never,
-        never = log_wait(WAITING, LISTEN_PERIOD, || start::wait_reason(&facts.lock())) => never,
+        never = log_wait(WAITING, AUTO_LISTEN_PERIOD, || start::wait_reason(&facts.lock())) => never,
     };
     server.stop().await;
     quorate_daemon::notify_status("");
@@ -108,14 +122,24 @@ pub(crate) async fn plan_without_data(
 }
 
 /// Returns whether a member with data removes all other members. It asks them only if it has `--force-new-cluster`.
-pub(crate) async fn must_force(config: &Config, held: HeldData, dialer: &TlsDialer) -> bool {
+pub(crate) async fn must_force(config: &Config, held: HeldData, dialer: &TlsDialer) -> anyhow::Result<bool> {
     let facts = Mutex::new(Facts::new(settings(config), LocalData::Held(held), None));
     let poll = Poll { facts: &facts, request: None, listed: Vec::new(), dialer, changed: Notify::new() };
-    let plan = poll.until_planned().await;
-    if let Plan::ResumeUnforced(reason) = &plan {
-        tracing::error!(reason = reason.to_string(), "ignored --force-new-cluster; this member stays in its cluster");
+    match poll.until_planned(|| {}).await {
+        Plan::Refuse(refusal) => {
+            config.directories.set_force_record(Some(ForceRecord::Refused))?;
+            Err(refusal.into())
+        }
+        Plan::ResumeUnforced => {
+            tracing::error!(
+                advice = "remove the flag. If the other members are lost for good, delete the file member/forced in the data \
+                          directory, and start again",
+                "ignored --force-new-cluster, which is left from before the other members joined"
+            );
+            Ok(false)
+        }
+        plan => Ok(plan == Plan::ForceNewCluster),
     }
-    plan == Plan::ForceNewCluster
 }
 
 fn settings(config: &Config) -> Settings {
@@ -157,8 +181,9 @@ struct Poll<'a> {
 
 impl Poll<'_> {
     /// Polls each member until there is a plan. A member that hangs delays no request to another.
-    async fn until_planned(&self) -> Plan {
-        let listened = Instant::now() + LISTEN_PERIOD;
+    async fn until_planned(&self, while_awaiting_quorum: impl Fn()) -> Plan {
+        let period = if self.facts.lock().joins_by_itself() { AUTO_LISTEN_PERIOD } else { LISTEN_PERIOD };
+        let listened = Instant::now() + period;
         let poll_peer = async |index: usize, pause: Duration| {
             sleep(pause).await;
             self.ask(index).await;
@@ -171,6 +196,9 @@ impl Poll<'_> {
                 let mut facts = self.facts.lock();
                 if Instant::now() >= listened {
                     facts.end_listening();
+                }
+                if start::awaits_quorum(&facts) {
+                    while_awaiting_quorum();
                 }
                 (start::plan(&facts), facts.peer_count())
             };

@@ -8,7 +8,7 @@ mod operator;
 
 use crate::random::Random;
 use quorate_proto::etcdserverpb::Member;
-use quorate_recovery_rules::start::{Facts, InitialClusterState};
+use quorate_recovery_rules::start::{Facts, ForceRecord, InitialClusterState};
 use quorate_store::meta::admissions::{Admission, Admissions};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,7 @@ struct Data {
 struct Disk {
     member_id: u64,
     data: Data,
-    was_forced: bool,
+    force_record: Option<ForceRecord>,
 }
 
 #[derive(Default)]

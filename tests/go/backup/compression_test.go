@@ -68,7 +68,9 @@ func folderIsCompressed(t *testing.T, earlier string) {
 
 	// Releases up to 0.6.0 compress long values too, in several frames each. Short values then seal the last of them.
 	if _, metrics := Page(t, s.ClientURL+"/metrics"); strings.Contains(metrics, pending) {
-		fillSegment(10_000)
+		if earlier != os.Getenv(string(LastRelease)) {
+			fillSegment(10_000)
+		}
 		fillSegment(1_000)
 		awaitCompression()
 	} else {

@@ -52,7 +52,10 @@ func TestClientsBeforeTheFirstLeader(t *testing.T) {
 			}
 			listed <- err
 		}()
-		const why = "failed to publish local member to cluster through raft"
+		why := "failed to publish local member to cluster through raft"
+		if IsQuorate(t, binary) {
+			why = "a quorum of --initial-cluster must run"
+		}
 		Eventually(t, ReadyLimit, "a word of what is waited for", func() error {
 			if !strings.Contains(first.LogText(), why) {
 				return Wanted("%s", why)

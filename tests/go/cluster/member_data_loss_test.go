@@ -19,8 +19,9 @@ func TestAMemberThatTookPartAndLostItsDataIsRefused(t *testing.T) {
 	for n := range 5 {
 		founders = append(founders, NewServer(t, Programs(t).Server, fmt.Sprintf("m%d", n)))
 	}
-	// Two of five elect nobody, so neither publishes its client URLs.
+	// The third member waits for the other two. Two of five elect nobody, so neither publishes its client URLs.
 	stays, lost := founders[0], founders[1]
+	founders[2].Start(initial(founders...), "auto")
 	for _, s := range []*Server{stays, lost} {
 		s.Start(initial(founders...), "new")
 	}

@@ -157,6 +157,7 @@ func TestALostVoterThatReturnsEmptyTakesNoVoteByItself(t *testing.T) {
 		t.Fatal(said)
 	}
 	a.wipe(old)
+	a.commands(replica, "member", "allow", "m0")
 	old.Start(initial(old, replica), "auto")
 	old.AwaitReady()
 }

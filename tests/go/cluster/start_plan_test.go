@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -231,7 +230,7 @@ func TestAForceFlagThatWasLeftDropsNobody(t *testing.T) {
 		s.Kill()
 	}
 	a.startAs("new", forced)
-	forced.AwaitLog("ignored --force-new-cluster; this member stays in its cluster")
+	forced.AwaitLog("ignored --force-new-cluster, which is left from before the other members joined")
 	a.startAs("existing", a.Members[1:]...)
 	a.AwaitReady()
 	a.awaitVoters(forced, "m0", "m1", "m2")
@@ -263,17 +262,47 @@ func TestAForceFlagSplitsNoClusterThatRuns(t *testing.T) {
 	stopInOrder(forced)
 	forced.AddFlags("--force-new-cluster")
 	a.startAs("new", forced)
-	a.AwaitReady()
-	a.awaitVoters(forced, "m0", "m1", "m2")
-	if !forced.Logs("still run and are a quorum") {
-		t.Error("the member does not say why it ignores the flag")
-	}
+	exitsWith(t, forced, "there would be two clusters")
+	a.put(a.Members[1], "key/1", "key/2")
+	_, _, lost := header(t, a.Members[1])
 
-	for _, s := range a.Members {
-		s.Signal(syscall.SIGKILL)
-		s.AwaitExit(ReadyLimit)
+	// A supervisor repeats the start during a power cut.
+	for _, s := range a.Members[1:] {
+		s.Kill()
 	}
+	a.startAs("new", forced)
+	exitsWith(t, forced, "an earlier start has found other members running")
+
+	Must(t, os.Remove(filepath.Join(forced.DataDir, "member", "forced")))
 	a.startAs("new", forced)
 	forced.AwaitReady()
 	a.awaitVoters(forced, "m0")
+	if _, _, revision := header(t, forced); revision <= lost {
+		t.Errorf("the revision is %d, and clients have seen %d", revision, lost)
+	}
+}
+
+// kubeadm gives the first member only its own name.
+func TestAWipedFirstMemberNoticesTheMembersThatHaveJoinedIt(t *testing.T) {
+	a := manual(t, 1)
+	first := a.Members[0]
+	join(t, a.Cluster, first, "m1")
+	a.wipe(first)
+	a.startAs("new", first)
+	exitsWith(t, first, "has already been bootstrapped")
+}
+
+// Its vote would elect the member that lacks the write.
+func TestAWipedMemberThatStartsFirstAfterAPowerCutDoesNotVote(t *testing.T) {
+	a := manual(t, 3)
+	wiped, stale := a.Members[0], a.Members[1]
+	stopInOrder(stale)
+	a.commands(wiped, "put", "key/1", "x")
+	a.Members[2].Kill()
+	a.wipe(wiped)
+
+	a.startAs("new", wiped)
+	waitsFor(t, wiped, "a quorum of --initial-cluster must run")
+	a.startAs("new", stale)
+	exitsWith(t, wiped, "has already been bootstrapped")
 }

@@ -170,6 +170,10 @@ func (a *applications) takeVotesBack(said string) {
 			}
 			return err
 		})
+		a.await("the permission for "+replica.Name, func() error {
+			_, err := a.operate(a.ctl(endpointsOf(a.voters), "root", "member", "allow", replica.Name)...)
+			return err
+		})
 		a.loseVolume(replica)
 		a.Start(replica)
 	}

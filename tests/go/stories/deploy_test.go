@@ -110,7 +110,7 @@ func TestDeployRefusesMistakes(t *testing.T) {
 
 	s.await("quorate ctl member remove m3", "removed")
 	s.await("ssh 10.0.0.3 systemctl show ActiveState quorate | grep -c ^active", "0")
-	s.prints("cat 10.0.0.3.log", "must be removed, but disable its service first")
+	s.prints("cat 10.0.0.3.log", "must be removed before it can join again")
 	s.refuses("quorate deploy prod", "the cluster has no such member")
 
 	site{s}.loseDisks("1 2 3")

@@ -106,6 +106,11 @@ impl Facts {
         }
     }
 
+    /// The other members of `--initial-cluster`.
+    pub(super) fn initial_peers(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| peer.member.id != 0)
+    }
+
     pub(super) fn is_listed(&self) -> bool {
         self.settings.initial_members.iter().any(|member| member.name == self.settings.own.name)
     }

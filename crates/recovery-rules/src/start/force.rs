@@ -1,11 +1,12 @@
 //! Decides whether `--force-new-cluster` is an operator's order, or was left in the configuration.
 //!
-//! A member that ignores the flag stays in its cluster, and loses nothing. That is safer than an exit: a supervisor would repeat the
-//! start until the other members are down for a moment, and the member would then force a cluster from its outdated data.
+//! A flag that was left from before the cluster grew is ignored. A new flag is an order, unless a member that runs shows that it would
+//! split the cluster or lose a write. The member then exits with its data as it was, and remembers that: a supervisor would otherwise
+//! repeat the start until the other members are down for a moment, and the member would force a cluster from outdated data.
 
-use super::Plan;
 use super::cluster::{Cluster, Presence};
 use super::facts::{Facts, Peer};
+use super::{Plan, StartRefusal};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::members::share_url;
 use quorate_store::meta::timeline::TimelineId;
@@ -20,27 +21,32 @@ pub struct HeldData {
     /// The members at the end of the log.
     pub members: Vec<Member>,
     pub last_index: u64,
-    /// Whether each start has had the flag since it made a new cluster of this data, or since the member had no data.
-    pub was_forced: bool,
+    /// `None` if the last start had no `--force-new-cluster`.
+    pub force_record: Option<ForceRecord>,
 }
 
-/// Why a member stays in its cluster although it has `--force-new-cluster`.
+/// What has become of `--force-new-cluster`, which has been set at every start since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForceRecord {
+    /// It has made a new cluster of this data.
+    Used,
+    /// The member had it already when it had no data.
+    Inherited,
+    /// The member has refused to start with it.
+    Refused,
+}
+
+/// Why a member does not force a new cluster. Each text names peers.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum ForceIgnored {
-    #[error(
-        "the flag is left from before the other members joined. Remove it. If those members are \
-         lost for good, start this one once without the flag, and then with it"
-    )]
-    LeftOver,
-    #[error(
-        "{0} still run and are a quorum, so there would be two clusters. Remove the flag, or stop them and start this member again"
-    )]
+pub enum ForceRefusal {
+    #[error("the cluster has a quorum with {0}, so there would be two clusters")]
     QuorumRuns(String),
-    #[error(
-        "{0} runs and has later writes, which would be lost. Use the flag there. To give up those writes, stop it and start this \
-         member again"
-    )]
+    #[error("{0} runs and has later writes, which would be lost")]
     PeerIsAhead(String),
+    #[error("{0} runs this cluster without this member, so there would be two clusters")]
+    LeftBehind(String),
+    #[error("an earlier start has found other members running, and they may have later writes")]
+    Earlier,
 }
 
 pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
@@ -59,27 +65,46 @@ pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
     }
 
     let own = held.members.iter().find(|member| member.id == held.member_id);
-    if held.was_forced {
+    let is_alone = held.members.len() == 1 && own.is_some();
+    match held.force_record {
+        _ if is_alone => Plan::ForceNewCluster,
         // The agents of two-node clusters force again whenever the other node is gone. That loses no write, because each of the
         // two members is part of every quorum.
-        let is_harmless = held.members.len() <= 2 && own.is_some() && running.is_empty();
-        return if is_harmless { Plan::ForceNewCluster } else { Plan::ResumeUnforced(ForceIgnored::LeftOver) };
+        Some(ForceRecord::Used) if held.members.len() == 2 && own.is_some() && running.is_empty() => {
+            Plan::ForceNewCluster
+        }
+        Some(ForceRecord::Used | ForceRecord::Inherited) => Plan::ResumeUnforced,
+        Some(ForceRecord::Refused) => Plan::Refuse(StartRefusal::Force(ForceRefusal::Earlier)),
+        // Data at another address than the member list has for it is a copy too, whose original may be stopped.
+        None if !own.is_some_and(|own| share_url(own, &facts.settings.own)) => Plan::ForceNewCluster,
+        None => objection(facts, held, &running)
+            .map_or(Plan::ForceNewCluster, |refusal| Plan::Refuse(StartRefusal::Force(refusal))),
     }
+}
 
-    // Data at another address than the member list has for it is a copy too, whose original may be stopped.
-    if !own.is_some_and(|own| share_url(own, &facts.settings.own)) {
-        return Plan::ForceNewCluster;
+/// Returns what the members that run show against an operator's order. Those that do not answer are the reason for the order.
+fn objection(facts: &Facts, held: &HeldData, running: &[(&Peer, &Cluster)]) -> Option<ForceRefusal> {
+    let lacks_own = |cluster: &Cluster| !cluster.members.iter().any(|member| share_url(member, &facts.settings.own));
+    if let Some((peer, _)) = running.iter().find(|(_, cluster)| lacks_own(cluster) && !is_behind(cluster, held)) {
+        return Some(ForceRefusal::LeftBehind(peer.label()));
     }
 
     let peers = || running.iter().filter(|(_, cluster)| cluster.timeline.may_equal(held.timeline));
-    let migrating = facts.peers.iter().filter(|peer| peer.presence.awaits_takeover_with(&facts.settings.own));
-    let voters = peers().map(|(peer, _)| *peer).chain(migrating).filter(|peer| !peer.member.is_learner);
-    let voters: Vec<String> = voters.map(Peer::label).collect();
-    if voters.len() > held.members.iter().filter(|member| !member.is_learner).count() / 2 {
-        return Plan::ResumeUnforced(ForceIgnored::QuorumRuns(voters.join(" and ")));
+    let is_migrating = |peer: &&Peer| peer.presence.awaits_takeover_with(&facts.settings.own);
+    let voters = peers().map(|(peer, _)| *peer).chain(facts.peers.iter().filter(is_migrating));
+    let voters: Vec<&Peer> = voters.filter(|peer| !peer.member.is_learner).collect();
+    // The members that wait for a takeover are about to count this one.
+    let votes = voters.len() + usize::from(voters.iter().any(is_migrating));
+    if votes > held.members.iter().filter(|member| !member.is_learner).count() / 2 {
+        let labels: Vec<String> = voters.into_iter().map(Peer::label).collect();
+        return Some(ForceRefusal::QuorumRuns(labels.join(" and ")));
     }
-    match peers().find(|(_, cluster)| cluster.applied_index > Some(held.last_index)) {
-        Some((peer, _)) => Plan::ResumeUnforced(ForceIgnored::PeerIsAhead(peer.label())),
-        None => Plan::ForceNewCluster,
-    }
+
+    let ahead = peers().find(|(_, cluster)| cluster.applied_index > Some(held.last_index));
+    ahead.map(|(peer, _)| ForceRefusal::PeerIsAhead(peer.label()))
+}
+
+/// Returns whether a peer lags behind this member's data, and so may not know of this member yet.
+fn is_behind(cluster: &Cluster, held: &HeldData) -> bool {
+    cluster.timeline.may_equal(held.timeline) && cluster.applied_index.is_some_and(|index| index < held.last_index)
 }

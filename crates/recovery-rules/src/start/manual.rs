@@ -2,6 +2,9 @@
 //!
 //! As in etcd, a peer that does not listen or cannot be reached is no obstacle, so that two of three members can bootstrap. A peer
 //! that accepts connections and gives no answer may hold the cluster's data, and so may the backup. Either makes the member wait.
+//!
+//! A member also waits until a quorum of the initial members listens. It could not serve before that, and one of them may know that it
+//! has voted before. And it listens for a moment, because the members that have joined its cluster since are not in its settings.
 
 use super::cluster::{Cluster, Presence};
 use super::facts::{Facts, NoReport, Peer, PeerStatus};
@@ -10,7 +13,7 @@ use crate::backup_check::BackupObjection;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::members::is_plain_learner;
+use quorate_store::meta::members::{is_plain_learner, share_url};
 use std::collections::BTreeSet;
 
 /// The oldest cluster version that this release joins.
@@ -139,13 +142,20 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
 
     let mut beside = None;
     for other in clusters.iter().filter(|cluster| cluster.id != settings.cluster_id) {
-        ensure_is_being_replaced(facts, other)?;
-        beside = Some(other.id);
+        // Another cluster may only connect here because one of its members had this address.
+        let reports_it = |peer: &Peer| matches!(&peer.presence, Presence::Running(cluster) if cluster.id == other.id);
+        if facts.initial_peers().any(reports_it) || has_same_token(facts, other) {
+            ensure_is_being_replaced(facts, other)?;
+            beside = Some(other.id);
+        }
     }
     if let Some(cluster) = clusters.iter().find(|cluster| cluster.id == settings.cluster_id) {
         // The cluster no longer knows whether a removed member has voted. A peer that missed the removal would count its vote again.
         if !cluster.lists(own.id) {
-            return Err(StartRefusal::Removed { cluster_id: cluster.id, member_id: own.id });
+            return Err(match cluster.members.iter().find(|member| share_url(member, own)) {
+                Some(successor) => StartRefusal::TookPart(successor.id),
+                None => StartRefusal::Removed { cluster_id: cluster.id, member_id: own.id },
+            });
         }
         if cluster.has_taken_part(own.id) {
             return Err(StartRefusal::TookPart(own.id));
@@ -163,10 +173,27 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
     if let Some(peer) = facts.peers.iter().find(|peer| peer.presence.awaits_takeover_with(&settings.own)) {
         return Err(StartRefusal::Takeover(peer.member.peer_urls.join(",")));
     }
-    if facts.backup.is_some() || facts.peers.iter().any(|peer| obstacle(peer).is_some()) {
-        return Ok(Plan::Wait);
-    }
-    Ok(Plan::Bootstrap { data: InitialData::Empty, beside })
+    let may_begin = has_no_obstacle(facts) && has_quorum(facts);
+    Ok(if may_begin { Plan::Bootstrap { data: InitialData::Empty, beside } } else { Plan::Wait })
+}
+
+fn has_no_obstacle(facts: &Facts) -> bool {
+    facts.has_listened && facts.backup.is_none() && facts.peers.iter().all(|peer| obstacle(peer).is_none())
+}
+
+fn has_quorum(facts: &Facts) -> bool {
+    let answering = facts.initial_peers().filter(|peer| !matches!(peer.presence, Presence::Absent(_)));
+    2 * (answering.count() + 1) > facts.settings.initial_members.len()
+}
+
+pub(super) fn awaits_quorum(facts: &Facts) -> bool {
+    facts.settings.state == InitialClusterState::New && has_no_obstacle(facts) && !has_quorum(facts)
+}
+
+/// Returns whether a cluster with another id has this member's token. The token is part of the initial members' ids.
+fn has_same_token(facts: &Facts, cluster: &Cluster) -> bool {
+    facts.settings.initial_members.iter().any(|member| cluster.lists(member.id))
+        || facts.running().any(|running| running.cluster_id == cluster.id && running.shares_token)
 }
 
 /// Accepts a cluster with another id only if it has the same addresses and another token, because an operator then replaces it
@@ -174,8 +201,6 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
 fn ensure_is_being_replaced(facts: &Facts, cluster: &Cluster) -> Result<(), StartRefusal> {
     let settings = &facts.settings;
     let (known, configured) = (urls(&cluster.members), urls(&settings.initial_members));
-    let has_same_token = settings.initial_members.iter().any(|member| cluster.lists(member.id))
-        || facts.running().any(|running| running.cluster_id == cluster.id && running.shares_token);
 
     let reason = if known != configured {
         let describe = |what: &str, urls: BTreeSet<&str>| {
@@ -185,7 +210,7 @@ fn ensure_is_being_replaced(facts: &Facts, cluster: &Cluster) -> Result<(), Star
             [describe("it lacks", &known - &configured), describe("the cluster does not have", &configured - &known)];
         let differences: Vec<String> = differences.into_iter().flatten().collect();
         format!("--initial-cluster has other peer URLs: {}", differences.join("; "))
-    } else if has_same_token {
+    } else if has_same_token(facts, cluster) {
         "it has the same peer URLs and token, so it has grown or was restored, and this member has lost its data. Check \
          --data-dir and its mount"
             .to_owned()
@@ -208,6 +233,14 @@ fn obstacle(peer: &Peer) -> Option<String> {
 }
 
 pub(super) fn wait_reason(facts: &Facts) -> String {
+    if awaits_quorum(facts) {
+        let absent = facts.initial_peers().filter_map(|peer| match &peer.presence {
+            Presence::Absent(reason) => Some(format!("; {}: {reason}", peer.label())),
+            _ => None,
+        });
+        return format!("a quorum of --initial-cluster must run{}", absent.collect::<String>());
+    }
+
     let goal = match &facts.backup {
         Some(objection) => objection.to_string(),
         None => "another member may have this cluster's data".to_owned(),

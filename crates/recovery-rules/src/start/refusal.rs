@@ -1,5 +1,6 @@
-//! The reasons for which a member without data exits. Each text begins with etcd's, for which scripts search.
+//! The reasons for which a starting member exits. If etcd has the same one, the text begins with etcd's, for which scripts search.
 
+use super::ForceRefusal;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
 use thiserror::Error;
@@ -7,6 +8,11 @@ use thiserror::Error;
 /// Why a member does not start.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StartRefusal {
+    #[error(
+        "--force-new-cluster is refused: {0}. The data is unchanged. Remove the flag to stay in the cluster. To force a new one \
+         all the same, stop the other members, delete the file member/forced in the data directory, and start again"
+    )]
+    Force(ForceRefusal),
     #[error(
         "cannot fetch cluster info from peer urls: --initial-cluster names no other member, and to join a cluster this one has to \
          know one that runs"

@@ -2,7 +2,7 @@
 
 use super::disk_reserve::{self, release_reserve_if_full};
 use crate::discovery;
-use crate::join::{self, Ports};
+use crate::join::{self, PortOpener};
 use anyhow::{Context, Error, bail, ensure};
 use quorate_consensus::wal::{self, Wal, WalConfig};
 use quorate_datadir::adopt;
@@ -16,11 +16,11 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_recovery_command::next_series;
-use quorate_recovery_rules::start::{HeldData, InitialData, LocalData, Plan};
+use quorate_recovery_rules::start::{ForceRecord, HeldData, InitialData, LocalData, Plan};
 use quorate_server_config::{Config, DiscoveryMethod, InitialClusterState};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::{DiskError, advice};
-use quorate_store::meta::timeline::{self, TimelineId};
+use quorate_store::meta::timeline::{self, TimelineId, TimelineStart};
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::StoreDirectory;
@@ -137,16 +137,13 @@ fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
 /// The ids and the first store of a member without data.
 type Start = (wal::Identity, Bootstrap);
 
-/// Opens the ports on which a member without data answers while it waits.
-type OpenPorts<'a> = &'a dyn Fn() -> anyhow::Result<Ports>;
-
 /// Asks the other members before anything is written, if the data directory is new. Scripts take a directory that is not empty for a
 /// member's, and start it without the flags for joining. So a failed join must leave nothing.
 pub(super) fn find_start_first(
     config: &Config,
     runtime: &Runtime,
     dialer: &TlsDialer,
-    ports: OpenPorts<'_>,
+    ports: &dyn PortOpener,
 ) -> anyhow::Result<Option<Start>> {
     let is_new = !config.directories.member().exists() && !config.directories.has_log();
     // With `auto` or a discovery service, asking changes something elsewhere, so the directory must be known to work.
@@ -156,7 +153,7 @@ pub(super) fn find_start_first(
 }
 
 /// Waits for the plan of a member without data, and returns its ids and its first store.
-fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: OpenPorts<'_>) -> anyhow::Result<Start> {
+fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: &dyn PortOpener) -> anyhow::Result<Start> {
     let (found, local) = if config.directories.is_set_aside() {
         // A discovery service must not count the member a second time.
         let mut rejoining = config.clone();
@@ -210,7 +207,7 @@ pub(super) fn open_data(
     held: &HeldDirectories,
     runtime: &Runtime,
     dialer: &TlsDialer,
-    ports: OpenPorts<'_>,
+    ports: &dyn PortOpener,
 ) -> anyhow::Result<Data> {
     let directories = config.directories.clone();
     let member_directory = directories.member();
@@ -291,15 +288,23 @@ pub(super) fn open_data(
         timeline: TimelineId::of(&store.reader().cluster().timeline(), position.applied_index),
         members: quorate_consensus::members_at_end(&recovered, &position),
         last_index: recovered.entries.last().map_or(0, |entry| entry.index).max(position.applied_index),
-        was_forced: directories.is_forced(),
+        force_record: directories.force_record(),
     };
-    let is_forcing = has_wal && runtime.block_on(join::must_force(config, held_data, dialer));
-    if is_forcing {
+    // With fewer voters, this member was part of every quorum.
+    let may_lack_writes = held_data.members.iter().filter(|member| !member.is_learner).count() > 2;
+    let mut force_record = if has_wal { held_data.force_record } else { Some(ForceRecord::Inherited) };
+    if has_wal && runtime.block_on(join::must_force(config, held_data, dialer))? {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
-        store = begin_timeline(config, store, &recovered, member_disk).context("--force-new-cluster")?;
+        let timeline_start = TimelineStart {
+            backup: Some(next_series(config, None)),
+            bumps_at_start: may_lack_writes,
+            ..TimelineStart::default()
+        };
+        store = begin_timeline(&timeline_start, store, &recovered, member_disk).context("--force-new-cluster")?;
         directories.unmark_superseded()?;
+        force_record = Some(ForceRecord::Used);
     }
-    directories.set_forced(config.cluster.force_new_cluster && (is_forcing || !has_wal || directories.is_forced()))?;
+    directories.set_force_record(force_record.filter(|_| config.cluster.force_new_cluster))?;
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the disk space more than lagging followers need the log. They get a snapshot instead.
@@ -417,8 +422,7 @@ fn force_new_cluster(
                 "local-member-id" = format!("{:x}", identity.member_id),
                 "commit-index" = recovered.hard_state.commit,
                 "forced a new cluster of this member alone; the others' directories must not be started again. If they had later \
-                 writes, clients that kept running can miss changes, and a lock can get two holders: restart those clients. \
-                 `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disaster-recovery.md)"
+                 writes, a lock can get two holders: restart the clients that hold locks. `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disaster-recovery.md)"
             );
         }
     }
@@ -427,7 +431,7 @@ fn force_new_cluster(
 
 /// Applies the whole log of a member that is alone, and begins a timeline behind it. The log keeps the term.
 fn begin_timeline(
-    config: &Config,
+    timeline_start: &TimelineStart,
     mut store: Store,
     log: &wal::Recovered,
     disk: Arc<dyn Disk>,
@@ -438,10 +442,8 @@ fn begin_timeline(
     }
     store.close()?;
 
-    let timeline_start =
-        timeline::TimelineStart { backup: Some(next_series(config, None)), ..timeline::TimelineStart::default() };
     amend(disk.clone(), STORE, |checkpoint| {
-        timeline::begin(checkpoint, &timeline_start).expect("the revision is not raised")
+        timeline::begin(checkpoint, timeline_start).expect("the revision is not raised")
     })?;
     Ok(Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?)
 }

@@ -22,14 +22,6 @@ pub(super) struct Adopted {
     role: Role,
     /// Keeps etcd out.
     _lock: File,
-    has_peers: bool,
-}
-
-impl Adopted {
-    /// Returns whether the member has taken over together with others.
-    pub(super) fn has_peers(&self) -> bool {
-        self.has_peers
-    }
 }
 
 /// Makes the data directory this member's if it is etcd's. [`finish`] then puts the new files in place.
@@ -55,11 +47,11 @@ pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Re
             member_id: own.log.member_id,
             members: own.members.clone(),
             last_index: own.log.index,
+            force_record: config.directories.force_record(),
             ..HeldData::default()
         };
-        let has_peers = !is_alone && !runtime.block_on(join::must_force(config, held, &tls.dialer));
-        let adopted = |role| Some(Adopted { role, _lock: lock, has_peers });
-        if !has_peers {
+        let adopted = |role| Some(Adopted { role, _lock: lock });
+        if is_alone || runtime.block_on(join::must_force(config, held, &tls.dialer))? {
             return import_alone(config, adoption).map(|()| adopted(Role::Source));
         }
         let lost = &config.cluster.lost_members;

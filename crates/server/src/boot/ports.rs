@@ -143,24 +143,9 @@ impl Claims {
     pub(super) fn new(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
         // Sockets that do not listen may share an address. So only listening on all of them, for a moment, shows a conflict.
         let Self { clients, http, peers, metrics } = Self::each(config, tls)?;
-        [clients, http, peers, metrics].iter().flatten().try_for_each(BoundSocket::test_listen)?;
+        [clients, http, peers, metrics].iter().flatten().try_for_each(BoundSocket::listen_early)?;
 
         Self::each(config, tls)
-    }
-
-    /// Opens the ports on which a member without data answers while it waits to join.
-    pub(super) fn while_waiting(
-        config: &Config,
-        tls: &Tls,
-        recovery_handler: Arc<RecoveryHandler>,
-    ) -> anyhow::Result<join::Ports> {
-        let Self { peers, metrics, .. } = Self::each(config, tls)?;
-        Ok(join::Ports {
-            peers: listen_all(peers)?,
-            metrics: listen_all(metrics)?,
-            trust: tls.trust.clone(),
-            recovery_handler,
-        })
     }
 
     /// Opens the ports on which a member answers while it waits for the other members of its etcd cluster.
@@ -192,6 +177,31 @@ impl Claims {
             peers: claim(&config.peers.listen_urls, &tls.peers)?,
             metrics: claim(&config.operations.listen_metrics_urls, &tls.metrics)?,
         })
+    }
+}
+
+/// The ports of a member that has no data yet.
+pub(super) struct WaitingPorts<'a> {
+    pub(super) config: &'a Config,
+    pub(super) tls: &'a Tls,
+    pub(super) claims: &'a Claims,
+    pub(super) recovery_handler: &'a Arc<RecoveryHandler>,
+}
+
+impl join::PortOpener for WaitingPorts<'_> {
+    fn open(&self) -> anyhow::Result<join::Ports> {
+        let Claims { peers, metrics, .. } = Claims::each(self.config, self.tls)?;
+        Ok(join::Ports {
+            peers: listen_all(peers)?,
+            metrics: listen_all(metrics)?,
+            trust: self.tls.trust.clone(),
+            recovery_handler: self.recovery_handler.clone(),
+        })
+    }
+
+    fn queue_clients(&self) {
+        // A failure is reported when the member listens for good.
+        let _ = self.claims.clients.iter().chain(&self.claims.http).try_for_each(BoundSocket::listen_early);
     }
 }
 

@@ -26,8 +26,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A proxy whose backend is down accepts a connection, and closes it within this time.
-const CLOSE_WINDOW: Duration = Duration::from_secs(1);
+/// A proxy whose backend is down accepts a connection, and closes it within this time. HAProxy first retries for three seconds.
+const CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
 /// Asks at each URL until one answers. `listed` are the members of `--initial-cluster`.
 pub(super) async fn presence(urls: &[String], listed: &[Member], dialer: &TlsDialer) -> Presence {

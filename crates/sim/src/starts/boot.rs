@@ -7,7 +7,7 @@ use quorate_proto::quoratepb::{JoinReply, RunningCluster};
 use quorate_recovery_rules::backup_check::BackupObjection;
 use quorate_recovery_rules::peer_error::PeerError;
 use quorate_recovery_rules::start::{
-    Cluster, Facts, HeldData, InitialClusterState, LocalData, Plan, Presence, Settings, plan,
+    Cluster, Facts, ForceRecord, HeldData, InitialClusterState, LocalData, Plan, Presence, Settings, plan,
 };
 use quorate_store::meta::admissions::Admission;
 use quorate_store::meta::downgrade::MinorVersion;
@@ -34,7 +34,7 @@ impl World {
                 timeline: TimelineId { id: disk.data.timeline, index: 0 },
                 members: disk.data.members.clone(),
                 last_index: disk.data.writes,
-                was_forced: disk.was_forced && self.plant != Some(Plant::ForgetForced),
+                force_record: disk.force_record.filter(|_| self.plant != Some(Plant::ForgetForced)),
             })
         });
 
@@ -142,7 +142,10 @@ impl World {
         let is_ordered = std::mem::take(&mut self.machines[index].is_force_ordered);
         let has_flag = self.machines[index].has_force_flag;
         let kind = match plan {
-            Plan::Wait | Plan::Refuse(_) => return *self.report.plans.entry("refuse").or_default() += 1,
+            Plan::Wait | Plan::Refuse(_) => {
+                self.machines[index].disk.iter_mut().for_each(|disk| disk.force_record = Some(ForceRecord::Refused));
+                return *self.report.plans.entry("refuse").or_default() += 1;
+            }
             Plan::Bootstrap { .. } => {
                 self.check_bootstrap();
                 self.begin(index, configured(index).id, (0..self.machines.len()).map(configured).collect());
@@ -153,20 +156,23 @@ impl World {
                 "join"
             }
             Plan::Resume => "resume",
-            Plan::ResumeUnforced(_) => "ignore the flag",
+            Plan::ResumeUnforced => "ignore the flag",
             Plan::ForceNewCluster => {
                 if !is_ordered {
                     self.check_unordered_force(index);
                 }
                 let disk = self.machines[index].disk.as_mut().expect("it has data");
                 disk.data.members.retain(|member| member.id == disk.member_id);
-                (disk.data.timeline, disk.was_forced) = (self.random.bits().max(1), true);
+                (disk.data.timeline, disk.force_record) = (self.random.bits().max(1), Some(ForceRecord::Used));
                 "force"
             }
         };
 
         *self.report.plans.entry(kind).or_default() += 1;
-        self.machines[index].disk.iter_mut().for_each(|disk| disk.was_forced &= has_flag);
+        self.machines[index]
+            .disk
+            .iter_mut()
+            .for_each(|disk| disk.force_record = disk.force_record.filter(|_| has_flag));
         self.machines[index].process = Process::Running;
     }
 
@@ -177,8 +183,8 @@ impl World {
         let is_known = answering.peek().is_some() && answering.all(|disk| disk.data.members.iter().any(has_voted));
         self.require(!is_known, "votes once");
 
-        let was_forced = self.machines[index].has_force_flag;
-        self.machines[index].disk = Some(Disk { member_id, data: Data { members, ..Data::default() }, was_forced });
+        let force_record = Some(ForceRecord::Inherited);
+        self.machines[index].disk = Some(Disk { member_id, data: Data { members, ..Data::default() }, force_record });
     }
 
     /// No member begins empty beside a hung peer or a backup with data, unless a peer that answers can give it that data.

@@ -8,7 +8,7 @@ use quorate_store::meta::admissions::Admission;
 impl World {
     pub(super) fn act(&mut self) {
         let index = self.random.below(self.machines.len() as u64) as usize;
-        let what = match self.random.weighted(&[6, 3, 3, 2, 3, 1, 2, 1, 2, 1, 1]) {
+        let what = match self.random.weighted(&[6, 3, 3, 2, 3, 1, 2, 1, 2, 1, 1, 1]) {
             0 => self.start_all(),
             1 => self.restart(index, "restarts"),
             2 => {
@@ -25,6 +25,7 @@ impl World {
             7 => self.allow(index),
             8 => self.add(index),
             9 => self.force(index),
+            10 => self.set_flag_by_mistake(index),
             _ => {
                 self.machines[index].has_force_flag = false;
                 "has no --force-new-cluster"
@@ -108,6 +109,18 @@ impl World {
             machine.state = InitialClusterState::Existing;
         }
         self.restart(index, "is added")
+    }
+
+    /// The flag reaches one member of a cluster of which all members run.
+    fn set_flag_by_mistake(&mut self, index: usize) -> &'static str {
+        let all = self.machines.len();
+        if all < 3 || (0..all).all(|leader| self.quorum_of(leader).is_none_or(|group| group.len() < all)) {
+            return "keeps its flags";
+        }
+        self.machines[index].has_force_flag = true;
+        self.start(index);
+        self.go_on_starting(index);
+        "gets --force-new-cluster by mistake"
     }
 
     /// The operator stops the others and wipes them, and leaves the flag in the configuration.

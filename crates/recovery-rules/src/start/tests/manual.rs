@@ -37,6 +37,28 @@ fn a_peer_that_does_not_listen_is_no_obstacle_but_a_silent_one_is() {
 }
 
 #[test]
+fn a_member_alone_waits_for_a_peer_that_may_know_it() {
+    let facts = third(New, [refused(), refused()]);
+    assert_eq!((plan(&facts), awaits_quorum(&facts)), (Plan::Wait, true));
+    let facts = finding(facts, [page(|cluster| publish(cluster, 3))]);
+    assert_eq!(plan(&facts), Plan::Refuse(StartRefusal::TookPart(3)));
+}
+
+#[test]
+fn a_single_node_listens_for_the_members_that_have_joined_it() {
+    let called_by = |presence| {
+        let alone = Settings { initial_members: vec![member(1)], ..settings(1, New) };
+        let mut facts = Facts::new(alone, LocalData::Empty, None);
+        assert_eq!(plan(&facts), Plan::Wait);
+        facts.receive_connection(member(2).peer_urls);
+        facts.end_listening();
+        plan(&finding(facts, [presence]))
+    };
+    assert_eq!(called_by(page(|cluster| publish(cluster, 1))), Plan::Refuse(StartRefusal::TookPart(1)));
+    assert_eq!(called_by(page(|cluster| (cluster.id, cluster.members) = (8, vec![member(2)]))), BOOTSTRAPS);
+}
+
+#[test]
 fn a_silent_peer_stays_an_obstacle_while_it_restarts() {
     let facts = finding(third(New, [hung(), refused()]), [refused()]);
     assert_eq!(plan(&facts), Plan::Wait);
