@@ -19,7 +19,7 @@ use crate::build::build_empty;
 use crate::disk::{Durability, create_directory_durably};
 use crate::import::{EtcdFiles, Imported};
 use crate::initial_cluster::NewCluster;
-use crate::layout::{DataDirectories, KEPT_OF_ETCD, STORE, is_vacant};
+use crate::layout::{DataDirectories, KEPT_OF_ETCD, RESTORE_ADVICE, STORE, is_vacant};
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
 use crate::placeholder;
 use crate::switch::{move_files, sync, unless_absent};
@@ -124,6 +124,11 @@ impl Adoption {
         way_back::ensure_etcd_has_run(&directories)?;
 
         let log = directories.wal_directory();
+        ensure!(
+            directories.has_etcd_log(),
+            "there is no log in {}: is this the --wal-dir that etcd ran with? {RESTORE_ADVICE}",
+            log.display()
+        );
         let source = EtcdFiles::open(&file, &directories.snapshots(), &log).with_context(|| {
             format!(
                 "its files cannot be read. Is {} its --wal-dir? If they are damaged, replace this member",
@@ -265,10 +270,8 @@ impl Adoption {
     }
 
     fn close(&self) -> anyhow::Result<()> {
-        // Any placeholder keeps etcd out. The member reports a missing link when it is ready.
-        let (path, temporary) = (self.directories.etcd_db_path(), self.work().join(NEW_PLACEHOLDER));
-        placeholder::write_link(&path, &temporary)
-            .or_else(|_| placeholder::write_text(&path, &temporary))
+        let path = self.directories.etcd_db_path();
+        placeholder::write_text(&path, &self.work().join(NEW_PLACEHOLDER))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
@@ -286,7 +289,7 @@ impl Adoption {
 
     /// Removes what was built. In a closed directory, the vote and the only name of etcd's data file stay.
     fn discard(&self) -> anyhow::Result<()> {
-        // The placeholder may be unreadable, so the proof that a directory is open is that it has the locked file.
+        // A read of the placeholder may fail, so the proof that a directory is open is that it has the locked file.
         let is_open = is_found_at(&self.lock, &self.directories.etcd_db_path());
         let DataDirectories { data, wal } = staged(&self.directories);
         for directory in wal.into_iter().chain([if is_open { self.work() } else { data }]) {

@@ -12,6 +12,7 @@
 
 mod buffered;
 mod deferred;
+mod snapshot;
 
 use crate::disk::{Durability, FileId, RESERVE, RealDisk, Reserve, file_id, is_open, read_at};
 use crate::layout::{DataDirectories, SUPERSEDED};

@@ -168,9 +168,24 @@ impl DataDirectories {
         self.snapshots().join("db")
     }
 
-    /// Returns whether our placeholder is at the path of etcd's data file.
+    /// Returns whether our placeholder is at the path of etcd's data file: the text, or the member's own snapshot.
     pub(crate) fn has_placeholder(&self) -> bool {
-        placeholder::is_at(&self.etcd_db_path())
+        placeholder::is_text(&self.etcd_db_path()) || self.has_snapshot()
+    }
+
+    /// Returns whether the member's own snapshot is at the path of etcd's data file.
+    pub fn has_snapshot(&self) -> bool {
+        placeholder::is_snapshot(&self.etcd_db_path())
+    }
+
+    /// Returns whether the member has kept a snapshot here, even if a full disk has cost it that file.
+    pub fn keeps_snapshot(&self) -> bool {
+        self.snapshots().join(placeholder::GUARD).is_dir()
+    }
+
+    /// Puts the text in the place of the member's own snapshot.
+    pub fn remove_snapshot(&self) -> std::io::Result<()> {
+        placeholder::remove_snapshot(&self.etcd_db_path())
     }
 
     /// Writes a placeholder at the path of etcd's data file. Start scripts treat a directory without that file as empty, and
@@ -181,22 +196,9 @@ impl DataDirectories {
             return Ok(());
         }
 
-        // This also replaces a link that leads nowhere on this system.
         let written = std::fs::create_dir_all(self.snapshots())
             .and_then(|()| placeholder::write_text(&path, &path.with_extension("new")));
         written.with_context(|| format!("cannot write {}", path.display()))
-    }
-
-    /// Makes a copy of the placeholder fail, so that a backup job for etcd does not report success. A tool that has followed the link
-    /// leaves an empty file in its copy of the directory.
-    pub fn make_placeholder_unreadable(&self) -> anyhow::Result<()> {
-        let path = self.etcd_db_path();
-        let holds_no_data = self.has_placeholder() || path.metadata().is_ok_and(|file| file.len() == 0);
-        if !holds_no_data || placeholder::is_link(&path) {
-            return Ok(());
-        }
-        placeholder::write_link(&path, &path.with_extension("new"))
-            .with_context(|| format!("cannot make {} unreadable", path.display()))
     }
 
     /// Removes the placeholder from a directory that is given up.
@@ -322,11 +324,15 @@ impl DataDirectories {
     }
 }
 
+/// The advice for a snapshot that someone has put at the path of etcd's data file.
+pub const RESTORE_ADVICE: &str = "If member/snap/db is a snapshot or a copied data file, move it away, and run `etcdutl snapshot \
+                                  restore FILE --skip-hash-check --data-dir NEW`";
+
 /// Refuses the placeholder for etcd's data file, which scripts for etcd may have copied as a backup.
 pub fn ensure_not_placeholder(path: &Path) -> anyhow::Result<()> {
-    if placeholder::is_at(path) {
+    if placeholder::is_text(path) {
         bail!(
-            "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data directory \
+            "{} is a copy of member/snap/db, which held no data. Use a file of `snapshot save`, or the whole data directory \
              with `quorate utl recover`",
             path.display()
         );

@@ -51,6 +51,8 @@ pub struct OperationsSettings {
     pub downgrade_check: Duration,
     /// `--quorate-etcd-version=3.8`.
     pub reports_next_release: bool,
+    /// `--quorate-snapshot-file`.
+    pub keeps_snapshot_file: bool,
 }
 
 /// The JSON object of `--log-rotation-config-json`.
@@ -102,6 +104,7 @@ pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<O
         compression: flags.boolean("quorate-compression"),
         downgrade_check: flags.duration("downgrade-check-time"),
         reports_next_release: flags.text("quorate-etcd-version") == "3.8",
+        keeps_snapshot_file: flags.boolean("quorate-snapshot-file"),
     })
 }
 

@@ -133,6 +133,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "quorate-backup-to", Kind::Text, "", Support::Served, "Destination of the continuous backup for point-in-time recovery: s3://BUCKET/PREFIX, gs://, az:// or an empty directory. Applies to the whole cluster."),
     flag(Section::Member, "quorate-backup-key-file", Kind::Text, "", Support::Served, "File with a random secret that encrypts the backup; it must be the same on all members."),
     flag(Section::Member, "quorate-backup-hold-bytes", Kind::Uint, "8589934592", Support::Served, "Bytes of the log that are kept while it cannot be backed up, but never more than half of what the disk has free."),
+    flag(Section::Member, "quorate-snapshot-file", Kind::Bool, "true", Support::Served, "Whether a cluster that came from etcd or from a snapshot keeps a recent snapshot at member/snap/db, for backup jobs that copy that file."),
     flag(Section::Member, "grpc-keepalive-min-time", Kind::Duration, "5s", Support::Served, "Shortest interval between a client's pings."),
     flag(Section::Member, "grpc-keepalive-interval", Kind::Duration, "2h0m0s", Support::Served, "Interval of the server's pings to a client."),
     flag(Section::Member, "grpc-keepalive-timeout", Kind::Duration, "20s", Support::Served, "Longest wait for the answer to a ping."),

@@ -13,6 +13,7 @@ mod notices;
 mod ports;
 mod ready;
 mod settings;
+mod snapshot_file;
 
 pub(crate) use check::check;
 pub use ready::Greeting;
@@ -48,6 +49,7 @@ use quorate_telemetry::logging::FATAL;
 use quorate_telemetry::metrics::{Metrics, history};
 use quorate_telemetry::spans::{self, Tracer};
 use ready::become_ready;
+use snapshot_file::SnapshotFile;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -82,6 +84,7 @@ struct Prepared {
 struct Server {
     member: RunningMember,
     backup: Arc<BackupService>,
+    snapshot_file: Arc<SnapshotFile>,
     clients: Clients,
     audit: Option<Arc<AuditLog>>,
     held: HeldDirectories,
@@ -265,10 +268,25 @@ impl Server {
             dns.start(&handle, server.metrics.clone(), readiness.clone(), withdrawal.disconnects())?;
         }
 
+        let snapshot_file = SnapshotFile::new(&config, handle.clone(), held.clone());
+        tokio::spawn(snapshot_file.clone().run(readiness.clone()));
+
         let served = std::mem::take(&mut clients.served);
         let publishing =
             tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, permissions_are_certain));
-        Ok(Self { member, backup, clients, audit, held, readiness, withdrawal, stop, publishing, exporting })
+        Ok(Self {
+            member,
+            backup,
+            snapshot_file,
+            clients,
+            audit,
+            held,
+            readiness,
+            withdrawal,
+            stop,
+            publishing,
+            exporting,
+        })
     }
 
     /// Serves until a signal arrives or the cluster removes this member, and then stops.
@@ -330,9 +348,9 @@ impl Server {
         self.member.transfer_leadership().await;
         self.disconnect_clients().await;
 
-        // The last upload has a timeout of its own, so its time does not count.
+        // The last upload and the last snapshot have timeouts of their own, so their time does not count.
         let disconnected = Instant::now();
-        self.backup.finish().await;
+        tokio::join!(self.backup.finish(), self.snapshot_file.finish());
         self.member.stop(deadline + disconnected.elapsed()).await;
         if let Some(audit) = self.audit {
             // The calls that were refused a moment ago still have to end, and write their lines.

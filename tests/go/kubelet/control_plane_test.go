@@ -133,7 +133,7 @@ func TestAControlPlaneOfOneNode(t *testing.T) {
 	p.step("UndoAWrongImage", func() {
 		// The script may or may not see etcd at its port before that exits on Quorate's data.
 		p.serve("wrong-image", "set_image node1 --kill $old_image")
-		p.await("member/snap/db: ", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
+		p.await("member/snap/", "ssh node1 'cat /var/log/pods/kube-system_etcd-*/etcd/*.log'")
 		p.await("has started", "set_image node1 $image")
 		p.awaitHealthy()
 	})

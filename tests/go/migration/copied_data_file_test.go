@@ -1,48 +1,127 @@
 package migration
 
 import (
-	"strings"
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 
 	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"
 )
 
-// copyFails wants that start scripts find the member's data file, and that backup jobs cannot copy it.
-func copyFails(t *testing.T, s *Server) {
+// awaitCopyWith waits until the member's data file has the key, and returns a copy of it that our tool restores.
+func awaitCopyWith(t *testing.T, s *Server, key string) string {
 	t.Helper()
 	s.AwaitReady()
-	Succeed(t, "", "sh", "-c", `test -f "$0" && test -s "$0"`, dataFile(s))
-	for _, job := range []string{`cp "$0" copy`, `cp -p "$0" copy`, `cat "$0"`, `gzip -c < "$0"`, `tar -chf copy.tar "$0"`} {
-		if got := RunTool(t, t.TempDir(), "sh", "-c", job, dataFile(s)); got.Code == 0 {
-			t.Errorf("%s: %s succeeds", s.Name, job)
+	Eventually(t, ReadyLimit, "a data file with "+key, func() error {
+		if data, err := os.ReadFile(dataFile(s)); err != nil || len(data) < 4096 || !bytes.Contains(data, []byte(key)) {
+			return fmt.Errorf("%d bytes, %v", len(data), err)
 		}
+		return nil
+	})
+	copied := filepath.Join(t.TempDir(), "db")
+	Succeed(t, "", "cp", "-a", dataFile(s), copied)
+	Succeed(t, t.TempDir(), Programs(t).Utility, "snapshot", "restore", copied, "--skip-hash-check")
+	return copied
+}
+
+func migrated(t *testing.T) *Server {
+	t.Helper()
+	s := etcdAlone(t, Programs(t).Peer)
+	PutKey(t, s, "/of-etcd", "value")
+	Stop(s)
+	awaitCopyWith(t, become(s, Programs(t).Server), "/of-etcd")
+	return s
+}
+
+func TestACopyOfTheDataFileRestoresAfterAMigration(t *testing.T) {
+	t.Parallel()
+	s := migrated(t)
+	PutKey(t, s, "/while-running", "value")
+	awaitCopyWith(t, s, "/while-running")
+
+	PutKey(t, s, "/before-the-stop", "value")
+	want := state(t, s)
+	Stop(s)
+	restored := Restored(t, Programs(t).PeerUtility, Programs(t).Peer, dataFile(s), "--skip-hash-check")
+	c, ctx := Connect(t, restored)
+	if got, err := c.Get(ctx, "/before-the-stop"); err != nil || got.Count != 1 {
+		t.Errorf("the last write: %v, %v", got, err)
 	}
 
-	got := RunTool(t, t.TempDir(), Programs(t).Utility, "snapshot", "restore", dataFile(s), "--skip-hash-check")
-	if got.Code == 0 || !strings.Contains(got.Stderr, "snapshot save") {
-		t.Errorf("%s: the restore does not name the remedy: %+v", s.Name, got)
+	original := s.DataDir
+	for _, job := range []string{`cp -rL "$0"/. .`, `tar -C "$0" -c . | tar -x`} {
+		s.DataDir = t.TempDir()
+		Succeed(t, s.DataDir, "bash", "-o", "pipefail", "-c", job, original)
+		SameText(t, "the data after "+job, state(t, become(s, Programs(t).Server)), want)
+		Stop(s)
+	}
+
+	s.AddFlags("--quorate-snapshot-file=false")
+	Stop(become(s, Programs(t).Server))
+	if info, err := os.Stat(dataFile(s)); err != nil || info.Size() > 4096 {
+		t.Errorf("the flag does not free the space: %v, %v", info, err)
 	}
 }
 
-func TestACopyOfTheDataFileFailsAfterAMigration(t *testing.T) {
+func TestTheLastReleaseStartsBesideTheSnapshot(t *testing.T) {
 	t.Parallel()
+	earlier := Earlier(t, LastRelease)
 	s := etcdAlone(t, Programs(t).Peer)
+	PutKey(t, s, "key", "value")
 	Stop(s)
-	PutKey(t, become(s, Programs(t).Server), "key", "value")
-	want := state(t, s)
-	copyFails(t, s)
+	want := state(t, become(s, earlier))
 	Stop(s)
 
-	// The whole directory can be copied, and the copy keeps etcd out.
+	// A member alone would raise the feature level, so the snapshot is made in a copy of the directory.
 	original := s.DataDir
-	for _, job := range []string{`cp -a "$0"/. .`, `cp -r "$0"/. .`, `tar -C "$0" -c . | tar -x`} {
-		s.DataDir = t.TempDir()
-		Succeed(t, s.DataDir, "bash", "-o", "pipefail", "-c", job, original)
-		if serves(t, s, Programs(t).Peer) {
-			t.Fatalf("etcd serves after %s", job)
-		}
-		SameText(t, "the data after "+job, state(t, become(s, Programs(t).Server)), want)
+	s.DataDir = t.TempDir()
+	Succeed(t, "", "cp", "-a", original+"/.", s.DataDir)
+	awaitCopyWith(t, become(s, Programs(t).Server), "key")
+	Stop(s)
+	Succeed(t, "", "cp", "-a", filepath.Dir(dataFile(s)), filepath.Join(original, "member"))
+	s.DataDir = original
+	SameText(t, "the data", state(t, become(s, earlier)), want)
+}
+
+func TestEtcdRefusesADirectoryWithTheSnapshot(t *testing.T) {
+	t.Parallel()
+	onEachRelease(t, func(t *testing.T, binary string) {
+		s := migrated(t)
 		Stop(s)
+		want := files(t, filepath.Dir(dataFile(s)))
+		for _, flag := range []string{"--force-new-cluster=false", "--wal-dir=" + t.TempDir(), "--force-new-cluster"} {
+			s.AddFlags(flag)
+			if serves(t, s, binary) {
+				t.Fatalf("etcd serves with %s", flag)
+			}
+		}
+		SameText(t, "the files", files(t, filepath.Dir(dataFile(s))), want)
+	})
+}
+
+func TestAStartFromACopiedDataFileNamesTheRestore(t *testing.T) {
+	t.Parallel()
+	for name, runbook := range map[string]string{
+		"over the member's file": `cp "$0" member/snap/db`,
+		"in an empty directory":  `rm -r ./* && mkdir -p member/snap && cp "$0" member/snap/db`,
+		"with its directory":     `mv member/snap . && rm -r member etcd-* && mkdir member && mv snap member`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := migrated(t)
+			copied := awaitCopyWith(t, s, "/of-etcd")
+			PutKey(t, s, "/later", "value")
+			awaitCopyWith(t, s, "/later")
+			Stop(s)
+
+			Succeed(t, s.DataDir, "sh", "-c", runbook, copied)
+			s.AddFlags("--force-new-cluster")
+			if serves(t, s, Programs(t).Server) || !s.Logs("snapshot restore") {
+				t.Error("the member does not refuse with the remedy")
+			}
+		})
 	}
 }

@@ -176,7 +176,7 @@ func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
 	s := etcdAlone(t, Programs(t).Peer)
 	Stop(s)
 	Stop(become(s, Programs(t).Server))
-	Succeed(t, "", "cp", "-a", "--remove-destination", filepath.Join(kept(t, s.DataDir), "member"), s.DataDir)
+	Succeed(t, "", "cp", "-a", filepath.Join(kept(t, s.DataDir), "member"), s.DataDir)
 	if serves(t, s, Programs(t).Server) || !s.Logs("both Quorate and etcd") {
 		t.Error("the member does not refuse the folder")
 	}

@@ -9,24 +9,24 @@ import (
 )
 
 // A job that copies etcd's data file also reaches directories that this release has not migrated.
-func TestACopyOfTheDataFileFailsInEachClusterWithInheritedData(t *testing.T) {
+func TestACopyOfTheDataFileRestoresInEachClusterWithInheritedData(t *testing.T) {
 	t.Parallel()
 	s := etcdAlone(t, Programs(t).Peer)
 	PutKey(t, s, "key", "value")
 	restored := Restored(t, Programs(t).Utility, Programs(t).Server, Save(t, t.TempDir(), "s.db", s))
-	copyFails(t, restored)
+	awaitCopyWith(t, restored, "key")
 
 	joined := NewServer(t, Programs(t).Server, "joined")
 	admin, ctx := Connect(t, restored)
 	_, err := admin.MemberAdd(ctx, []string{joined.PeerURL})
 	Must(t, err)
 	joined.Start("restored="+restored.PeerURL+",joined="+joined.PeerURL, "existing")
-	copyFails(t, joined)
+	awaitCopyWith(t, joined, "key")
 
 	t.Run("migrated by the last release", func(t *testing.T) {
 		Stop(s)
 		Stop(become(s, Earlier(t, LastRelease)))
 		Must(t, os.RemoveAll(kept(t, s.DataDir)))
-		copyFails(t, become(s, Programs(t).Server))
+		awaitCopyWith(t, become(s, Programs(t).Server), "key")
 	})
 }

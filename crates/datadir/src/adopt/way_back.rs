@@ -1,6 +1,7 @@
 //! Undoes an adoption: sets Quorate's files aside, and puts etcd's kept files back.
 //!
-//! Every step is a rename, so no data is deleted and the files keep their owner. Invariants, wherever the process is killed:
+//! Every step is a rename, so the files keep their owner, and only the member's own snapshot is deleted.
+//! Invariants, wherever the process is killed:
 //!
 //! - Quorate refuses the directory from before the first rename until after the last one.
 //! - etcd refuses it until its data file replaces our placeholder, and by then it has all its other files.
@@ -12,7 +13,6 @@ use crate::disk::{Durability, create_directory_durably, create_marker};
 use crate::import::EtcdFiles;
 use crate::layout::{DataDirectories, KEPT_BY_RETURN, KEPT_OF_ETCD, STORE};
 use crate::lock::{LOCK, ensure_unused, lock_directory};
-use crate::placeholder;
 use crate::recover::open_stopped;
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, bail, ensure};
@@ -168,11 +168,11 @@ fn move_back(directories: &DataDirectories, kept: &DataDirectories) -> io::Resul
 
 /// Puts etcd's data file in the place of our placeholder.
 fn reopen(file: &Path, directories: &DataDirectories) -> io::Result<()> {
+    directories.remove_snapshot()?;
     if is_closed(directories) {
         create_marker(&directories.member().join(RETURNED))?;
         fs::rename(file, directories.etcd_db_path())?;
     }
-    placeholder::remove_notice(&directories.etcd_db_path())?;
     sync(&directories.snapshots())
 }
 

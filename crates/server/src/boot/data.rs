@@ -8,7 +8,7 @@ use quorate_consensus::wal::{self, Wal, WalConfig};
 use quorate_datadir::adopt;
 use quorate_datadir::disk::Durability;
 use quorate_datadir::held::{HeldDirectories, Locks};
-use quorate_datadir::layout::{DataDirectories, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
+use quorate_datadir::layout::{DataDirectories, RESTORE_ADVICE, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_datadir::lock::lock_directory_while;
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_member::Storage;
@@ -90,6 +90,13 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
         !is_new || !adopt::is_closed(&directories) || adopt::kept(&directories).is_none(),
         "{} has lost its store and its log, as after an unfinished return to etcd. Move them back from quorate-*, or run \
          `quorate utl return-to-etcd`. To start without data instead, remove its directory member",
+        directories.data.display()
+    );
+    // The member would ignore the snapshot, or start empty and overwrite it.
+    let ignores_file = config.cluster.force_new_cluster && directories.etcd_file().is_some();
+    ensure!(
+        !ignores_file && (!is_new || !directories.has_snapshot()),
+        "{} was left as it is, because Quorate does not start from member/snap/db. {RESTORE_ADVICE}",
         directories.data.display()
     );
     ensure!(

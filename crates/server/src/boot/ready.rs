@@ -156,16 +156,6 @@ pub(super) async fn become_ready(
     }
     quorate_member::await_imminent_feature_level(&handle, &peers).await;
 
-    // A cluster that began with existing data may have inherited etcd's backup jobs. A new member learns that only from the leader.
-    if handle.reader().cluster().timeline().parted_revision > 0
-        && let Err(error) = config.directories.make_placeholder_unreadable()
-    {
-        tracing::warn!(
-            error = format!("{error:#}"),
-            "a job that copies member/snap/db saves no data; use `snapshot save`"
-        );
-    }
-
     // The send fails if the member has no client addresses.
     let _ = ready.send(true);
     let identity = handle.identity();
