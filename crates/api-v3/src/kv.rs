@@ -25,7 +25,7 @@ use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::kv::lock_queue::is_queue_key;
 use quorate_store::lock_pause;
-use quorate_store::meta::timeline::CLOCK_LEASE;
+use quorate_store::meta::timeline::{CLOCK_LEASE, QUEUE_LEASE};
 use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, RangeStart, ReadOnlyTxn, StoreReader, TxnProgress};
 use std::time::Duration;
@@ -294,7 +294,8 @@ pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnRe
 /// Returns whether a transaction may take a lock that a client of the cluster before a recovery still relies on.
 async fn is_paused(call: &Authorized, txn: &TxnRequest) -> Result<bool, Status> {
     let leases = call.reader().leases();
-    if any_lease(txn, &mut |_| leases.are_locks_paused()) {
+    let joins_paused_queue = |put: &PutRequest| leases.is_frozen(QUEUE_LEASE) && is_queue_key(&put.key, put.lease);
+    if any_lease(txn, &mut |put| leases.is_put_paused(put) || joins_paused_queue(put)) {
         return Ok(true);
     }
 

@@ -26,7 +26,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::timeline::{CLOCK_LEASE, PAUSE_LEASE, is_pause_lease};
+use quorate_store::meta::timeline::{CLOCK_LEASE, PAUSE_LEASE, QUEUE_LEASE, is_pause_lease};
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -81,15 +81,20 @@ pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Re
     // Any user may revoke a lease without keys. But revoking these ends the pause of locks, so it needs the role root, as a
     // compaction does.
     let leases = call.reader().leases();
-    let (is_paused, has_clock) = (leases.are_locks_paused(), leases.is_frozen(CLOCK_LEASE));
-    if is_pause_lease(request.id) && (is_paused || has_clock) {
+    let is_running = |id: &i64| leases.is_frozen(*id);
+    if is_pause_lease(request.id) && [PAUSE_LEASE, QUEUE_LEASE, CLOCK_LEASE].iter().any(is_running) {
         call.check(AuthAction::Compact)?;
     }
 
-    // One command ends the whole pause, even when only locks with long TTLs still wait.
-    if request.id == PAUSE_LEASE && has_clock {
-        let applied = call.propose(Operation::LeaseRevoke(LeaseRevokeRequest { id: CLOCK_LEASE })).await?;
-        if !is_paused {
+    // One command ends the whole pause, even when only queues still wait.
+    if request.id == PAUSE_LEASE {
+        let mut revoked = None;
+        for id in [QUEUE_LEASE, CLOCK_LEASE] {
+            if is_running(&id) {
+                revoked = Some(call.propose(Operation::LeaseRevoke(LeaseRevokeRequest { id })).await?);
+            }
+        }
+        if let Some(applied) = revoked.filter(|_| !is_running(&PAUSE_LEASE)) {
             return Ok(header_only_reply(call, &applied));
         }
     }
@@ -265,6 +270,9 @@ pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<B
     let (revision, mut leases) =
         call.reauthorize_read(AuthAction::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
     scheduler::record_work((LISTING_WORK * leases.len()) as u64);
+
+    // A restored cluster lists the leases of its snapshot, and not the timers of the pause of locks.
+    leases.retain(|&(id, _)| !([QUEUE_LEASE, CLOCK_LEASE].contains(&id) && call.reader().leases().is_frozen(id)));
 
     // etcd sorts leases by their expiry time. Here only the leader knows the exact expiry times, and any member may
     // serve this call. So sort by the granted TTL instead.

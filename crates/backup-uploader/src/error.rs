@@ -28,6 +28,12 @@ pub enum SeriesError {
          --new-destination"
     )]
     BackupAbsent { path: String },
+    /// The directory holds other series, but not the running one.
+    #[error(
+        "{path} holds other backups, but not the running one. If that began while the file system was not mounted, or was destroyed, \
+         add --new-destination. Otherwise mount the right file system"
+    )]
+    SeriesAbsent { path: String },
     /// A member has failed the preflight check. `problem` is the text of its report.
     #[error("member {member} cannot use the destination: {}", with_advice(problem))]
     MemberCheckFailed { member: String, problem: String },

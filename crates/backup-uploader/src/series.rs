@@ -5,7 +5,7 @@
 use super::error::{DestinationError, SeriesError, Shortfall};
 use super::series_rules::{self, Start, StopStep, common_key, successor, unchecked_members, with_first_key};
 use super::{BackupService, POLL_INTERVAL, preflight};
-use quorate_backup::catalog;
+use quorate_backup::catalog::{self, StoredSeries};
 use quorate_backup::key::{describe, id_of};
 use quorate_backup::storage::StorageError;
 use quorate_backup::{manifest, names};
@@ -15,6 +15,7 @@ use quorate_member::require_feature_level;
 use quorate_net::ticker;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
+use quorate_store::meta::backup::is_same_destination;
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -58,12 +59,10 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
 
     // This comes before the preflight check, which would write to a bare mount point.
     if start.expects_backup() {
-        let (url, directory) = (start.url().to_owned(), start.preflight_directory());
-        let listed = blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await;
-        listed.map_err(|error| match error {
-            DestinationError::Storage(StorageError::NoBackup { path }) => SeriesError::BackupAbsent { path },
-            error => SeriesError::OwnCheckFailed(error),
-        })?;
+        let stored = list_existing(start.url(), start.preflight_directory()).await?;
+        if start.is_series_absent(&stored) {
+            return Err(SeriesError::SeriesAbsent { path: start.url().to_owned() });
+        }
     }
 
     let reports = preflight::run_on_all_members(backup, start.url(), start.preflight_directory()).await;
@@ -81,6 +80,16 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
         create(&series).await.map_err(SeriesError::OwnCheckFailed)?;
     }
     Ok((series, unchecked_members(&reports)))
+}
+
+/// Lists a series in a destination that must hold a backup.
+async fn list_existing(url: &str, directory: String) -> Result<StoredSeries, SeriesError> {
+    let url = url.to_owned();
+    blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await.map_err(|error| match error
+    {
+        DestinationError::Storage(StorageError::NoBackup { path }) => SeriesError::BackupAbsent { path },
+        error => SeriesError::OwnCheckFailed(error),
+    })
 }
 
 /// Creates the directory of a new series, without which the members take an empty destination for a bare mount point.
@@ -166,7 +175,7 @@ pub(super) async fn follow_flag(backup: Arc<BackupService>) {
 
 async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
     let (last, url) = (current(backup), &backup.settings.to);
-    let is_moving = *url != last.url;
+    let is_moving = !is_same_destination(url, &last.url);
     let is_due = backup.handle.is_leader() && *url != last.flag_url;
     if !is_due || !is_moving && !backup.handle.reader().backup().supports_tokens {
         return Ok(());
@@ -176,7 +185,15 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
     let mut series = last.clone();
     if is_moving {
         series = successor(&last, url, new_series_id(), backup.handle.unix_s());
+    }
 
+    // The preflight check would write to a bare mount point. The series starts without it, and its uploader waits for the mount.
+    if is_moving
+        && is_same_destination(url, &last.parent_url)
+        && matches!(list_existing(url, names::directory(&series)).await, Err(SeriesError::BackupAbsent { .. }))
+    {
+        series = with_first_key(series, &Vec::new(), id_of(backup.member.key.as_ref()));
+    } else if is_moving {
         // A destination that does not work never replaces a running backup. If none runs, the series starts anyway, so that the
         // status and the metrics show the problem.
         let outcome = preflight::run_on_all_members(backup, url, names::directory(&series)).await;

@@ -4,10 +4,10 @@
 
 use super::error::{SeriesError, Shortfall, UploadDelay};
 use quorate_backup::catalog::StoredSeries;
-use quorate_backup::upload::is_contested;
+use quorate_backup::upload::{UploadError, is_contested};
 use quorate_backup::{names, retention};
 use quorate_proto::quoratepb::{BackupManifest, BackupMark, BackupReport, BackupRequest, BackupSeries, BackupState};
-use quorate_store::meta::backup::{self, BackupView};
+use quorate_store::meta::backup::{self, BackupView, is_same_destination};
 
 /// Each member's name, and its report on a preflight check unless it did not answer.
 pub(super) type PreflightReports = Vec<(String, Option<BackupReport>)>;
@@ -29,6 +29,12 @@ pub(super) fn successor(last: &BackupSeries, url: &str, series_id: u64, unix_s: 
 pub(super) fn may_find_nothing(series: &BackupSeries, mark: &BackupMark) -> bool {
     let is_first = names::lineage(series) == series.series_id && series.ancestors.is_empty();
     is_first && mark.series_id == series.series_id && mark.revision == 0 && mark.base_index == 0
+}
+
+/// Whether the destination `url` must hold a backup, because the cluster with the series `last` has uploaded there, or the cluster
+/// that it was restored from.
+pub(super) fn has_used(last: &BackupSeries, mark: &BackupMark, url: &str) -> bool {
+    is_same_destination(&last.parent_url, url) || is_same_destination(&last.url, url) && !may_find_nothing(last, mark)
 }
 
 /// Whether a member whose key is `own_key_id` has a new key for the running series. Encryption never ends by itself, and a series
@@ -96,12 +102,17 @@ impl Start {
         self.request.new_destination || self.last.series_id == 0 || self.last.url != self.url()
     }
 
-    /// Whether the destination must hold a backup already, because this cluster has uploaded there.
+    /// Whether the destination must hold a backup already, because this cluster or its parent has uploaded there.
     pub(super) fn expects_backup(&self) -> bool {
-        let place = |url: &str| url.trim_start_matches("file://").trim_end_matches('/').to_owned();
-        !self.request.new_destination
-            && place(&self.last.url) == place(self.url())
-            && !may_find_nothing(&self.last, &self.mark)
+        !self.request.new_destination && has_used(&self.last, &self.mark, self.url())
+    }
+
+    /// Whether the series would continue although its uploader misses it, and `stored` shows that it is still missing.
+    pub(super) fn is_series_absent(&self, stored: &StoredSeries) -> bool {
+        self.may_continue()
+            && self.mark.verified_base.is_some()
+            && self.mark.problem.contains(&UploadError::Absent.to_string())
+            && stored.restorable_ranges().is_empty()
     }
 
     fn may_continue(&self) -> bool {

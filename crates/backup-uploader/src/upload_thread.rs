@@ -141,7 +141,8 @@ fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
     }
     if before.is_none_or(|before| !before.has_foreign_writer) && mark.has_foreign_writer {
         tracing::error!(
-            "another cluster writes to the backup, so this one uploads nothing; see `quorate ctl backup status`"
+            "this cluster uploads nothing, because its data is an old copy or another cluster writes to the backup; see \
+             `quorate ctl backup status`"
         );
     }
     if before.is_some_and(|before| before.lost_unix_s != mark.lost_unix_s) {

@@ -15,8 +15,10 @@ const LOSS_WARNING_S: i64 = 24 * 3_600;
 
 /// The problem while the first base is being uploaded.
 const NO_BASE: &str = "nothing can be restored until a copy of the store is uploaded and read back; wait for that";
-const TAKEN_OVER: &str = "another cluster writes to this backup, so this one uploads nothing. One of the two runs on a copy of \
-    the other's data directory. `quorate ctl backup start` begins a separate backup, and `stop` ends this one";
+const TAKEN_OVER: &str = "the backup has uploads that this cluster's data does not know, so this cluster uploads nothing. If an old \
+    copy of the data directory was put back, it lacks writes and repeats revisions: `quorate recover --from=backup` restores them. \
+    If another cluster writes to this backup from a copy of the data, `quorate ctl backup start` begins a separate backup, and \
+    `stop` ends this one";
 
 /// The state of a running backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

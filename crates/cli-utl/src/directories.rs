@@ -41,12 +41,18 @@ pub(super) fn revision_note(built: &Built) -> &'static str {
         return "";
     }
     "At its first start, the cluster raises the revision and compacts the history, so that running clients read again \
-     (--bump-revision=0 keeps both).\n"
+     (--bump-revision=0 keeps both). New locks wait for their TTL, and at least 60 s.\n"
 }
 
 /// Says how clients that kept running can be misled by a restored cluster.
 pub(super) fn client_warning(built: &Built) -> String {
-    let is_raised = built.checkpoint.revision > built.latest_revision || !revision_note(built).is_empty();
+    if !revision_note(built).is_empty() {
+        return "Warning: the restored leases stay valid, so a client that took a lock with one of them after this data was saved does \
+                not notice its loss. Restart such clients, or use `quorate recover`, which protects them. For a copy, use \
+                `quorate recover --drill` (docs/disaster-recovery.md)."
+            .to_owned();
+    }
+    let is_raised = built.checkpoint.revision > built.latest_revision;
     let revisions = if is_raised { "" } else { "watchers can miss changes, revisions repeat, and " };
     format!(
         "Warning: if the old cluster had later writes and its clients still run, {revisions}a lock can get two holders. Restart those \

@@ -316,6 +316,7 @@ pub fn timeline_start(instructions: &RecoveryPlan, known: &[StoredSeries], next:
         known_revision: revisions.fold(instructions.known_revision, i64::max),
         unix_s: next.unix_s,
         lock_pause_s: instructions.lock_pause_s,
+        queue_pause_s: 0,
         outage_s: instructions.outage_s,
     };
 

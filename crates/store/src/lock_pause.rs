@@ -2,40 +2,49 @@
 //!
 //! Such a client notices its loss within the TTL of its lease. That lease may be lost, too, so two things stand in for its TTL:
 //!
-//! - **The recovered leases.** All locks wait for the longest TTL of a lease that may be a lock's ([`longest_ttl_s`]).
+//! - **The recovered leases.** Locks wait for the longest TTL of a lease that may be a lock's ([`longest_ttls`]).
 //! - **The next client's lease.** The clients of one lock most likely run the same code, so a client with a long TTL waits for that
 //!   long ([`must_wait`]). This also covers a lock of which the recovered data has no trace.
 
+use crate::kv::kubernetes::is_kubernetes_event;
 use crate::kv::lock_queue::is_queue_key;
 use crate::meta::timeline::{CLOCK_S, is_pause_lease};
 use crate::reader::LeaseReader;
 use quorate_proto::quoratepb::V2Record;
 use std::collections::BTreeSet;
 
-/// The shortest pause by default, s. It is the TTL of a session in etcd's recipes.
-pub const PAUSE_S_MIN: i64 = 60;
+pub use crate::meta::timeline::{LockTtls, PAUSE_S_MIN};
+
 /// The longest pause, s.
 pub const PAUSE_S_MAX: i64 = 24 * 3_600;
 /// Up to this TTL, any key may be a lock, as Patroni's is. Keys that live longer are taken for data that expires, s.
 const OTHER_LOCK_S_MAX: i64 = 600;
 
-/// Returns the longest TTL of the leases that may be those of locks, s.
-pub fn longest_ttl_s(leases: LeaseReader<'_>) -> i64 {
+/// Returns the longest TTLs of the leases that may be those of locks.
+pub fn longest_ttls(leases: LeaseReader<'_>) -> LockTtls {
     let long = leases.list().into_iter().filter(|&(id, ttl_s)| ttl_s > PAUSE_S_MIN && !is_pause_lease(id));
     longest_of(long.map(|(id, ttl_s)| (id, ttl_s, leases.keys(id))))
 }
 
+/// Returns the longer of [`longest_ttls`], s.
+pub fn longest_ttl_s(leases: LeaseReader<'_>) -> i64 {
+    let ttls = longest_ttls(leases);
+    ttls.any_s.max(ttls.queue_s)
+}
+
 /// The same for leases that are given as id, TTL and keys.
-fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>)>) -> i64 {
+fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>)>) -> LockTtls {
+    let mut queue_s = 0;
     let (mut longest_s, mut without_keys, mut of_events) = (0, BTreeSet::new(), BTreeSet::new());
     for (id, ttl_s, keys) in leases {
-        if keys.iter().any(|key| is_queue_key(key.as_ref(), id)) {
-            longest_s = longest_s.max(ttl_s);
-        } else if ttl_s > OTHER_LOCK_S_MAX {
-            continue;
+        let is_queued = keys.iter().any(|key| is_queue_key(key.as_ref(), id));
+        if ttl_s > OTHER_LOCK_S_MAX {
+            if is_queued {
+                queue_s = queue_s.max(ttl_s.min(PAUSE_S_MAX));
+            }
         } else if keys.is_empty() {
             without_keys.insert(ttl_s);
-        } else if keys.iter().all(|key| is_kubernetes_event(key.as_ref())) {
+        } else if !is_queued && keys.iter().all(|key| is_kubernetes_event(key.as_ref())) {
             of_events.insert(ttl_s);
         } else {
             longest_s = longest_s.max(ttl_s);
@@ -43,12 +52,8 @@ fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>
     }
 
     // A lease without keys may be a session that has taken its lock since. But an event that changes leaves its old lease behind.
-    without_keys.difference(&of_events).fold(longest_s, |longest_s, &ttl_s| longest_s.max(ttl_s)).min(PAUSE_S_MAX)
-}
-
-/// Kubernetes keeps an event at `PREFIX/events/NAMESPACE/NAME`.
-fn is_kubernetes_event(key: &[u8]) -> bool {
-    key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"events")
+    let any_s = without_keys.difference(&of_events).fold(longest_s, |longest_s, &ttl_s| longest_s.max(ttl_s));
+    LockTtls { any_s, queue_s }
 }
 
 /// Returns the longest TTL of the v2 keys that may be locks, s. Only the recent events have the TTL that a client gave, so the
@@ -71,24 +76,25 @@ mod tests {
     use super::*;
     use quorate_proto::quoratepb::{V2Event, V2Node};
 
-    fn longest(leases: &[(i64, &[&str])]) -> i64 {
-        longest_of(leases.iter().map(|&(ttl_s, keys)| (0xab, ttl_s, keys.to_vec())))
+    fn longest(leases: &[(i64, &[&str])]) -> (i64, i64) {
+        let ttls = longest_of(leases.iter().map(|&(ttl_s, keys)| (0xab, ttl_s, keys.to_vec())));
+        (ttls.any_s, ttls.queue_s)
     }
 
     #[test]
     fn the_key_of_a_queue_counts_with_any_ttl_and_other_leases_up_to_ten_minutes() {
-        assert_eq!(longest(&[(7_200, &["data", "job/ab"]), (300, &["job/ab"])]), 7_200);
-        assert_eq!(longest(&[(i64::MAX, &["job/ab"])]), PAUSE_S_MAX);
-        assert_eq!(longest(&[(300, &["/service/db/leader"])]), 300);
-        assert_eq!(longest(&[(600, &[])]), 600);
-        assert_eq!(longest(&[(601, &[]), (3_600, &["cache/cab", "job/ac"])]), 0);
+        assert_eq!(longest(&[(7_200, &["data", "job/ab"]), (300, &["job/ab"])]), (300, 7_200));
+        assert_eq!(longest(&[(i64::MAX, &["job/ab"])]), (0, PAUSE_S_MAX));
+        assert_eq!(longest(&[(300, &["/service/db/leader"])]), (300, 0));
+        assert_eq!(longest(&[(600, &[])]), (600, 0));
+        assert_eq!(longest(&[(601, &[]), (3_600, &["cache/cab", "job/ac"])]), (0, 0));
     }
 
     #[test]
     fn the_leases_of_kubernetes_events_never_count() {
         let event: &[&str] = &["/registry/events/default/pod.17a"];
-        assert_eq!(longest(&[(3_660, event), (3_660, &[]), (315, event), (315, &[])]), 0);
-        assert_eq!(longest(&[(315, event), (120, &[])]), 120);
+        assert_eq!(longest(&[(3_660, event), (3_660, &[]), (315, event), (315, &[])]), (0, 0));
+        assert_eq!(longest(&[(315, event), (120, &[])]), (120, 0));
     }
 
     #[test]

@@ -114,6 +114,7 @@ func TestOtherClustersLeaveABackupAlone(t *testing.T) {
 	PutKey(t, clone, "k", "clone")
 	s.Start("", "new")
 	p.await(clone, 1, "another cluster writes to this backup")
+	p.expect(p.ctl(clone, "health"), 0, "If an old copy of the data directory was put back")
 	p.expect(p.value(), 0, "original")
 
 	p.start(clone, "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")

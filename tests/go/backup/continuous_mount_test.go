@@ -174,6 +174,62 @@ func TestNoBackupBeginsInAMountPointThatFstabLists(t *testing.T) {
 	v.staysBare()
 }
 
+// restoredOn returns a member that is restored from the volume's backup, has the mount point in its flag, and starts without the mount.
+func restoredOn(v *volume, restore func(original *Server) []string) *Server {
+	original := NewServer(v.t, Programs(v.t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(original)
+	v.write(Begun(original), "original")
+
+	s := NewServer(v.t, Programs(v.t).Server, "m", "--quorate-backup-to", v.point+"/")
+	flags := []string{"--data-dir", s.DataDir, "--name=m", "--initial-cluster=m=" + s.PeerURL, "--initial-advertise-peer-urls", s.PeerURL}
+	v.expect(RunTool(v.t, "", v.quorate, append(restore(original), flags...)...), 0, "")
+	v.detach(s)
+	return Begun(s)
+}
+
+func TestARestoredBackupWaitsForItsMount(t *testing.T) {
+	v := newVolume(t)
+	s := restoredOn(v, func(*Server) []string { return []string{"backup", "restore", v.path} })
+	v.await(s, 1, lacksBackup)
+	v.mount(s)
+	v.write(s, "restored")
+	v.staysBare()
+}
+
+func TestABackupThatBeganInABareMountPointSaysHowToGoOn(t *testing.T) {
+	v := newVolume(t)
+	s := restoredOn(v, func(original *Server) []string {
+		file := filepath.Join(t.TempDir(), "snapshot.db")
+		v.expect(v.ctl(original, "snapshot", "save", file), 0, "")
+		return []string{"utl", "snapshot", "restore", file}
+	})
+	v.write(s, "bare")
+
+	v.mount(s)
+	PutKey(t, s, "k", "mounted")
+	v.await(s, 1, "If the backup began without the mount")
+	v.expect(v.ctl(s, "backup", "start"), 1, "add --new-destination")
+	v.expect(v.ctl(s, "backup", "start", "--new-destination"), 0, "running since")
+	v.write(s, "again")
+}
+
+func TestAnotherSpellingOfTheFlagIsNoNewDestination(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "mounted")
+
+	v.detach(s)
+	s.AddFlags("--quorate-backup-to", v.point+"/")
+	restart(s)
+	PutKey(t, s, "k", "unmounted")
+	v.await(s, 1, lacksBackup)
+	v.mount(s)
+	v.await(s, 0, "Everything is uploaded.")
+	v.hasNoGap()
+	v.staysBare()
+}
+
 func TestARecoveredBackupWaitsForItsMount(t *testing.T) {
 	v := newVolume(t)
 	flags := []string{"--initial-cluster-token=mount", "--quorate-backup-to=" + v.point}

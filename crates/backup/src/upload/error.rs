@@ -21,8 +21,8 @@ pub enum UploadError {
     Storage(StorageError),
     /// The destination is a directory that lacks the series, or has only an old copy of it.
     #[error(
-        "the directory lacks this backup: mount its file system. If the backup was destroyed, run `quorate ctl backup start \
-         --new-destination`"
+        "the directory lacks this backup: mount its file system if that is missing. If the backup began without the mount, or was \
+         destroyed, run `quorate ctl backup start --new-destination`"
     )]
     Absent,
     /// The member's write-ahead log cannot be read.

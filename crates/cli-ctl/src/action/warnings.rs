@@ -12,8 +12,10 @@ use futures::future::{join, join_all};
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{since_1970_ns, time_text, word};
 use quorate_net::tls::{CertificateNames, read_file};
-use quorate_proto::etcdserverpb::StatusRequest;
+use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, StatusRequest};
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, StatusQuery};
+use quorate_store::lock_pause::PAUSE_S_MIN;
+use quorate_store::meta::timeline::{CLOCK_LEASE, CLOCK_S, PAUSE_LEASE, QUEUE_LEASE};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -34,6 +36,8 @@ struct Report {
     /// The settings that all members should have in common, by the names of their flags.
     settings: BTreeMap<String, String>,
     backup: Option<BackupResponse>,
+    /// The remaining times of the leases that pause all locks, queues, and queues with long TTLs, s.
+    pauses_s: [i64; 3],
     metrics: String,
 }
 
@@ -51,7 +55,8 @@ pub(super) async fn gather(settings: &Arc<Settings>, flags: &Values, endpoints: 
             of_members.entry(warning).or_default().push(&report.endpoint);
         }
     }
-    let of_cluster = [differences(&reports), backup(&reports), own_certificates(flags, now_s)].concat();
+    let of_cluster =
+        [differences(&reports), backup(&reports), lock_pause(&reports), own_certificates(flags, now_s)].concat();
 
     let of_members = of_members.iter().map(|(text, endpoints)| format!("Warning for {}: {text}", endpoints.join(", ")));
     of_members.chain(of_cluster.iter().map(|text| format!("Warning: {text}"))).collect()
@@ -68,6 +73,12 @@ async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
     let (page, metrics) =
         join(client.page(endpoint, SETTINGS_PAGE, deadline), client.page(endpoint, "/metrics", deadline)).await;
 
+    // Only the leader knows these, so they come last: without one, the calls take until the deadline.
+    let mut pauses_s = [0; 3];
+    for (id, pause_s) in [PAUSE_LEASE, QUEUE_LEASE, CLOCK_LEASE].into_iter().zip(&mut pauses_s) {
+        *pause_s = client.call(LeaseTimeToLiveRequest { id, keys: false }, deadline).await.map_or(0, |lease| lease.ttl);
+    }
+
     // Every release has its quota in its status. etcd before 3.6 leaves the field at 0.
     let mut settings: BTreeMap<String, String> =
         page.and_then(|page| serde_json::from_str(&page).ok()).unwrap_or_default();
@@ -79,6 +90,7 @@ async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
         config_warnings: config_warnings.map(|answer| answer.warnings).unwrap_or_default(),
         settings,
         backup,
+        pauses_s,
         metrics: metrics.unwrap_or_default(),
     })
 }
@@ -122,6 +134,27 @@ fn backup(reports: &[Report]) -> Vec<String> {
 
     let problem = (!mark.problem.is_empty()).then(|| format!("the backup to {url} is not safe: {}", mark.problem));
     problem.into_iter().chain(status.warnings.iter().map(|text| format!("the backup to {url}: {text}"))).collect()
+}
+
+/// Says which new locks still wait after a recovery or a restore.
+fn lock_pause(reports: &[Report]) -> Vec<String> {
+    let [all_s, queue_s, clock_s] = reports.iter().map(|report| report.pauses_s).max().unwrap_or_default();
+    let waits = [
+        (all_s > 0).then(|| format!("transactions that attach a key to a lease wait for {all_s} s more")),
+        (queue_s > all_s.max(0)).then(|| format!("locks and elections wait for {queue_s} s more")),
+        (clock_s > 0).then(|| {
+            format!("a lock with a TTL above {} s waits for the rest of its TTL", (CLOCK_S - clock_s).max(PAUSE_S_MIN))
+        }),
+    ];
+    let waits: Vec<String> = waits.into_iter().flatten().collect();
+    if waits.is_empty() {
+        return Vec::new();
+    }
+    vec![format!(
+        "some new locks wait, so that holders of lost locks notice first: {}. If those clients are stopped, \
+         `quorate ctl lease revoke {PAUSE_LEASE:x}` ends the pause",
+        waits.join(", and ")
+    )]
 }
 
 fn full_disk(report: &Report) -> Option<String> {

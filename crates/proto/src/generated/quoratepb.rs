@@ -928,6 +928,9 @@ pub struct BackupSeries {
     /// The lineages that this one was restored or recovered from, oldest first.
     #[prost(fixed64, repeated, tag = "9")]
     pub ancestors: ::prost::alloc::vec::Vec<u64>,
+    /// Until a restored cluster starts a backup: the destination of the cluster that it was restored from.
+    #[prost(string, tag = "10")]
+    pub parent_url: ::prost::alloc::string::String,
 }
 /// How long restore points are kept, in seconds. 0: no longer than the previous field requires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -77,7 +77,7 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Put(put) => {
                 check_lease(state, put)?;
                 // Locks and elections take their keys in transactions. A plain put, as of a service instance, need not wait.
-                if put.lease != 0 && state.are_locks_paused() {
+                if state.is_put_paused(put) {
                     return Err(Error::LocksPaused);
                 }
                 check_previous(state, put)?;

@@ -7,6 +7,7 @@ use crate::meta::times::SKEW_S_MAX;
 use quorate_proto::quoratepb::{
     BackupMark, BackupPreflight, BackupReport, BackupSeries, BackupState, RepeatedSpan, TimeSpan, Timeline,
 };
+use std::path::Path;
 
 /// The shortest time without an uploader that is recorded as unwatched, s. A restart or a takeover takes less.
 const UNWATCHED_S_MIN: i64 = 120;
@@ -54,7 +55,13 @@ pub fn record_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
 /// must rise even if the clocks were set back.
 pub fn successor(last: &BackupSeries, series_id: u64, unix_s: i64) -> BackupSeries {
     let lineage = if last.lineage == 0 { series_id } else { last.lineage };
-    BackupSeries { series_id, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
+    let unix_s = unix_s.max(last.unix_s.saturating_add(1));
+    BackupSeries { series_id, lineage, unix_s, parent_url: String::new(), ..last.clone() }
+}
+
+/// Whether two URLs are spellings of one backup destination.
+pub fn is_same_destination(url: &str, other: &str) -> bool {
+    Path::new(url.trim_start_matches("file://")) == Path::new(other.trim_start_matches("file://"))
 }
 
 /// A stopped series that hands the settings of `last` to a new timeline.

@@ -19,13 +19,17 @@ use quorate_proto::quoratepb::{
     Succession, Timeline,
 };
 
-/// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
+/// While this lease is left from a recovery, no transaction puts a key on a lease, except Kubernetes' keys. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
 /// While this lease is left from a recovery, its remaining time says how long ago the old cluster can last have renewed a lease. Its
 /// digits spell "pause2".
 pub const CLOCK_LEASE: i64 = 0x7061_7573_6532;
+/// While this lease is left from a recovery or a restore, no transaction joins a lock's queue. Its digits spell "pause3".
+pub const QUEUE_LEASE: i64 = 0x7061_7573_6533;
 /// The remaining time that [`CLOCK_LEASE`] would have had at that renewal, s.
 pub const CLOCK_S: i64 = 3_600;
+/// The shortest pause of locks by default, s. It is the TTL of a session in etcd's recipes.
+pub const PAUSE_S_MIN: i64 = 60;
 
 /// After a loss of data, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline
 /// makes a million revisions a second, so the result exceeds the revisions of every earlier timeline, even of an unknown one.
@@ -48,7 +52,7 @@ pub struct TimelineStart {
     pub parent_term: u64,
     /// `--bump-revision`: added to the revision, with everything before it compacted.
     pub revision_bump: u64,
-    /// Whether the cluster raises its revision by the clock when it first starts.
+    /// Whether the cluster raises its revision by the clock when it first starts, and pauses the queues of locks.
     pub bumps_at_start: bool,
     /// Set if clients must be protected from writes that were acknowledged and are lost.
     pub loss: Option<DataLoss>,
@@ -76,8 +80,28 @@ pub struct DataLoss {
     pub unix_s: i64,
     /// For how long holders of lost locks may still believe in them.
     pub lock_pause_s: i64,
+    /// The same for locks that are queues, if that is longer.
+    pub queue_pause_s: i64,
     /// Set if the pause is to follow the TTLs of the locks: for how long the parent has certainly renewed no lease, s.
     pub outage_s: Option<i64>,
+}
+
+/// The longest TTLs of the leases that may be those of locks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LockTtls {
+    /// Of the leases that may hold a lock of any form, s.
+    pub any_s: i64,
+    /// Of the leases that live longer and are in a queue, s. Only queues wait for these.
+    pub queue_s: i64,
+}
+
+impl DataLoss {
+    /// Extends the pause to locks with these TTLs, unless the operator has set it.
+    pub fn wait_for(&mut self, ttls: LockTtls) {
+        let Some(outage_s) = self.outage_s else { return };
+        self.lock_pause_s = self.lock_pause_s.max(ttls.any_s.saturating_sub(outage_s));
+        self.queue_pause_s = self.queue_pause_s.max(ttls.queue_s.saturating_sub(outage_s));
+    }
 }
 
 /// The series with which the backup goes on.
@@ -120,6 +144,11 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
     if timeline_start.revision_bump > 0 {
         let raised = revision.checked_add_unsigned(timeline_start.revision_bump).ok_or(RevisionOverflow(revision))?;
         (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
+    }
+    if timeline_start.bumps_at_start {
+        pause_queues(checkpoint);
+    } else if !timeline.awaits_revision_bump {
+        checkpoint.leases.retain(|lease| !is_pause_of_restore(lease.id, lease.renewals));
     }
     let inherited = checkpoint.succession.take().unwrap_or_default().timelines;
     if let Some(loss) = timeline_start.loss {
@@ -215,7 +244,8 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), Re
 
     checkpoint.leases.retain(|lease| !is_pause_lease(lease.id));
     let clock_s = loss.outage_s.map_or(0, |outage_s| CLOCK_S.saturating_sub(outage_s));
-    for (id, ttl_s) in [(PAUSE_LEASE, loss.lock_pause_s), (CLOCK_LEASE, clock_s)] {
+    let queue_s = if loss.queue_pause_s > loss.lock_pause_s { loss.queue_pause_s } else { 0 };
+    for (id, ttl_s) in [(PAUSE_LEASE, loss.lock_pause_s), (QUEUE_LEASE, queue_s), (CLOCK_LEASE, clock_s)] {
         if ttl_s > 0 {
             checkpoint.lease_count += 1;
             checkpoint.leases.push(LeaseRecord { id, ttl_s, renewals: checkpoint.lease_count, remaining_s: 0 });
@@ -227,9 +257,22 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), Re
     Ok(())
 }
 
-/// Whether a recovery has made this lease.
+/// Lets the queues of locks wait after a restore. Nothing here depends on the time, so members that restore separately agree.
+fn pause_queues(checkpoint: &mut Checkpoint) {
+    for (id, ttl_s) in [(QUEUE_LEASE, PAUSE_S_MIN), (CLOCK_LEASE, CLOCK_S)] {
+        checkpoint.leases.retain(|lease| lease.id != id);
+        checkpoint.leases.push(LeaseRecord { id, ttl_s, renewals: 0, remaining_s: 0 });
+    }
+}
+
+/// Whether a restore has made this lease. A restore freezes no other lease, so it marks its own with a count that no grant gives.
+fn is_pause_of_restore(id: i64, renewals: u64) -> bool {
+    renewals == 0 && is_pause_lease(id)
+}
+
+/// Whether a recovery or a restore has made this lease.
 pub fn is_pause_lease(id: i64) -> bool {
-    id == PAUSE_LEASE || id == CLOCK_LEASE
+    [PAUSE_LEASE, QUEUE_LEASE, CLOCK_LEASE].contains(&id)
 }
 
 /// The parent's members may have uploaded entries that this timeline lacks, so its series never goes on.
@@ -241,8 +284,9 @@ fn next_backup(state: BackupState, timeline_start: &TimelineStart, index: u64) -
     let state = |series| BackupState { series: Some(series), mark: Some(mark.clone()), ..BackupState::default() };
 
     let Some(next) = &timeline_start.backup else {
-        let BackupSeries { retention, ancestors, unix_s, .. } = stopped;
-        return Some(state(BackupSeries { retention, ancestors, unix_s, ..BackupSeries::default() }));
+        let BackupSeries { retention, ancestors, unix_s, url, parent_url, .. } = stopped;
+        let parent_url = if url.is_empty() { parent_url } else { url };
+        return Some(state(BackupSeries { retention, ancestors, unix_s, parent_url, ..BackupSeries::default() }));
     };
     let mut backup = BackupTracker::load(Some(&state(stopped.clone())));
     if last.series_id != 0 {
@@ -334,7 +378,7 @@ mod tests {
         begun(
             checkpoint,
             TimelineStart {
-                loss: Some(DataLoss { known_revision, unix_s, lock_pause_s: 60, outage_s: None }),
+                loss: Some(DataLoss { known_revision, unix_s, lock_pause_s: 60, ..DataLoss::default() }),
                 ..TimelineStart::default()
             },
         )

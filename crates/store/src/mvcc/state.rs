@@ -6,6 +6,7 @@
 
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
+use crate::kv::kubernetes::is_of_kubernetes;
 use crate::kv::range::KeyRange;
 use crate::meta::admissions::Admissions;
 use crate::meta::backup::{BackupTracker, Boundary};
@@ -15,7 +16,7 @@ use crate::meta::lease::Leases;
 use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
-use crate::meta::timeline::PAUSE_LEASE;
+use crate::meta::timeline::{PAUSE_LEASE, is_pause_lease};
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::known_counts::KnownCounts;
@@ -26,6 +27,7 @@ use crate::storage::revlog::SegmentSet;
 use crate::v2;
 use bytes::Bytes;
 use parking_lot::RwLock;
+use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
@@ -374,12 +376,17 @@ impl State {
     /// Returns whether a lease is left from a timeline that lost writes. Its holder must not believe in it any longer.
     pub(crate) fn is_frozen(&self, id: i64) -> bool {
         let frozen = self.timeline.frozen_up_to_renewal;
-        frozen != 0 && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)
+        (frozen != 0 || is_pause_lease(id)) && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)
     }
 
     /// Returns whether the holders of locks that a recovery has lost may not have noticed yet.
     pub(crate) fn are_locks_paused(&self) -> bool {
         self.is_frozen(PAUSE_LEASE)
+    }
+
+    /// Returns whether that pause holds back a put in a transaction. Earlier releases hold back Kubernetes' keys too.
+    pub(crate) fn is_put_paused(&self, put: &PutRequest) -> bool {
+        put.lease != 0 && self.are_locks_paused() && (self.feature_level < FeatureLevel::V0_8 || !is_of_kubernetes(put))
     }
 
     /// Returns all alarms, sorted by member id.

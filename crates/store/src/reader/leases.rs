@@ -2,6 +2,7 @@
 
 use crate::mvcc::state::Core;
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::PutRequest;
 
 /// Reads the leases and their keys. Each call sees the newest applied state.
 #[derive(Clone, Copy)]
@@ -40,8 +41,8 @@ impl LeaseReader<'_> {
         self.core.state.read().is_frozen(id)
     }
 
-    /// Returns whether no transaction may put a key on a lease yet, because a recovery may have lost locks.
-    pub fn are_locks_paused(&self) -> bool {
-        self.core.state.read().are_locks_paused()
+    /// Returns whether a transaction must wait with this put, because a recovery may have lost locks.
+    pub fn is_put_paused(&self, put: &PutRequest) -> bool {
+        self.core.state.read().is_put_paused(put)
     }
 }
