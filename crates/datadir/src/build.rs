@@ -16,7 +16,8 @@ use quorate_consensus::api::{HardState, Persist, SnapshotPoint};
 use quorate_consensus::wal::{Identity, Wal};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
-use quorate_store::lock_pause;
+use quorate_store::lock_pause::{self, LockTtls};
+use quorate_store::meta::admissions::Admissions;
 use quorate_store::meta::members::{Membership, is_plain_learner};
 use quorate_store::meta::timeline::{self, TimelineStart};
 use quorate_store::storage::disk::Disk;
@@ -178,25 +179,27 @@ fn make<'a>(
     let mut store_builder = StoreBuilder::begin(disk.clone(), STORE, REVISION_LOG)?;
     let (checkpoint, mut plan) = builder(&mut store_builder)?;
     let leases = store_builder.finish(checkpoint)?.leases;
-    let (outage_s, mut lock_ttl_s) = (plan.timeline_start.loss.and_then(|loss| loss.outage_s), 0);
+    let (outage_s, mut ttls) = (plan.timeline_start.loss.and_then(|loss| loss.outage_s), LockTtls::default());
     if plan.replay_step.is_some() || outage_s.is_some() {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
         plan.replay_step.take().map_or(Ok(()), |replay_step| replay_step(&mut store))?;
-        lock_ttl_s = outage_s.map_or(0, |_| lock_pause::longest_ttl_s(store.reader().leases()));
+        ttls = outage_s.map_or(ttls, |_| lock_pause::longest_ttls(store.reader().leases()));
         store.close()?;
     }
     i64::try_from(plan.timeline_start.revision_bump).ok().context("--bump-revision is too large")?;
-    let ids = |is_wanted: fn(&Member) -> bool| -> Vec<u64> {
-        cluster.members.iter().filter(|member| is_wanted(member)).map(|member| member.id).collect()
-    };
-    let voters = ids(|member| !member.is_learner);
-    assert!(voters.contains(&cluster.member_id), "the new member is a voter of its cluster");
-    let conf_state = ConfState { voters, learners: ids(|member| member.is_learner), ..ConfState::default() };
+    let mut conf_state = ConfState::default();
     let mut latest_revision = 0;
     let mut begun = Ok(());
     let checkpoint = amend(disk, STORE, |checkpoint| {
         latest_revision = checkpoint.revision;
-        Membership::new(cluster.members.iter().cloned()).save(checkpoint);
+        // Only the data tells which members were removed, and a backup's log has just been applied.
+        let members = cluster.admitted(&Admissions::load(&checkpoint.admissions));
+        let ids = |is_wanted: fn(&Member) -> bool| -> Vec<u64> {
+            members.iter().filter(|member| is_wanted(member)).map(|member| member.id).collect()
+        };
+        (conf_state.voters, conf_state.learners) = (ids(|member| !member.is_learner), ids(|member| member.is_learner));
+        assert!(conf_state.voters.contains(&cluster.member_id), "the new member is a voter of its cluster");
+        Membership::new(members.iter().cloned()).save(checkpoint);
         if cluster.promotes_learners {
             checkpoint.auto_promoted = ids(is_plain_learner);
         }
@@ -206,11 +209,11 @@ fn make<'a>(
         checkpoint.downgrade_target = String::new();
         // It also starts the clock of the v2 tree at the time of day. The feature level stays, since the records may need it.
         if let Some(tree) = &mut checkpoint.v2 {
-            lock_ttl_s = lock_ttl_s.max(lock_pause::longest_v2_ttl_s(tree));
+            ttls.any_s = ttls.any_s.max(lock_pause::longest_v2_ttl_s(tree));
             tree.time_ns = 0;
         }
-        if let (Some(loss), Some(outage_s)) = (&mut plan.timeline_start.loss, outage_s) {
-            loss.lock_pause_s = loss.lock_pause_s.max(lock_ttl_s.saturating_sub(outage_s));
+        if let Some(loss) = &mut plan.timeline_start.loss {
+            loss.wait_for(ttls);
         }
         let parent_term = plan.timeline_start.parent_term.max(checkpoint.applied_term);
         if let Some((index, term)) = plan.position {

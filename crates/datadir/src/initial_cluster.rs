@@ -6,6 +6,7 @@
 use crate::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
+use quorate_store::meta::admissions::{Admission, Admissions};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The members of a new cluster, and the one whose directory is being built.
@@ -83,6 +84,17 @@ fn pairs(cluster: &BTreeMap<&str, Vec<String>>) -> String {
 }
 
 impl NewCluster {
+    /// Returns the members to record. A learner that a recovery has invited is left out if its name was removed. The other
+    /// invited learners have no name until they have run.
+    pub(crate) fn admitted(&self, admissions: &Admissions) -> Vec<Member> {
+        let admit = |member: &Member| match self.promotes_learners && member.is_learner {
+            false => Some(member.clone()),
+            true if admissions.of(&member.name) == Admission::Removed => None,
+            true => Some(Member { name: String::new(), ..member.clone() }),
+        };
+        self.members.iter().filter_map(admit).collect()
+    }
+
     /// Parses a list such as `a=http://x:1,a=http://x:2,b=http://y:1`. `name` and `advertised` are this member's name
     /// and peer URLs.
     pub fn parse(cluster: &str, token: &str, name: &str, advertised: &str) -> Result<Self, InitialClusterError> {

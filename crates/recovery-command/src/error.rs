@@ -104,6 +104,11 @@ pub(super) enum StepError {
     LogChanged,
     #[error("it is no member of a recovered cluster")]
     CannotInvite,
+    /// The data that this member was to start from says that it was removed.
+    #[error(
+        "{0} was removed from the cluster, so it must not start the recovered one. Stop {0}, and run the command on another member's machine with --lost={0}"
+    )]
+    Removed(String),
     /// The peer URL of an invited member is invalid. The text is the URL parser's.
     #[error("{0}")]
     InvalidPeerUrl(String),

@@ -23,7 +23,7 @@ use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::member_report::{applied_index_of, fence_id};
 use quorate_server_config::Config;
 use quorate_store::error::Error;
-use quorate_store::lock_pause::longest_ttl_s;
+use quorate_store::lock_pause::longest_ttls;
 use quorate_telemetry::logging::FATAL;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -209,7 +209,7 @@ impl RecoveryHandler {
     fn prepare(
         self: &Arc<Self>,
         run: u64,
-        mut plan: RecoveryPlan,
+        plan: RecoveryPlan,
         last_index: Option<u64>,
         handle: Option<MemberHandle>,
     ) -> Result<(), StepError> {
@@ -223,15 +223,14 @@ impl RecoveryHandler {
         let handler = self.clone();
         let work = move || {
             // If the recovery goes back in time, only the present data has the locks that it drops.
-            if let (Some(handle), Some(outage_s)) = (handle, plan.outage_s) {
-                let ttl_s = longest_ttl_s(handle.reader().leases());
-                plan.lock_pause_s = plan.lock_pause_s.max(ttl_s.saturating_sub(outage_s));
-            }
+            let present = handle.map(|handle| longest_ttls(handle.reader().leases())).unwrap_or_default();
 
             let report = |change: &dyn Fn(&mut RecoveryJob)| {
                 handler.state.lock().job.iter_mut().for_each(|job| change(&mut job.report))
             };
-            match source::prepare(&handler.config, &plan, &mut |progress| report(&|job| job.progress = progress)) {
+            match source::prepare(&handler.config, &plan, present, &mut |progress| {
+                report(&|job| job.progress = progress)
+            }) {
                 Ok(notes) => report(&|job| (job.is_ready, job.notes) = (true, notes.clone())),
                 Err(error) => report(&|job| job.failure = error.to_string()),
             }
@@ -336,7 +335,7 @@ fn data_summary(handle: &MemberHandle) -> DataSummary {
         .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
     let superseded = status.is_superseded.then(|| "A recovery has replaced its cluster.".to_owned());
     let clone_note = has_clone(handle).then(|| {
-        "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
+        "Its backup has changes that its data lacks: the data is an old copy, or another cluster ran on a copy of it.".to_owned()
     });
     let mut notes: Vec<String> = [damage, superseded, clone_note].into_iter().flatten().collect();
     let is_doubtful = !notes.is_empty();

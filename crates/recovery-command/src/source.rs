@@ -25,7 +25,10 @@ use quorate_proto::quoratepb::{
 use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
 use quorate_recovery_rules::{liveness, plan, votes};
 use quorate_server_config::Config;
-use quorate_store::meta::timeline::{CLOCK_LEASE, NextSeries, PAUSE_LEASE, TimelineStart, is_pause_lease};
+use quorate_store::lock_pause::LockTtls;
+use quorate_store::meta::backup::is_same_destination;
+use quorate_store::meta::timeline::{CLOCK_LEASE, NextSeries, PAUSE_LEASE, QUEUE_LEASE, TimelineStart, is_pause_lease};
+use quorate_store::meta::admissions::Admissions;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -180,17 +183,23 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     })
 }
 
-/// Builds the new timeline beside the member's data. Returns sentences on the result.
+/// Builds the new timeline beside the member's data. Returns sentences on the result. `present` has the TTLs of the locks in the
+/// member's present data.
 pub(super) fn prepare(
     config: &Config,
     plan: &RecoveryPlan,
+    present: LockTtls,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<String>, StepError> {
     let (directories, mut notes) = (config.directories.clone(), Vec::new());
     switch::discard(&directories).map_err(StepError::data_directory)?;
     let prepared = switch::prepared(&directories);
     let known = known_series(config, plan, &mut notes);
-    let timeline_start = |url| plan::timeline_start(plan, &known, next_series(config, url));
+    let timeline_start = |url| {
+        let mut start = plan::timeline_start(plan, &known, next_series(config, url));
+        start.loss.iter_mut().for_each(|loss| loss.wait_for(present));
+        start
+    };
 
     let copy = |survivor: Survivor, progress: &mut dyn FnMut(u64)| {
         let cluster = new_cluster(config, plan, survivor.cluster_id());
@@ -231,6 +240,17 @@ pub(super) fn prepare(
             built
         }
     };
+    let removed = Admissions::load(&built.checkpoint.admissions).removed();
+    let (left_out, staying): (Vec<_>, Vec<_>) = plan.invited.iter().partition(|member| removed.contains(&member.name));
+    if plan.source.is_some()
+        && removed.contains(&config.cluster.name)
+        && staying.iter().any(|member| !member.is_replica)
+    {
+        switch::discard(&directories).map_err(StepError::data_directory)?;
+        return Err(StepError::Removed(config.cluster.name.clone()));
+    }
+    notes
+        .extend(left_out.iter().map(|member| format!("Left out: {}, which was removed from the cluster", member.name)));
     notes.extend(result_lines(config, &built));
     Ok(notes)
 }
@@ -268,7 +288,9 @@ fn known_series(config: &Config, plan: &RecoveryPlan, notes: &mut Vec<String>) -
 fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
     let (member_id, peer_urls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
     let member = Member { id: member_id, name: config.cluster.name.clone(), peer_urls, ..Member::default() };
-    let mut members: Vec<Member> = plan.invited.iter().map(placeholder).chain([member]).collect();
+    // The build needs the names to leave out removed members.
+    let named = |invited: &Member| Member { name: invited.name.clone(), ..placeholder(invited) };
+    let mut members: Vec<Member> = plan.invited.iter().map(named).chain([member]).collect();
     members.sort_by_key(|member| member.id);
     let cluster_id = match cluster_id {
         _ if plan.is_drill && plan.drill_cluster_id != 0 => plan.drill_cluster_id,
@@ -287,7 +309,9 @@ pub(super) fn placeholder(invited: &Member) -> Member {
 /// Checks that the members will find the directory in which `series` continues the backup. It may be empty only if the member's
 /// flag names another one than the old cluster's did.
 fn reach_destination(config: &Config, series: &BackupSeries) -> Result<(), StorageError> {
-    let is_new = series.url == config.backup.to && !series.flag_url.is_empty() && series.flag_url != series.url;
+    let is_new = series.url == config.backup.to
+        && !series.flag_url.is_empty()
+        && !is_same_destination(&series.flag_url, &series.url);
     let directory = names::directory(series);
     if is_new {
         return DestinationClient::new(&series.url, Purpose::Inspect).create_series(&directory);
@@ -313,6 +337,11 @@ fn result_lines(config: &Config, built: &Built) -> Vec<String> {
     if let Some(lock_pause_s) = ttl_of(PAUSE_LEASE) {
         lines.push(format!(
             "Locks: for the first {lock_pause_s} s no new lock is granted, so that holders of lost locks notice first"
+        ));
+    }
+    if let Some(queue_pause_s) = ttl_of(QUEUE_LEASE) {
+        lines.push(format!(
+            "Locks: those of etcd's recipes wait for {queue_pause_s} s, the TTL of the longest one. Other keys do not wait for it"
         ));
     }
     if ttl_of(CLOCK_LEASE).is_some() {

@@ -26,12 +26,6 @@ pub fn longest_ttls(leases: LeaseReader<'_>) -> LockTtls {
     longest_of(long.map(|(id, ttl_s)| (id, ttl_s, leases.keys(id))))
 }
 
-/// Returns the longer of [`longest_ttls`], s.
-pub fn longest_ttl_s(leases: LeaseReader<'_>) -> i64 {
-    let ttls = longest_ttls(leases);
-    ttls.any_s.max(ttls.queue_s)
-}
-
 /// The same for leases that are given as id, TTL and keys.
 fn longest_of<Key: AsRef<[u8]>>(leases: impl Iterator<Item = (i64, i64, Vec<Key>)>) -> LockTtls {
     let mut queue_s = 0;

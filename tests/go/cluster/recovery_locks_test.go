@@ -43,15 +43,15 @@ func wantPause(t *testing.T, said string, seconds int) {
 
 func TestThePauseOfLocksFollowsTheRecoveredTTLs(t *testing.T) {
 	t.Parallel()
-	lock := func(t *testing.T, s *Server) { Must(t, lockWith(t, s, "job", 900, ReadyLimit)) }
+	lock := func(t *testing.T, s *Server) { Must(t, lockWith(t, s, "job", 500, ReadyLimit)) }
 	for name, c := range map[string]struct {
 		hold     func(t *testing.T, s *Server)
 		flags    []string
 		fromFile bool
 		seconds  int
 	}{
-		"a lock":            {hold: lock, seconds: 900},
-		"a lock in a file":  {hold: lock, fromFile: true, seconds: 900},
+		"a lock":            {hold: lock, seconds: 500},
+		"a lock in a file":  {hold: lock, fromFile: true, seconds: 500},
 		"a shorter pause":   {hold: lock, flags: []string{"--lock-pause=5s"}, seconds: 5},
 		"Patroni":           {hold: func(t *testing.T, s *Server) { putWithTTL(t, s, "/service/db/leader", 300) }, seconds: 300},
 		"Kubernetes' event": {hold: func(t *testing.T, s *Server) { putWithTTL(t, s, "/registry/events/default/a.1", 3660) }, seconds: 60},
@@ -75,6 +75,41 @@ func TestThePauseOfLocksFollowsTheRecoveredTTLs(t *testing.T) {
 			wantPause(t, a.recoverOnce(append(flags, "--fence="+id)...), c.seconds)
 		})
 	}
+}
+
+func TestALockWithALongTTLHoldsBackOnlyQueues(t *testing.T) {
+	a, _, _ := backedUp(t)
+	own := a.Members[0]
+	Must(t, lockWith(t, own, "nightly", 86400, ReadyLimit))
+	awaitBackup(t, own)
+	wantPause(t, a.recoverOnce("--yes", "--to=2", "--fence="+a.timeline()), 60)
+
+	client := Client(t, own)
+	create := func(key string, limit time.Duration) error {
+		lease, err := client.Grant(within(t), 300)
+		Must(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		defer cancel()
+		_, err = client.Txn(ctx).Then(clientv3.OpPut(key, "x", clientv3.WithLease(lease.ID))).Commit()
+		return err
+	}
+	Must(t, create("/registry/masterleases/10.0.0.1", ReadyLimit))
+	Must(t, create("/registry/events/default/a.1", ReadyLimit))
+	if err := create("/service/db/leader", time.Second); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("no common pause: %v", err)
+	}
+
+	Must(t, create("/service/db/leader", time.Minute+ReadyLimit))
+	if err := lockWith(t, own, "nightly", 60, 2*time.Second); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("the lock does not wait for its lost holder: %v", err)
+	}
+	if said, _ := control(t, own, "health"); !strings.Contains(said, "locks and elections wait for 86") {
+		t.Error(said)
+	}
+	if said, code := control(t, own, "lease", "revoke", "7061757365"); code != 0 {
+		t.Fatal(said)
+	}
+	Must(t, lockWith(t, own, "nightly", 60, ReadyLimit))
 }
 
 func TestARecoveryToAnEarlierPointWaitsForTheLocksThatItDrops(t *testing.T) {
@@ -102,6 +137,9 @@ func TestALockThatLeftNoTraceGetsNoSecondHolder(t *testing.T) {
 	Must(t, lockWith(t, own, "other", 60, time.Minute+ReadyLimit))
 	if err := lockWith(t, own, "job", 300, 2*time.Second); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("the lock does not wait for its lost holder: %v", err)
+	}
+	if said, _ := control(t, own, "health"); !strings.Contains(said, "waits for the rest of its TTL") {
+		t.Error(said)
 	}
 	if said, code := control(t, own, "lease", "revoke", "7061757365"); code != 0 {
 		t.Fatal(said)
