@@ -72,10 +72,13 @@ fn tls_text(error: &Error) -> String {
     }
 }
 
+/// The text of a handshake with a certificate whose name is not among the allowed ones.
+pub const NAME_NOT_ALLOWED: &str = "client certificate authentication failed";
+
 fn certificate_text(error: &CertificateError) -> String {
     let reason = match error {
         // For a client's certificate, this error can come only from the list of allowed names.
-        CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),
+        CertificateError::NotValidForName => return NAME_NOT_ALLOWED.to_owned(),
         CertificateError::NotValidForNameContext { expected, presented } => name_text(&expected.to_str(), presented),
         CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".to_owned(),
         CertificateError::Expired

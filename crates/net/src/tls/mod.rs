@@ -32,7 +32,7 @@ pub use certificate::CertificateNames;
 pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer};
 pub(crate) use dial::{ToolConfig, client_handshake};
-pub use failure::handshake_text;
+pub use failure::{NAME_NOT_ALLOWED, handshake_text};
 pub use files::{CertificateAuthorities, TlsError, read_file};
 pub use handshakes::Handshakes;
 pub use settings::{GeneratedCertificate, TlsSettings, TlsVersion};

@@ -11,7 +11,7 @@ use quorate_member::peer::{
 };
 use quorate_net::client::connect::{ConnectError, connect, upgrade_to_tls};
 use quorate_net::client::http1::{FetchError, Fetched, exchange, fetch};
-use quorate_net::tls::TlsDialer;
+use quorate_net::tls::{NAME_NOT_ALLOWED, TlsDialer};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::TakeoverReport;
 use quorate_proto::quoratepb::takeover_report::State;
@@ -71,6 +71,10 @@ async fn presence_at(url: &str, address: &Address, listed: &[Member], dialer: &T
                 Ok(report) => Presence::Takeover(report.members),
                 Err(_) => Presence::Absent(error.to_string()),
             }
+        }
+        // The operator has said that the holder of this certificate is no member.
+        Err(FetchError::Connect(ConnectError::Handshake(reason))) if reason == NAME_NOT_ALLOWED => {
+            Presence::Absent(reason)
         }
         Err(error) => Presence::Silent(error.to_string()),
     }
