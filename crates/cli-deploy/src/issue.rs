@@ -159,7 +159,7 @@ pub(crate) fn member(values: &Values) -> Result<(), Failure> {
         let role = if is_replica { "replica" } else { "voter" };
         println!("Wrote {}. The member joins as a {role} when it starts.", directory.show(&name));
     } else if has_new_role {
-        let text = "the role applies only when a member joins. If the member has joined, remove it and start it with an empty data directory";
+        let text = "the role applies only when a member joins. If the member has joined, remove it, empty its data directory, and deploy";
         sources.warnings.push(text.to_owned());
     }
     Ok(update::write(&directory, &sources, &files)?)

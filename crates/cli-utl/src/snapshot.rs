@@ -52,6 +52,8 @@ pub struct Revisions {
     pub keys: i64,
     /// The revision of users and roles.
     pub auth: u64,
+    /// The index of the v2 keys, or 0 if there are none. Changes of the members raise it too.
+    pub v2: u64,
 }
 
 /// Returns the revisions of a file, or `None` if it is no intact snapshot.
@@ -59,7 +61,8 @@ pub fn revisions(word: &str) -> Option<Revisions> {
     let reader = open_verified(word).ok()?;
     let checkpoint = Content::read(&reader).ok()?.checkpoint;
     let keys = status_of(&reader, &mut |_| {}).ok()?.revision.max(checkpoint.compact_revision);
-    Some(Revisions { keys, auth: checkpoint.auth.map_or(0, |auth| auth.revision) })
+    let v2 = checkpoint.v2.filter(|tree| !tree.nodes.is_empty()).map_or(0, |tree| tree.index);
+    Some(Revisions { keys, auth: checkpoint.auth.map_or(0, |auth| auth.revision), v2 })
 }
 
 /// Checks a snapshot file, and prints its figures.

@@ -10,7 +10,9 @@ use crate::refusal::{Refusal, UnusableBackup};
 use crate::votes;
 use quorate_backup::catalog::StoredSeries;
 use quorate_go_compat::Timestamp;
-use quorate_proto::quoratepb::{DataSummary, LivenessRequest, RecoveryPlan, RecoverySource, Replaced, Succession};
+use quorate_proto::quoratepb::{
+    DataSummary, LivenessRequest, NamedAdmission, RecoveryPlan, RecoverySource, Replaced, Succession,
+};
 use quorate_store::lock_pause::PAUSE_S_MIN;
 use quorate_store::meta::timeline::{DataLoss, NextSeries, TimelineStart};
 use std::cmp::Ordering;
@@ -224,7 +226,13 @@ impl<'a> Plan<'a> {
             witnessed: witnessed.into_iter().collect(),
             lost_voters: lost_voters.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(others(), &voters),
-            returning: others().map(|member| member.name().to_owned()).collect(),
+            returning: others()
+                .map(|MemberReport { member, .. }| NamedAdmission {
+                    name: member.name.clone(),
+                    is_allowed: true,
+                    peer_urls: member.peer_urls.clone(),
+                })
+                .collect(),
             removed: removed_names(reports),
             taken_timeline: chosen.timeline(),
             cluster_id: reports

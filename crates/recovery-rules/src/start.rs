@@ -24,6 +24,10 @@ pub use refusal::StartRefusal;
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::downgrade::MinorVersion;
+use quorate_store::meta::members::Membership;
+
+/// For so long after its bootstrap, a single node gives way to an older cluster that knows it, s.
+const YOUNG_S: u64 = 24 * 3_600;
 
 /// `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +44,7 @@ pub enum InitialClusterState {
 /// The part of a member's configuration that decides how it starts.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The member's name, peer URLs and role.
+    /// The member's name, peer URLs and role. For a member with data, the URLs are all that the operator has given, or none.
     pub own: Member,
     pub state: InitialClusterState,
     pub force_new_cluster: bool,
@@ -104,6 +108,17 @@ pub fn plan(facts: &Facts) -> Plan {
         LocalData::Empty | LocalData::SetAside if facts.joins_by_itself() => auto::plan(facts),
         LocalData::Empty | LocalData::SetAside => manual::plan(facts),
     }
+}
+
+/// Returns whether a member must stop serving when an unknown member of another timeline calls it by its cluster id and its member id.
+/// `bootstrapped_s` is the time since this process bootstrapped an empty cluster, if it has.
+///
+/// The first member of a cluster that has grown finds nobody to ask if it loses its data while the others are down. A cluster that has
+/// run for longer is left alone, because the caller may then belong to a copy of it.
+pub fn has_bootstrapped_again(bootstrapped_s: Option<u64>, members: &Membership) -> bool {
+    bootstrapped_s.is_some_and(|seconds| seconds < YOUNG_S)
+        && members.iter().count() == 1
+        && members.removed().is_empty()
 }
 
 /// Returns whether nothing but a quorum of the initial members is missing for a bootstrap.

@@ -81,7 +81,8 @@ pub fn consequences(reports: &[MemberReport], flags: &RecoveryFlags, plan: &Plan
     if builder.is_replica() && silent.is_empty() && reports.iter().any(|member| !member.is_replica()) {
         let name = builder.name();
         lines.push(format!(
-            "  {name} begins the cluster. To make it a replica again, remove it afterwards and start it without data"
+            "  {name} begins the cluster. To make it a replica again, remove it afterwards, run `quorate ctl member allow \
+             {name}`, and start it without data"
         ));
     }
     lines

@@ -215,6 +215,7 @@ impl Server {
         tokio::spawn(backup.clone().run(member.log_hold(), disk_reserve::free_bytes));
         tokio::spawn(notices::log_changes(handle.reader().clone()));
         tokio::spawn(recovery_handler.clone().monitor_leader(handle.clone()));
+        tokio::spawn(crate::join::call_lost_members(handle.clone(), tls.dialer.clone()));
         tokio::spawn(notices::watch_open_files());
         tokio::spawn(disk_reserve::keep_reserve(config.directories.clone(), held.clone()));
         tokio::spawn(disk_reserve::log_spending(config.directories.clone(), held.clone()));

@@ -3,10 +3,12 @@
 //! A member without data meanwhile answers the other members (`waiting`), and the leader of a running cluster may add it (`admit`).
 
 mod admit;
+mod lost;
 mod pages;
 mod waiting;
 
 pub(crate) use admit::admission;
+pub(crate) use lost::call_lost_members;
 
 use crate::wait_log::log_wait;
 use futures::StreamExt;
@@ -111,19 +113,29 @@ pub(crate) async fn plan_without_data(
     let (facts, listed) = (Arc::new(Mutex::new(facts)), config.cluster.initial_members().0);
     let server = waiting::Server::start(ports.open()?, facts.clone(), listed.clone());
     let poll = Poll { facts: &facts, request: Some(request), listed, dialer, changed: Notify::new() };
+    let began = Instant::now();
     let plan = tokio::select! {
         plan = poll.until_planned(|| ports.queue_clients()) => plan,
         never = poll.watch_backup(url, owner) => never,
         never = log_wait(WAITING, AUTO_LISTEN_PERIOD, || start::wait_reason(&facts.lock())) => never,
     };
     server.stop().await;
-    quorate_daemon::notify_status("");
+    // A short wait has set no status.
+    if began.elapsed() > AUTO_LISTEN_PERIOD {
+        quorate_daemon::notify_status("");
+    }
     Ok(plan)
 }
 
 /// Returns whether a member with data removes all other members. It asks them only if it has `--force-new-cluster`.
 pub(crate) async fn must_force(config: &Config, held: HeldData, dialer: &TlsDialer) -> anyhow::Result<bool> {
-    let facts = Mutex::new(Facts::new(settings(config), LocalData::Held(held), None));
+    // Only a first start needs the advertised URLs, so they may be missing or outdated.
+    let mut settings = settings(config);
+    let (advertised, listening) = (&config.cluster.explicit_peer_urls, &config.peers.listen_urls);
+    let listening = listening.iter().map(|address| format!("{}://{}:{}", address.scheme, address.host, address.port));
+    settings.own.peer_urls = advertised.iter().cloned().chain(listening.filter(|_| !advertised.is_empty())).collect();
+
+    let facts = Mutex::new(Facts::new(settings, LocalData::Held(held), None));
     let poll = Poll { facts: &facts, request: None, listed: Vec::new(), dialer, changed: Notify::new() };
     match poll.until_planned(|| {}).await {
         Plan::Refuse(refusal) => {

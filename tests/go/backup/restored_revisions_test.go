@@ -57,6 +57,19 @@ func TestNoRestoreRepeatsARevisionEvenOfTheSameInput(t *testing.T) {
 	}
 }
 
+// etcd's flag adds far less than a jump by the clock has.
+func TestAWatcherOfATimelineThatHadJumpedReadsAgain(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd's revisions do not jump")
+	}
+	s := Single(t, Programs(t).Server)
+	c, ctx := Connect(t, s)
+	if reply := <-c.Watch(ctx, "k", clientv3.WithRev(31_876_286_416_228)); reply.CompactRevision == 0 {
+		t.Errorf("the watcher gets %+v", reply)
+	}
+}
+
 func TestMembersThatRestoreSeparatelyRaiseTheRevisionAlike(t *testing.T) {
 	p := newPlace(t)
 	s := Single(t, Programs(t).Server)

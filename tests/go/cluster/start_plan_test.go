@@ -292,6 +292,64 @@ func TestAWipedFirstMemberNoticesTheMembersThatHaveJoinedIt(t *testing.T) {
 	exitsWith(t, first, "has already been bootstrapped")
 }
 
+func TestAWipedFirstMemberGivesWayWhenItsClusterReturns(t *testing.T) {
+	a := manual(t, 1)
+	first := a.Members[0]
+	second := join(t, a.Cluster, first, "m1")
+	second.Kill()
+	a.wipe(first)
+	a.startAs("new", first)
+	first.AwaitReady()
+
+	second.Start(initial(a.Members...), "existing")
+	Eventually(t, ReadyLimit, "the end of the empty cluster", func() error {
+		if _, err := os.Stat(filepath.Join(first.DataDir, "member", "replaced")); err != nil || first.Healthy() == nil {
+			return Wanted("it serves")
+		}
+		return nil
+	})
+	if !first.Logs("an older one with the same ID knows it") {
+		t.Error("the member does not say why it stops")
+	}
+}
+
+func TestALostFirstMemberFindsTheRecoveredCluster(t *testing.T) {
+	a := manual(t, 1)
+	first := a.Members[0]
+	second := join(t, a.Cluster, first, "m1")
+	a.put(second, "key/1")
+	stopInOrder(second)
+	second.AddFlags("--initial-cluster-token=recovery")
+	a.wipe(first)
+	second.Start(initial(a.Members...), "existing")
+	recovering := &automatic{ClusterOf(t, second, first), t, initial(second, first)}
+	recovering.recovers("The cluster serves again", "--yes", "--lost=m0")
+
+	a.startAs("new", first)
+	first.AwaitReady()
+	a.awaitVoters(second, "m0", "m1")
+	if found := a.count(first, "key/"); found != 1 {
+		t.Errorf("%d keys", found)
+	}
+}
+
+func TestAnEmptyFirstMemberNoticesPeersThatRunEtcd(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	first := Single(t, Programs(t).Peer)
+	second := NewServer(t, Programs(t).Peer, "m1")
+	_, err := Client(t, first).MemberAdd(within(t), []string{second.PeerURL})
+	Must(t, err)
+	second.Start(initial(first, second), "existing")
+	second.AwaitReady()
+
+	first.Kill()
+	Must(t, os.RemoveAll(first.DataDir))
+	first.Install(Programs(t).Server)
+	first.Start(initial(first), "new")
+	exitsWith(t, first, "has already been bootstrapped")
+}
+
 // Its vote would elect the member that lacks the write.
 func TestAWipedMemberThatStartsFirstAfterAPowerCutDoesNotVote(t *testing.T) {
 	a := manual(t, 3)

@@ -59,7 +59,8 @@ func TestMembersThatComeOneByOne(t *testing.T) {
 			initial := strings.Join(urls, ",")
 			members[0].Start(initial, "new")
 			Eventually(t, ReadyLimit, "the first member's start", func() error {
-				if !strings.Contains(members[0].LogText(), "serving peer traffic") {
+				text := members[0].LogText()
+				if !strings.Contains(text, "serving peer traffic") && !strings.Contains(text, "a quorum of --initial-cluster must run") {
 					return Wanted("a line")
 				}
 				return nil

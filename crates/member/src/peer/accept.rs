@@ -31,9 +31,11 @@ use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
 use quorate_proto::quoratepb::{TakeoverReport, TakeoverRunning, peer_message, takeover_report};
-use quorate_recovery_rules::fencing::{Certainty, report_to_peer};
+use quorate_recovery_rules::fencing::{Certainty, FencingDecision, report_to_peer};
+use quorate_recovery_rules::start;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::TimelineId;
+use quorate_store::store::EMPTY_FINGERPRINT;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -342,6 +344,9 @@ fn validate_upgrade(headers: &http::HeaderMap, transport: &Transport, origin: Or
     // If the fingerprints differ too and either timeline has no id yet, report the fingerprints instead (below). That error's
     // advice is meant for members that have not run together yet.
     if !own.may_equal(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
+        if to == transport.config().member_id && timeline.id != 0 {
+            give_way_if_wiped(from, transport);
+        }
         return Err(Rejection::TimelineMismatch);
     }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
@@ -361,6 +366,23 @@ fn validate_upgrade(headers: &http::HeaderMap, transport: &Transport, origin: Or
     }
     transport.note_timeline(from, timeline);
     Ok(from)
+}
+
+/// Stops serving if a member of an older cluster knows this one, which has lost its data and has bootstrapped that cluster again.
+fn give_way_if_wiped(from: u64, transport: &Transport) {
+    let (config, cluster) = (transport.config(), transport.config().reader.cluster());
+    let is_new = config.first_timeline.id == 0 && cluster.fingerprint() <= EMPTY_FINGERPRINT;
+    if start::has_bootstrapped_again(is_new.then(|| config.started.elapsed().as_secs()), &cluster.membership())
+        && config.removal.fencing_decision() != FencingDecision::Fence
+    {
+        tracing::error!(
+            "remote-peer-id" = format!("{from:x}"),
+            advice = "if this member has lost its data, move its new data directory aside, and replace it (`quorate ctl member \
+                      replace`). If the new cluster is meant, stop the old members, and start once with --force-new-cluster",
+            "this member has bootstrapped an empty cluster, but an older one with the same ID knows it; it stops serving"
+        );
+        config.removal.record_fencing_decision(FencingDecision::Fence);
+    }
 }
 
 async fn receive_messages(mut stream: StreamReader, mut frames: FrameReader, link: &Link, transport: &Transport) {

@@ -24,6 +24,8 @@ pub struct PeerConfig {
     pub member_id: u64,
     /// The timeline that this member's store and log showed when it started.
     pub first_timeline: TimelineId,
+    /// When this member started.
+    pub started: std::time::Instant,
     /// A random id of this process.
     pub process: u64,
     /// This member's peer URLs according to its flags. The list may be empty.

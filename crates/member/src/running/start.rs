@@ -172,6 +172,7 @@ impl Wiring<'_> {
         let keyring = trust.peer_tls.is_some().then(|| Arc::new(open_keyring()));
 
         let peers = Transport::new(PeerConfig {
+            started: std::time::Instant::now(),
             disk: self.files.clone(),
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,

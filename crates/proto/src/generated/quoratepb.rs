@@ -2199,6 +2199,9 @@ pub struct NamedAdmission {
     /// If unset, the member of this name was removed.
     #[prost(bool, tag = "2")]
     pub is_allowed: bool,
+    /// Where a recovery expects the member. The cluster calls there until it has started.
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a recovered cluster has replaced.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2580,9 +2583,9 @@ pub struct RecoveryPlan {
     pub earlier_drills: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, tag = "15")]
     pub drill_cluster_id: u64,
-    /// The names of the other members, including the lost ones. They may join the new cluster by themselves.
-    #[prost(string, repeated, tag = "20")]
-    pub returning: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The other members, including the lost ones. They may join the new cluster by themselves.
+    #[prost(message, repeated, tag = "20")]
+    pub returning: ::prost::alloc::vec::Vec<NamedAdmission>,
     /// The names that were removed. A copy of the data lacks those since its checkpoint, because it replays no membership change.
     #[prost(string, repeated, tag = "21")]
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

@@ -712,7 +712,7 @@ pub static QUORATEPB_RECOVERYSOURCE: MessageShape = MessageShape {
 full_name: "quoratepb.RecoverySource", holds: &[] };
 /// `quoratepb.RecoveryPlan`.
 pub static QUORATEPB_RECOVERYPLAN: MessageShape = MessageShape {
-full_name: "quoratepb.RecoveryPlan", holds: &[None, Some(&QUORATEPB_RECOVERYSOURCE), None, None, None, None, None, Some(&ETCDSERVERPB_MEMBER), None, Some(&QUORATEPB_NOTICE)] };
+full_name: "quoratepb.RecoveryPlan", holds: &[None, Some(&QUORATEPB_RECOVERYSOURCE), None, None, None, None, None, Some(&ETCDSERVERPB_MEMBER), None, Some(&QUORATEPB_NOTICE), None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_NAMEDADMISSION)] };
 /// `quoratepb.DataSummary`.
 pub static QUORATEPB_DATASUMMARY: MessageShape = MessageShape {
 full_name: "quoratepb.DataSummary", holds: &[None, Some(&QUORATEPB_TIMELINE), None, None, None, None, None, None, None, None, None, None, None, None, Some(&QUORATEPB_ENTRYSAMPLE)] };

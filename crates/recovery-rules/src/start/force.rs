@@ -66,6 +66,8 @@ pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
 
     let own = held.members.iter().find(|member| member.id == held.member_id);
     let is_alone = held.members.len() == 1 && own.is_some();
+    let given = &facts.settings.own;
+    let is_elsewhere = !given.peer_urls.is_empty() && own.is_some_and(|own| !share_url(own, given));
     match held.force_record {
         _ if is_alone => Plan::ForceNewCluster,
         // The agents of two-node clusters force again whenever the other node is gone. That loses no write, because each of the
@@ -76,21 +78,21 @@ pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
         Some(ForceRecord::Used | ForceRecord::Inherited) => Plan::ResumeUnforced,
         Some(ForceRecord::Refused) => Plan::Refuse(StartRefusal::Force(ForceRefusal::Earlier)),
         // Data at another address than the member list has for it is a copy too, whose original may be stopped.
-        None if !own.is_some_and(|own| share_url(own, &facts.settings.own)) => Plan::ForceNewCluster,
-        None => objection(facts, held, &running)
+        None if is_elsewhere => Plan::ForceNewCluster,
+        None => objection(facts, held, own.unwrap_or(&facts.settings.own), &running)
             .map_or(Plan::ForceNewCluster, |refusal| Plan::Refuse(StartRefusal::Force(refusal))),
     }
 }
 
 /// Returns what the members that run show against an operator's order. Those that do not answer are the reason for the order.
-fn objection(facts: &Facts, held: &HeldData, running: &[(&Peer, &Cluster)]) -> Option<ForceRefusal> {
-    let lacks_own = |cluster: &Cluster| !cluster.members.iter().any(|member| share_url(member, &facts.settings.own));
+fn objection(facts: &Facts, held: &HeldData, own: &Member, running: &[(&Peer, &Cluster)]) -> Option<ForceRefusal> {
+    let lacks_own = |cluster: &Cluster| !cluster.members.iter().any(|member| share_url(member, own));
     if let Some((peer, _)) = running.iter().find(|(_, cluster)| lacks_own(cluster) && !is_behind(cluster, held)) {
         return Some(ForceRefusal::LeftBehind(peer.label()));
     }
 
     let peers = || running.iter().filter(|(_, cluster)| cluster.timeline.may_equal(held.timeline));
-    let is_migrating = |peer: &&Peer| peer.presence.awaits_takeover_with(&facts.settings.own);
+    let is_migrating = |peer: &&Peer| peer.presence.awaits_takeover_with(own);
     let voters = peers().map(|(peer, _)| *peer).chain(facts.peers.iter().filter(is_migrating));
     let voters: Vec<&Peer> = voters.filter(|peer| !peer.member.is_learner).collect();
     // The members that wait for a takeover are about to count this one.

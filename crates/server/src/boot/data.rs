@@ -369,7 +369,7 @@ fn log_replica_flag_mismatch(config: &Config, own: Option<&Member>) {
     if let Some(own) = own.filter(|own| own.is_replica != config.cluster.is_replica) {
         tracing::warn!(
             advice =
-                "to change that, remove it from the cluster and start it with an empty data directory (docs/sites.md)",
+                "to change that, remove it, run `quorate ctl member allow`, and start it with an empty data directory",
             "this member is {} replica, whatever --quorate-replica says",
             if own.is_replica { "a" } else { "no" }
         );

@@ -26,6 +26,9 @@ use tokio::task::JoinSet;
 /// The most connections to one port.
 const CONNECTIONS_MAX: u32 = 256;
 
+/// The header in which a member of etcd names its peer URLs.
+const ETCD_URLS_HEADER: &str = "x-peerurls";
+
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
 /// Serves the ports until it is stopped.
@@ -135,6 +138,6 @@ async fn answer_join_request(
 
 /// The peer URLs of a running member that connects.
 fn sender_of(headers: &HeaderMap) -> Option<Vec<String>> {
-    let urls = headers.get(URLS_HEADER)?.to_str().ok()?.split(',');
+    let urls = headers.get(URLS_HEADER).or(headers.get(ETCD_URLS_HEADER))?.to_str().ok()?.split(',');
     Some(urls.filter(|url| parse_url(url).is_ok()).map(str::to_owned).collect())
 }

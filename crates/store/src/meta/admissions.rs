@@ -6,7 +6,7 @@
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{MemberChange, NamedAdmission};
 
-/// Beyond this size of all names, the oldest decisions are forgotten.
+/// Beyond this size of all names and URLs, the oldest decisions are forgotten.
 const NAME_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a member without data may join under a name.
@@ -60,9 +60,33 @@ impl Admissions {
     pub fn set(&mut self, name: &str, admission: Admission) {
         self.0.retain(|entry| entry.name != name);
         if admission != Admission::Undecided && !name.is_empty() {
-            self.0.push(NamedAdmission { name: name.to_owned(), is_allowed: admission == Admission::Allowed });
+            let is_allowed = admission == Admission::Allowed;
+            self.push(NamedAdmission { name: name.to_owned(), is_allowed, peer_urls: Vec::new() });
         }
-        while self.0.iter().map(|entry| entry.name.len()).sum::<usize>() > NAME_BYTES_MAX {
+    }
+
+    /// Allows a member that a recovery expects back, unless an operator has removed it.
+    pub fn expect(&mut self, returning: &NamedAdmission) {
+        if self.of(&returning.name) != Admission::Removed {
+            self.set(&returning.name, Admission::Undecided);
+            self.push(NamedAdmission { is_allowed: true, ..returning.clone() });
+        }
+    }
+
+    /// Forgets where members are expected. A copy or a restore of the data must not call its original's machines.
+    pub fn forget_urls(&mut self) {
+        self.0.iter_mut().for_each(|entry| entry.peer_urls.clear());
+    }
+
+    /// Returns the peer URLs of the members that a recovery still expects.
+    pub fn awaited_urls(&self) -> Vec<String> {
+        self.0.iter().flat_map(|entry| entry.peer_urls.clone()).collect()
+    }
+
+    fn push(&mut self, entry: NamedAdmission) {
+        self.0.push(entry);
+        let texts = |entry: &NamedAdmission| entry.name.len() + entry.peer_urls.iter().map(String::len).sum::<usize>();
+        while self.0.iter().map(texts).sum::<usize>() > NAME_BYTES_MAX {
             self.0.remove(0);
         }
     }

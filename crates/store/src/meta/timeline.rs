@@ -15,8 +15,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupRetention, BackupSeries, BackupState, Checkpoint, CommandBatch, LeaseRecord, Replaced,
-    Succession, Timeline,
+    BackupMark, BackupRetention, BackupSeries, BackupState, Checkpoint, CommandBatch, LeaseRecord, NamedAdmission,
+    Replaced, Succession, Timeline,
 };
 
 /// While this lease is left from a recovery, no transaction puts a key on a lease, except Kubernetes' keys. Its digits spell "pause".
@@ -37,6 +37,8 @@ const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
 /// The amount that is added to the known revisions if the clock is behind them.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
+/// The revisions that only a jump by the clock gives, from April 2026 on. A client may also name the highest possible one.
+const JUMPED: std::ops::Range<i64> = 10_000_000_000_000..100_000_000_000_000_000;
 /// The number of unknown elections that the lost members may have held.
 const TERM_BUMP: u64 = 1_000;
 /// The term is also raised to the number of milliseconds since [`EPOCH_S`], which exceeds the term of an earlier recovery that left
@@ -58,8 +60,8 @@ pub struct TimelineStart {
     pub loss: Option<DataLoss>,
     /// With a `loss`, the timelines that the recovery replaces. The parent and the timelines that it had replaced are added.
     pub succession: Succession,
-    /// The names of the members that may join the new timeline by themselves, unless they were removed from the parent.
-    pub returning: Vec<String>,
+    /// The members that may join the new timeline by themselves, unless they were removed from the parent.
+    pub returning: Vec<NamedAdmission>,
     /// The names that were removed from the parent, beside those that the data knows.
     pub removed: Vec<String>,
     /// Set if a running backup is to continue. Otherwise only its retention is kept, for the next backup.
@@ -123,6 +125,12 @@ pub struct NextSeries {
 #[error("--bump-revision is too large: the newest revision is {0}")]
 pub struct RevisionOverflow(i64);
 
+/// Returns whether a client's revision must come from an earlier timeline that had jumped by the clock. A restore with etcd's
+/// `--bump-revision` stays far below that, and would otherwise let the client wait for ever.
+pub fn is_of_lost_timeline(revision: i64, current: i64) -> bool {
+    JUMPED.contains(&revision) && current < JUMPED.start / 10
+}
+
 /// Makes a checkpoint the start of a new timeline. It is durable when the checkpoint is.
 pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Result<(), RevisionOverflow> {
     let (parent, revision) = (checkpoint.timeline.unwrap_or_default(), checkpoint.revision);
@@ -165,10 +173,10 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
 
     let mut admissions = Admissions::load(&checkpoint.admissions);
     timeline_start.removed.iter().for_each(|name| admissions.set(name, Admission::Removed));
-    for name in &timeline_start.returning {
-        if admissions.of(name) != Admission::Removed {
-            admissions.set(name, Admission::Allowed);
-        }
+    admissions.forget_urls();
+    timeline_start.returning.iter().for_each(|returning| admissions.expect(returning));
+    if timeline_start.is_drill {
+        admissions.forget_urls();
     }
     checkpoint.admissions = admissions.record();
 

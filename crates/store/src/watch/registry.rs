@@ -18,6 +18,7 @@ use super::outbox::{End, Item, OfferResult, Stream};
 use super::revision_size::RevisionSize;
 use super::{StreamLimits, Wake, WatchRefused, WatchSpec};
 use crate::kv::range::RangeEnd;
+use crate::meta::timeline::is_of_lost_timeline;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -205,6 +206,9 @@ impl Registry {
             self.schedule_catch_up(address, first);
         } else {
             self.set_stage(address, Stage::Synced);
+        }
+        if is_of_lost_timeline(first, published) {
+            self.end(address, End::Compacted(published));
         }
         Ok((address.watch_id, published))
     }
