@@ -7,7 +7,8 @@ use crate::build::{BuildPlan, Built, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::reading_disk::ReadingFile;
-use anyhow::{Context, bail};
+use crate::recover::open_in_use;
+use anyhow::{Context, bail, ensure};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
@@ -103,7 +104,16 @@ pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<
     Ok((reader, content))
 }
 
-/// Restores `file` into `directories`. `progress` is told the records so far.
+/// Returns the data directory in which `file` is the placeholder, if the store lies beside it.
+fn owner_of(file: &Path) -> Option<DataDirectories> {
+    [std::path::absolute(file), file.canonicalize()].into_iter().flatten().find_map(|path| {
+        let owner = DataDirectories::new(path.ancestors().nth(3)?);
+        (owner.etcd_db_path() == path && owner.has_placeholder() && owner.has_store()).then_some(owner)
+    })
+}
+
+/// Restores `file` into `directories`. `progress` is told the records so far. A member's own `member/snap/db` stands for the
+/// store beside it, since the file may lack writes.
 pub fn restore(
     file: &Path,
     directories: &DataDirectories,
@@ -112,12 +122,33 @@ pub fn restore(
     timeline_start: TimelineStart,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Built> {
+    let mut stored = None;
+    if let Some(owner) = owner_of(file) {
+        let advice = format!(
+            "{} may lack writes of the store beside it. Use `quorate utl recover {}`, or restore a copy of the file",
+            file.display(),
+            owner.data.display()
+        );
+        let survivor = open_in_use(&owner).context(advice.clone())?;
+        if cluster.members.len() == 1 {
+            return survivor.copy(directories, cluster, timeline_start, progress);
+        }
+
+        // A store makes only a cluster of one. Several members need the file, so it must be current.
+        let summary = survivor.data_summary();
+        ensure!(owner.has_snapshot() && summary.unapplied == 0, advice);
+        stored = Some((summary.revision, advice));
+    }
+
     let (reader, content) = open_backup(file, hash_check)?;
     // As etcd does it: the log of a restored member holds one change for each member.
     let position = Some((cluster.members.len() as u64, 1));
     build(directories, cluster, |builder| {
         let taken = load_records(&reader, builder, progress)?;
-        let plan = BuildPlan { position, timeline_start, ..BuildPlan::default() };
-        Ok((checkpoint_of(content, taken), plan))
+        let checkpoint = checkpoint_of(content, taken);
+        if let Some((revision, advice)) = stored {
+            ensure!(checkpoint.revision == revision, advice);
+        }
+        Ok((checkpoint, BuildPlan { position, timeline_start, ..BuildPlan::default() }))
     })
 }

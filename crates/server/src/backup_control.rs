@@ -7,8 +7,10 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 use std::sync::Arc;
+use tokio::sync::watch;
 
-pub(crate) struct UploaderControl(pub(crate) Arc<BackupService>);
+/// The uploader, and the warning about the snapshot at `member/snap/db`.
+pub(crate) struct UploaderControl(pub(crate) Arc<BackupService>, pub(crate) watch::Receiver<Option<String>>);
 
 impl BackupControl for UploaderControl {
     fn prepare(&self, request: BackupRequest) -> BoxFuture<'_, Result<(BackupSeries, Option<String>), Status>> {
@@ -29,6 +31,6 @@ impl BackupControl for UploaderControl {
     }
 
     fn recovery_warnings(&self) -> Vec<String> {
-        self.0.recovery_warnings()
+        self.0.recovery_warnings().into_iter().chain(self.1.borrow().clone()).collect()
     }
 }

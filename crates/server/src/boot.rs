@@ -235,10 +235,11 @@ impl Server {
         let withdrawal = Arc::<Withdrawal>::default();
         let settings = settings::of_requests(&config, threads.count(), withdrawal.disconnects());
         let observers = Observers { metrics: metrics.clone(), tracer, activity, audit: audit.clone() };
+        let snapshot_file = SnapshotFile::new(&config, handle.clone(), held.clone());
         let api = Arc::new(ApiState::new(
             handle.clone(),
             peers.clone(),
-            Box::new(UploaderControl(backup.clone())),
+            Box::new(UploaderControl(backup.clone(), snapshot_file.warning())),
             authenticator,
             observers,
             settings,
@@ -269,7 +270,6 @@ impl Server {
             dns.start(&handle, server.metrics.clone(), readiness.clone(), withdrawal.disconnects())?;
         }
 
-        let snapshot_file = SnapshotFile::new(&config, handle.clone(), held.clone());
         tokio::spawn(snapshot_file.clone().run(readiness.clone()));
 
         let served = std::mem::take(&mut clients.served);

@@ -74,8 +74,9 @@ func TestScriptsSeeThatAFolderHasData(t *testing.T) {
 		t.Fatalf("%v %v", info, err)
 	}
 
-	restored := filepath.Join(t.TempDir(), "restored")
-	for _, words := range [][]string{{"status", mark}, {"restore", mark, "--skip-hash-check", "--data-dir", restored}} {
+	restored, copied := filepath.Join(t.TempDir(), "restored"), filepath.Join(t.TempDir(), "db")
+	Must(t, exec.Command("cp", mark, copied).Run())
+	for _, words := range [][]string{{"status", mark}, {"restore", copied, "--skip-hash-check", "--data-dir", restored}} {
 		said, err := exec.Command(Programs(t).Utility, append([]string{"snapshot"}, words...)...).CombinedOutput()
 		if err == nil || !strings.Contains(string(said), "snapshot save") {
 			t.Errorf("%v: %v %s", words, err, said)

@@ -66,24 +66,24 @@ func TestACopyOfTheDataFileRestoresAfterAMigration(t *testing.T) {
 	}
 }
 
-func TestTheLastReleaseStartsBesideTheSnapshot(t *testing.T) {
+func TestARestoreOfTheDataFileInItsPlaceHasEveryWrite(t *testing.T) {
 	t.Parallel()
-	earlier := Earlier(t, LastRelease)
-	s := etcdAlone(t, Programs(t).Peer)
-	PutKey(t, s, "key", "value")
-	Stop(s)
-	want := state(t, become(s, earlier))
+	s := migrated(t)
+	old := t.TempDir()
+	Succeed(t, "", "cp", "-a", filepath.Dir(dataFile(s)), old)
+	PutKey(t, s, "/later", "value")
 	Stop(s)
 
-	// A member alone would raise the feature level, so the snapshot is made in a copy of the directory.
-	original := s.DataDir
-	s.DataDir = t.TempDir()
-	Succeed(t, "", "cp", "-a", original+"/.", s.DataDir)
-	awaitCopyWith(t, become(s, Programs(t).Server), "key")
-	Stop(s)
-	Succeed(t, "", "cp", "-a", filepath.Dir(dataFile(s)), filepath.Join(original, "member"))
-	s.DataDir = original
-	SameText(t, "the data", state(t, become(s, earlier)), want)
+	// This is what a crash before the next refresh leaves.
+	Succeed(t, "", "cp", "-a", filepath.Join(old, "snap"), filepath.Join(s.DataDir, "member"))
+	c, ctx := Connect(t, Restored(t, Programs(t).Utility, Programs(t).Server, dataFile(s), "--skip-hash-check"))
+	if got, err := c.Get(ctx, "/later"); err != nil || got.Count != 1 {
+		t.Errorf("the last write: %v, %v", got, err)
+	}
+
+	const peers = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381"
+	Succeed(t, t.TempDir(), "sh", "-c", `"$0" snapshot restore "$1" "$2" 2>&1 | grep "quorate utl recover"`,
+		Programs(t).Utility, dataFile(s), peers)
 }
 
 func TestEtcdRefusesADirectoryWithTheSnapshot(t *testing.T) {

@@ -5,7 +5,7 @@
 
 use super::HeldDirectories;
 use crate::disk::{RealDisk, free_bytes};
-use crate::placeholder::{self, GUARD, TEXT};
+use crate::placeholder::{self, GUARD};
 use crate::switch::unless_absent;
 use anyhow::ensure;
 use quorate_etcd_files::export::Export;
@@ -57,15 +57,23 @@ impl HeldDirectories {
 
     /// Puts the text in the place of the snapshot if the disk is nearly full. Returns whether it did.
     pub fn release_snapshot_if_full(&self) -> io::Result<bool> {
-        if self.free_bytes() >= SHORTAGE_BYTES || !placeholder::is_snapshot(&self.member.full_path(SNAPSHOT)) {
+        if self.free_bytes() >= SHORTAGE_BYTES { Ok(false) } else { self.release_snapshot() }
+    }
+
+    /// Puts the text in the place of the member's own snapshot. Returns whether there was one.
+    pub fn release_snapshot(&self) -> io::Result<bool> {
+        let path = self.member.full_path(SNAPSHOT);
+        if !placeholder::is_snapshot(&path) {
             return Ok(false);
+        }
+        let write_text = || self.in_place(|_| placeholder::write_text(&path, &path.with_extension("new")));
+        if write_text().is_ok() {
+            return Ok(true);
         }
 
         // A full disk has no room for the text before the snapshot is gone. A start writes the text if it is missing.
         self.in_place(|disk| disk.remove(SNAPSHOT))?;
-        let mut file = self.create_temporary()?;
-        file.write_all(TEXT.as_bytes()).and_then(|()| file.sync_all())?;
-        self.in_place(|disk| disk.rename(TEMPORARY, SNAPSHOT)).map(|()| true)
+        write_text().map(|()| true)
     }
 
     /// Removes what an interrupted [`Self::write_snapshot`] has left.

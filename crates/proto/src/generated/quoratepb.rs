@@ -2277,6 +2277,9 @@ pub struct Timeline {
     /// Set by a restore, from feature level 6 on. The first `MemberPublish` raises the revision by its time, and clears this.
     #[prost(bool, tag = "8")]
     pub awaits_revision_bump: bool,
+    /// Set if an earlier timeline began with etcd's files or with a snapshot, from feature level 6 on.
+    #[prost(bool, tag = "9")]
+    pub came_from_etcd: bool,
 }
 /// A learner, and the voter that is removed when the learner is promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,15 +1,18 @@
 //! Keeps a recent snapshot at `member/snap/db` in a cluster that came from etcd, whose backup jobs may copy that file.
 //!
-//! The file's modification time is the last time at which a quorum confirmed that this member had every write.
+//! The file's modification time is the last time at which a quorum confirmed that this member had every write. A file
+//! that will stay behind gives way to the text, so that a copy of it fails to restore.
 
 use anyhow::{Context, anyhow, ensure};
 use prost::Message;
+use quorate_datadir::adopt;
 use quorate_datadir::held::HeldDirectories;
-use quorate_datadir::{adopt, switch};
 use quorate_member::MemberHandle;
 use quorate_net::{thread, ticker};
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_server_config::Config;
+use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::timeline::came_from_etcd;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -28,6 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 const STOP_TIMEOUT: Duration = Duration::from_millis(400);
 const STOP_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(50);
 
+const FAILURE: &str = "cannot refresh member/snap/db; a job that copies it saves old data or none";
 const ADVICE: &str =
     "back up with `etcdctl snapshot save`. If no job copies the file, set --quorate-snapshot-file=false";
 
@@ -36,8 +40,10 @@ pub(super) struct SnapshotFile {
     handle: MemberHandle,
     held: HeldDirectories,
     is_enabled: bool,
-    /// Whether the directory shows that the cluster came from etcd. The timeline forgets that in a recovery.
+    /// Whether the directory shows that the cluster came from etcd. A recovery below feature level 6 forgets that.
     has_traces_of_etcd: bool,
+    /// Has the warning for `ctl health` while refreshes keep failing.
+    warning: watch::Sender<Option<String>>,
     /// The lock is held during a refresh.
     state: Mutex<State>,
 }
@@ -52,6 +58,8 @@ struct State {
     cost: Duration,
     /// Whether the last write took far longer than a stop may.
     is_slow: bool,
+    /// Whether the last write failed. Unlike a missing quorum, that shows that the file is behind.
+    has_failed: bool,
     /// Set by the last refresh. Its thread may outlive the lock, so no other refresh may follow.
     is_stopping: bool,
 }
@@ -66,10 +74,14 @@ impl SnapshotFile {
             tracing::warn!(%error, "cannot remove an old snapshot from the data directory");
         }
 
-        let has_traces_of_etcd = directories.keeps_snapshot()
-            || adopt::kept(directories).is_some()
-            || switch::kept(directories).is_ok_and(|kept| kept.is_some_and(|kept| kept.keeps_snapshot()));
-        Arc::new(Self { handle, held, is_enabled, has_traces_of_etcd, state: Mutex::default() })
+        let has_traces_of_etcd = directories.keeps_snapshot() || adopt::kept(directories).is_some();
+        let warning = watch::Sender::new(None);
+        Arc::new(Self { handle, held, is_enabled, has_traces_of_etcd, warning, state: Mutex::default() })
+    }
+
+    /// Returns a receiver of the warning for `ctl health`.
+    pub(super) fn warning(&self) -> watch::Receiver<Option<String>> {
+        self.warning.subscribe()
     }
 
     /// Refreshes the file from the moment at which the member is ready.
@@ -86,7 +98,7 @@ impl SnapshotFile {
             ticker::tick(CHECK_INTERVAL).await;
         }
 
-        let (mut due, mut warning_due) = (Instant::now(), None);
+        let (mut due, mut failing_since, mut log_due) = (Instant::now(), None, Instant::now());
         loop {
             self.release_if_full().await;
             if Instant::now() >= due {
@@ -97,10 +109,20 @@ impl SnapshotFile {
                 let refreshed = self.refresh(&mut state, Duration::MAX).await;
                 due = Instant::now() + state.cost.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX);
                 match refreshed {
-                    Ok(()) => warning_due = None,
-                    Err(error) if *warning_due.get_or_insert(Instant::now() + WARNING_AFTER) <= due => {
-                        warn_of_age(&error);
-                        warning_due = Some(Instant::now() + WARNING_INTERVAL);
+                    Ok(()) => {
+                        failing_since = None;
+                        self.warning.send_replace(None);
+                    }
+                    Err(error) if *failing_since.get_or_insert_with(Instant::now) + WARNING_AFTER <= due => {
+                        if state.has_failed {
+                            (state.applied_index, state.fingerprint) = (None, None);
+                            self.release().await;
+                        }
+                        self.warning.send_replace(Some(format!("{FAILURE} ({error:#}): {ADVICE}")));
+                        if Instant::now() >= log_due {
+                            warn_of_age(&error);
+                            log_due = Instant::now() + WARNING_INTERVAL;
+                        }
                     }
                     Err(_) => {}
                 }
@@ -109,13 +131,17 @@ impl SnapshotFile {
         }
     }
 
-    /// Adds the last changes at a stop, if the store is small enough for that.
+    /// Adds the last changes at a stop, if the store is small enough for that. Otherwise it puts the text in the file's place.
     pub(super) async fn finish(&self) {
         let last = async {
             let mut state = self.state.lock().await;
             state.is_stopping = true;
-            if self.is_wanted() && !self.is_current(&state) {
-                ensure!(!state.is_slow, "the stop has no time");
+            if self.is_wanted() && self.is_allowed() && !self.is_current(&state) {
+                if state.is_slow {
+                    let data = self.handle.point_in_time().await.ok().context("the store is busy")?;
+                    ensure!(state.fingerprint == Some(fingerprint(data.checkpoint())), "the stop has no time");
+                    return Ok(());
+                }
                 // The other members may be stopping too, so a missing quorum alone is no failure.
                 let refreshed = self.refresh(&mut state, STOP_CONFIRMATION_TIMEOUT).await;
                 return if self.is_current(&state) { Ok(()) } else { refreshed };
@@ -125,13 +151,27 @@ impl SnapshotFile {
         if let Err(error) = timeout(STOP_TIMEOUT, last).await.unwrap_or_else(|_| Err(anyhow!("the stop has no time"))) {
             warn_of_age(&error);
             let _ = self.held.remove_temporary();
+            // Beside a damaged store, the file may be the last sound copy.
+            if is_sound(&self.handle) {
+                self.release().await;
+            }
         }
     }
 
     fn is_wanted(&self) -> bool {
-        // Data without a parent timeline was read from etcd's files or from a snapshot, which does not say who wrote it.
-        let timeline = self.handle.reader().cluster().timeline();
-        self.is_enabled && (self.has_traces_of_etcd || timeline.parent == 0 && timeline.parted_revision > 0)
+        self.is_enabled && (self.has_traces_of_etcd || came_from_etcd(&self.handle.reader().cluster().timeline()))
+    }
+
+    /// Below this level, the member can go back to a release that would never refresh the file.
+    fn is_allowed(&self) -> bool {
+        self.handle.reader().cluster().feature_level() >= FeatureLevel::V0_8
+    }
+
+    async fn release(&self) {
+        let held = self.held.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || held.release_snapshot()).await {
+            tracing::error!(%error, "cannot remove the old snapshot in member/snap/db");
+        }
     }
 
     fn is_current(&self, state: &State) -> bool {
@@ -149,7 +189,8 @@ impl SnapshotFile {
 
     /// Writes the file if the data has changed. It fails unless the file is known to have all writes of the cluster afterwards.
     async fn refresh(&self, state: &mut State, confirmation_timeout: Duration) -> anyhow::Result<()> {
-        state.cost = Duration::ZERO;
+        (state.cost, state.has_failed) = (Duration::ZERO, false);
+        ensure!(self.is_allowed(), "the cluster is below feature level 6");
         ensure!(is_sound(&self.handle), "this member's data cannot be trusted, or its directory was changed");
         if self.is_current(state) && self.handle.status().leader != 0 {
             return Ok(());
@@ -165,6 +206,7 @@ impl SnapshotFile {
             let written = self.write(state, modified).await;
             state.cost = began.elapsed();
             state.is_slow = state.cost > 2 * STOP_TIMEOUT;
+            state.has_failed = written.is_err() && is_sound(&self.handle);
             written?;
         }
         ensure!(is_confirmed, "no quorum confirms that this member has every write");
@@ -194,11 +236,7 @@ fn is_sound(handle: &MemberHandle) -> bool {
 }
 
 fn warn_of_age(error: &anyhow::Error) {
-    tracing::warn!(
-        error = format!("{error:#}"),
-        advice = ADVICE,
-        "cannot refresh member/snap/db; a job that copies it saves old data or none"
-    );
+    tracing::warn!(error = format!("{error:#}"), advice = ADVICE, "{FAILURE}");
 }
 
 /// Hashes what a restore takes from a snapshot. The applied index also grows in an idle cluster, with renewals and digest checks.

@@ -148,6 +148,7 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
         // Earlier releases would serve the old revisions.
         checkpoint.feature_level = checkpoint.feature_level.max(FeatureLevel::V0_8.0);
     }
+    timeline.came_from_etcd = came_from_etcd(&parent) && checkpoint.feature_level >= FeatureLevel::V0_8.0;
 
     if timeline_start.revision_bump > 0 {
         let raised = revision.checked_add_unsigned(timeline_start.revision_bump).ok_or(RevisionOverflow(revision))?;
@@ -186,6 +187,12 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
     }
     keep_deliverable_notices(checkpoint, flag_url);
     Ok(())
+}
+
+/// Returns whether this timeline or an earlier one may have begun with etcd's data.
+pub fn came_from_etcd(timeline: &Timeline) -> bool {
+    // Data without a parent timeline was read from etcd's files or from a snapshot, which does not say who wrote it.
+    timeline.came_from_etcd || timeline.parent == 0 && timeline.parted_revision > 0
 }
 
 /// Removes everything through which a copy could reach its original.
@@ -401,6 +408,17 @@ mod tests {
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
         assert!(after_loss(parent(), first.revision, NOW_S - 3_600).revision >= first.revision + FALLBACK_BUMP);
         assert!(after_loss(parent(), 35, 0).revision > FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn every_later_timeline_knows_that_its_data_came_from_etcd() {
+        let next = |mut checkpoint: Checkpoint| {
+            checkpoint.timeline.as_mut().unwrap().id = 8;
+            after_loss(Checkpoint { feature_level: FeatureLevel::V0_8.0, ..checkpoint }, 35, NOW_S)
+        };
+        let imported = begun(Checkpoint { timeline: None, ..parent() }, TimelineStart::default());
+        assert!(came_from_etcd(&next(next(imported)).timeline.unwrap()));
+        assert!(!came_from_etcd(&next(next(parent())).timeline.unwrap()));
     }
 
     #[test]

@@ -134,7 +134,8 @@ fn plan(surveyed: &[Surveyed]) -> String {
     format!(
         "All voters have the same data. The cluster can migrate in place (docs/migration.md):\n\
          1. Save a snapshot.\n\
-         2. On each machine, run `quorate server --check-config` with etcd's flags. Its data directory needs {} of free space.\n\
+         2. On each machine, run `quorate server --check-config` with etcd's flags. Its data directory needs {} of free space.\n   \
+         The snapshot at member/snap/db needs up to three times the size of the data on top, unless --quorate-snapshot-file=false.\n\
          {changes}\n",
         size_text(needed),
     )
