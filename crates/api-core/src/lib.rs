@@ -169,6 +169,11 @@ impl ApiState {
         }
     }
 
+    /// Returns the service that hashes passwords.
+    pub fn passwords(&self) -> &auth::Passwords {
+        &self.authenticator.passwords
+    }
+
     pub fn limits(&self) -> &Limits {
         self.handle.limits()
     }

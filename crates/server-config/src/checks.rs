@@ -49,6 +49,8 @@ pub struct Config {
     pub tokens: TokenOptions,
     /// `--bcrypt-cost`, unchecked.
     pub bcrypt_cost: u64,
+    /// `--quorate-users-file`.
+    pub users_file: Option<PathBuf>,
     /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
     /// Compaction, metrics, log rotation and tracing.
@@ -173,6 +175,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         },
         tokens,
         bcrypt_cost: flags.unsigned("bcrypt-cost"),
+        users_file: flags.optional("quorate-users-file"),
         unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
         operations,
         log: LogSettings::resolve(&flags)?,

@@ -203,6 +203,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Auth, "auth-token", Kind::Text, "simple", Support::Served, "Kind of authentication tokens: simple, or jwt,sign-method=M[,pub-key=F][,priv-key=F][,ttl=T]."),
     flag(Section::Auth, "bcrypt-cost", Kind::Uint, "10", Support::Served, "Cost of password hashes, 4 to 31."),
     flag(Section::Auth, "auth-token-ttl", Kind::Uint, "300", Support::Served, "Seconds that a simple token lives after its last use."),
+    flag(Section::Auth, "quorate-users-file", Kind::Text, "", Support::Served, "File of users, as for `quorate ctl auth apply`. If authentication is disabled at the start, the member creates them and enables it before it serves clients."),
     flag(Section::Monitoring, "enable-pprof", Kind::Bool, "false", Support::Served, "Whether to serve profiles of the process under /debug/pprof."),
     flag(Section::Monitoring, "metrics", Kind::Text, "basic", Support::Served, "Detail of the Prometheus metrics: basic, or extensive, which adds the latency of every gRPC method."),
     flag(Section::Monitoring, "listen-metrics-urls", Kind::Urls, "", Support::Served, "Additional URLs that serve only /metrics and the health checks, comma separated."),

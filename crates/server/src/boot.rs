@@ -14,6 +14,7 @@ mod ports;
 mod ready;
 mod settings;
 mod snapshot_file;
+mod users;
 
 pub(crate) use check::check;
 pub use ready::Greeting;
@@ -273,8 +274,9 @@ impl Server {
         tokio::spawn(snapshot_file.clone().run(readiness.clone()));
 
         let served = std::mem::take(&mut clients.served);
+        let gate = users::AuthGate { users_file: config.users_file.clone(), handle, api: server.api.clone() };
         let publishing =
-            tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, permissions_are_certain));
+            tokio::spawn(become_ready(gate, config, served, greeting, ready, peers, permissions_are_certain));
         Ok(Self {
             member,
             backup,

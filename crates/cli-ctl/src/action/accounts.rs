@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_go_compat::{io_text, user_file, word};
-use quorate_proto::authpb::{Permission, permission::Type};
+use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb as pb;
-use quorate_store::kv::range::prefix_end;
-use serde_json::Value;
+use quorate_store::auth::users_file::{self, Account, without_line_end};
 
 use super::config::check_json;
 use super::server_error;
@@ -22,14 +21,6 @@ const ROOT: &str = "root";
 /// How often `--unless-enabled` begins again after another command has changed the same users.
 const COLLISIONS_MAX: u32 = 20;
 const COLLISION_PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// A user, and the role that has the same name.
-#[derive(Debug, PartialEq)]
-struct Account {
-    name: String,
-    password: String,
-    permissions: Vec<Permission>,
-}
 
 /// `auth apply`
 pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
@@ -66,7 +57,7 @@ async fn apply_unless_enabled(settings: &Arc<Settings>, path: &str) -> Result<Op
 
 /// Returns the names of the file's users.
 pub(super) async fn apply_file(settings: &Arc<Settings>, path: &str) -> Result<Vec<String>, Failure> {
-    let accounts = read_text(path).and_then(|text| parse(&text, |file| read_text(&password_path(path, file))));
+    let accounts = read_text(path).and_then(|text| parse(path, &text, read_text));
     let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
     if let Identity::Login { name, password } = &settings.identity
         && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
@@ -181,81 +172,23 @@ async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), F
     Ok(())
 }
 
-fn without_line_end(text: &str) -> &str {
-    text.trim_end_matches(['\r', '\n'])
-}
-
-/// `{folder}/` at the beginning of a path stands for the directory of the users' file.
-fn password_path(users: &str, file: &str) -> String {
-    let directory = &users[..users.rfind('/').map_or(0, |slash| slash + 1)];
-    file.strip_prefix("{folder}/").map_or_else(|| file.to_owned(), |rest| format!("{directory}{rest}"))
-}
-
 fn read_text(path: &str) -> Result<String, String> {
     user_file::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
 }
 
-/// Parses the accounts of a file. Root comes last, since changing its password revokes this client's own token.
-fn parse(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Vec<Account>, String> {
-    // A `Value` keeps only the last of a repeated user or field, which would drop permissions.
+fn parse(path: &str, text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Vec<Account>, String> {
+    // The parser keeps only the last of a repeated user or field, which would drop permissions.
     check_json(text)?;
-    let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let users = document.as_object().filter(|users| users.contains_key(ROOT));
-    let users = users.ok_or("expected a JSON object with one entry for each user, and root among them")?;
-
-    let accounts = users
-        .iter()
-        .map(|(name, user)| parse_account(name, user, &read).map_err(|reason| format!("user {name:?}: {reason}")));
-    let mut accounts = accounts.collect::<Result<Vec<_>, _>>()?;
-    accounts.sort_by_key(|account| account.name == ROOT);
-    Ok(accounts)
-}
-
-fn parse_account(name: &str, user: &Value, read: impl Fn(&str) -> Result<String, String>) -> Result<Account, String> {
-    let file = user.get("password-file").and_then(Value::as_str).ok_or("password-file is missing")?;
-    let password = without_line_end(&read(file)?).to_owned();
-    if name.is_empty() || password.is_empty() {
-        return Err("the name or the password is empty".to_owned());
-    }
-    // UTF-16 without a byte order mark is valid UTF-8, but no command line or variable can hold its zero bytes.
-    if password.contains('\0') {
-        return Err(format!("{file} has a zero byte; save it as UTF-8"));
-    }
-
-    let mut permissions: Vec<Permission> = Vec::new();
-    for (field, prefixes) in user.as_object().into_iter().flatten().filter(|(field, _)| *field != "password-file") {
-        let allowed = match field.as_str() {
-            _ if name == ROOT => return Err("root may do everything, and takes only password-file".to_owned()),
-            "read" => Type::Read,
-            "write" => Type::Write,
-            "readwrite" => Type::Readwrite,
-            _ => return Err(format!("unknown field {field:?}: use password-file, read, write or readwrite")),
-        };
-        let prefixes = prefixes.as_array().and_then(|list| list.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
-        for prefix in prefixes.ok_or_else(|| format!("{field} must be a list of prefixes"))? {
-            let (key, range_end) =
-                if prefix.is_empty() { (vec![0], vec![0]) } else { (prefix.into(), prefix_end(prefix.as_bytes())) };
-            // A role has one permission for each range.
-            match permissions.iter_mut().find(|known| known.key == key && known.range_end == range_end) {
-                Some(known) if known.perm_type != i32::from(allowed) => known.perm_type = Type::Readwrite.into(),
-                Some(_) => {}
-                None => permissions.push(Permission {
-                    perm_type: allowed.into(),
-                    key: key.into(),
-                    range_end: range_end.into(),
-                }),
-            }
-        }
-    }
-    Ok(Account { name: name.to_owned(), password, permissions })
+    users_file::parse(path, text, read)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::authpb::permission::Type;
 
     fn parsed(users: &str) -> Result<Vec<Account>, String> {
-        parse(&format!(r#"{{"root": {{"password-file": "r"}}{users}}}"#), |file| Ok(format!("{file}\r\n")))
+        parse("", &format!(r#"{{"root": {{"password-file": "r"}}{users}}}"#), |file| Ok(format!("{file}\r\n")))
     }
 
     #[test]
@@ -282,6 +215,6 @@ mod tests {
         ] {
             assert!(parsed(&format!(r#", "web": {user}"#)).unwrap_err().contains(reason), "{user}");
         }
-        assert!(parse("{}", |_| unreachable!()).unwrap_err().contains("root"));
+        assert!(parse("", "{}", |_| unreachable!()).unwrap_err().contains("root"));
     }
 }

@@ -29,6 +29,7 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     ensure_log_directories(&config)?;
     Authenticator::start(&config.tokens, config.bcrypt_cost)?;
     config.backup.key()?;
+    config.users_file.as_deref().map(super::users::read).transpose()?;
 
     // Loading a generated certificate would write it into the data directory.
     if config.peers.tls.generated.is_some() {

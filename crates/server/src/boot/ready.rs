@@ -1,5 +1,6 @@
 //! Makes a member ready to serve: it publishes its name and addresses to the cluster.
 
+use super::users::AuthGate;
 use quorate_daemon::notify_ready;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
@@ -120,7 +121,7 @@ async fn until_leaderless(handle: &MemberHandle, election: Duration) {
 /// would begin in the past, at revisions that may be compacted. Without a leader, the member serves its local data if
 /// `permissions_are_certain`: no client may read what a quorum has forbidden.
 pub(super) async fn become_ready(
-    handle: MemberHandle,
+    gate: AuthGate,
     config: Config,
     served: Vec<Served>,
     greeting: Greeting,
@@ -128,6 +129,7 @@ pub(super) async fn become_ready(
     peers: Transport,
     permissions_are_certain: bool,
 ) {
+    let handle = gate.handle.clone();
     let publish = MemberPublish {
         member_id: handle.identity().member_id,
         name: config.cluster.name.clone(),
@@ -140,7 +142,9 @@ pub(super) async fn become_ready(
         tokio::select! {
             () = &mut publishing => {}
             () = until_leaderless(&handle, Duration::from_millis(config.consensus.election_timeout_ms)) => {
-                if permissions_are_certain {
+                if !gate.is_open() {
+                    tracing::warn!("there is no leader, and authentication is not enabled yet: no client is served");
+                } else if permissions_are_certain {
                     tracing::warn!("there is no leader: clients are served what this member has, which may be old");
                     let _ = ready.send(true);
                     notify_ready();
@@ -155,6 +159,7 @@ pub(super) async fn become_ready(
         }
     }
     quorate_member::await_imminent_feature_level(&handle, &peers).await;
+    gate.open().await;
 
     // The send fails if the member has no client addresses.
     let _ = ready.send(true);

@@ -10,6 +10,7 @@ mod change;
 mod role;
 mod size;
 mod user;
+pub mod users_file;
 mod view;
 
 #[cfg(test)]
