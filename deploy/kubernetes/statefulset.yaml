@@ -1,4 +1,5 @@
-# A Quorate cluster of three members. You can apply it to any namespace:
+# A Quorate cluster of three members. You can apply it to any namespace. Its pods start once the Secret with the cluster token exists:
+#   kubectl create secret generic quorate-token --namespace NAMESPACE --from-literal=token="$(openssl rand -hex 32)"
 #   kubectl apply --namespace NAMESPACE -f statefulset.yaml
 #
 # Clients in the cluster use http://quorate.NAMESPACE.svc:2379.
@@ -6,17 +7,18 @@
 # `quorate:0.8.0` is a placeholder: replace it with the image that you built or mirrored. The image must have the
 # program `quorate` on its PATH.
 #
-# Traffic is not encrypted here, and any pod that can reach the client port can read and write. To enable TLS:
+# The token keeps other pods from joining. But traffic is not encrypted here, any pod that can reach the client port can read and
+# write, and any pod that can reach the peer port can pose as an existing member. To enable TLS:
 #   1. Generate a certificate for each pod:
 #      certificates/make.sh pki quorate-0=quorate-0.quorate-peers.NAMESPACE.svc,quorate.NAMESPACE.svc ...
 #   2. Mount the files from a Secret, and pass them with the flags that docs/security.md lists. Also set
-#      --peer-cert-allowed-cn=quorate-0,quorate-1,quorate-2, because the token below is not secret.
+#      --peer-cert-allowed-cn=quorate-0,quorate-1,quorate-2, so that no client's certificate counts as a member's.
 #   3. Change the URLs of ports 2379 and 2380 to `https`. The probes need no certificate: they use port 2381.
 #
 # The members are fixed by `--initial-cluster`: do not change `replicas` alone. A member that has lost its volume
 # rejoins automatically. A member that you have removed does not: to bring it back, delete its volume claim and its pod, and run
 #   kubectl exec quorate-0 -- quorate ctl member allow quorate-2
-# The chart in ../helm sets up TLS for you, and can scale the cluster.
+# The chart in ../helm sets up TLS and passwords for you, and can scale the cluster.
 apiVersion: v1
 kind: Service
 metadata:
@@ -128,7 +130,6 @@ spec:
               quorate-1=http://quorate-1.quorate-peers.$(POD_NAMESPACE).svc:2380,\
               quorate-2=http://quorate-2.quorate-peers.$(POD_NAMESPACE).svc:2380"
             - --initial-cluster-state=auto
-            - --initial-cluster-token=$(POD_NAMESPACE)/quorate
             - --quota-backend-bytes=2147483648
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
@@ -141,6 +142,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # With `auto`, any process that knows the token can join, and gets all data.
+            - name: ETCD_INITIAL_CLUSTER_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: quorate-token
+                  key: token
           ports:
             - name: client
               containerPort: 2379

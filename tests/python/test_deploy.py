@@ -406,7 +406,7 @@ def test_backup_keeps_the_new_snapshot(tmp_path: pathlib.Path, programs: pathlib
 
 
 def test_statefulset(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
-    """Three members start with the command line of the pods, and the probes find them ready."""
+    """Three members start with the command line of the pods, and the probes find them ready. A pod without their Secret cannot join."""
     documents = list(yaml.safe_load_all((DEPLOY / "kubernetes/statefulset.yaml").read_text()))
     (stateful_set,) = (document for document in documents if document["kind"] == "StatefulSet")
     services = {
@@ -421,15 +421,16 @@ def test_statefulset(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
         assert {port["targetPort"] for port in service["ports"]} <= ports.keys()
 
     pods = [f"{name}-{number}" for number in range(spec["replicas"])]
-    addresses = {(pod, port): free_address() for pod in pods for port in ports.values()}
+    addresses = {(pod, port): free_address() for pod in [*pods, "stranger"] for port in ports.values()}
+    secret_names = [variable["name"] for variable in container["env"] if "secretKeyRef" in variable["valueFrom"]]
 
-    def command(pod: str) -> list[str]:
+    def command(pod: str, secret: str) -> list[str]:
         """The container's command line as the pod has it, with loopback addresses and a folder of its own."""
 
         def address(found: re.Match[str]) -> str:
             return addresses[found[1] or pod, int(found[2])]
 
-        words = []
+        words = ["env", *(f"{variable}={secret}" for variable in secret_names)]
         for word in [*container["command"], *container["args"]]:
             word = word.replace("$(POD_NAME)", pod).replace("$(POD_NAMESPACE)", "test")
             word = re.sub(rf"(?:0\.0\.0\.0|([\w-]+)\.{spec['serviceName']}\.test\.svc):(\d+)", address, word)
@@ -437,13 +438,23 @@ def test_statefulset(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
         assert "$(" not in " ".join(words), words
         return words
 
-    first, second, third = (Daemon(command(pod), tmp_path / f"{pod}.log", programs) for pod in pods)
+    def start(pod: str, secret: str) -> Daemon:
+        return Daemon(command(pod, secret), tmp_path / f"{pod}.log", programs)
+
+    first, second, third = (start(pod, "test/quorate") for pod in pods)
     with first, second, third:
         for daemon, pod in zip([first, second, third], pods, strict=True):
             for kind in "startupProbe", "livenessProbe", "readinessProbe":
                 probe = container[kind]["httpGet"]
                 url = f"http://{addresses[pod, ports[probe['port']]]}{probe['path']}"
                 daemon.wait_until(f"{kind} of {pod}", functools.partial(answers, url))
+
+    # The cluster began with the token of 0.7.0's file. It gets a secret one, with which a pod that has lost its volume rejoins.
+    shutil.rmtree(tmp_path / pods[2])
+    with start(pods[0], "secret"), start(pods[1], "secret"), start(pods[2], "secret") as wiped:
+        wiped.wait_until("the rejoin", lambda: answers(f"http://{addresses[pods[2], ports['metrics']]}/readyz"))
+        with start("stranger", "test/quorate") as stranger:
+            stranger.wait_until("the refusal", lambda: "it refuses this member" in stranger.log.read_text())
 
 
 def test_kubeadm_uses_the_files_of_the_client(cluster: Cluster) -> None:
