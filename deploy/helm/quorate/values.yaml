@@ -74,8 +74,11 @@ tls:
 
 # Authentication and role-based access control (RBAC).
 auth:
-  enabled: false
-  # A Secret with one key for each user, including root. The values are the passwords, without a trailing newline.
+  # If empty, a new release requires passwords, and an upgrade keeps what the release has. `helm template` and Argo CD cannot see
+  # the release, so they need true with a secretName, or false.
+  enabled: ""
+  # A Secret with one key for each user, including root. The values are the passwords, without a trailing newline. If empty, the
+  # release keeps its Secret, or the chart generates NAME-passwords.
   secretName: ""
   # The permissions of each user on key prefixes, for example `web: {readwrite: [web/], read: [config/]}`.
   users: {}

@@ -35,7 +35,7 @@ func keptCAs(t *testing.T, i *installation) {
 func renderedCAs(t *testing.T, i *installation) {
 	apply := func(chart, settings string) (string, error) {
 		t.Helper()
-		manifest, err := i.helmCommand("template", release, chart, "--set=stopped=true,tls.enabled=true,"+settings).Output()
+		manifest, err := i.helmCommand("template", release, chart, "--set=stopped=true,tls.enabled=true,"+withoutUsers+","+settings).Output()
 		Must(t, err)
 		kubectl := exec.Command("kubectl", "apply", "--validate=false", "--namespace", i.namespace, "--filename=-")
 		kubectl.Env, kubectl.Stdin = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig), bytes.NewReader(manifest)

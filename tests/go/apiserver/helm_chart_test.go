@@ -30,6 +30,7 @@ func TestTheChart(t *testing.T) {
 		"Joining": shrinkWhileAPodJoins, "Abandoned": abandonedShrink, "Repeated": repeatedShrink,
 		"Unnamed": unnamedMembers, "Regrown": regrown, "Allowed": allowedNames,
 		"Kept": keptCAs, "Rendered": renderedCAs, "Reset": resetValues,
+		"Generated": generatedPasswords, "Open": openRelease, "Own": ownPasswords,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
@@ -135,7 +136,7 @@ func wrongImage(t *testing.T, i *installation) {
 	}
 
 	// No pod of a new release starts, so a rolling update would wait for a quorum forever.
-	i.set("image.tag=" + wrongTag)
+	i.set(withoutUsers + ",image.tag=" + wrongTag)
 	for number := range 3 {
 		awaitWrong(podName(number))
 	}

@@ -13,7 +13,7 @@ const shrinkJob = release + "-shrink"
 
 // A pod that joins after the Job has listed the members must not stay behind as a voter without a pod.
 func shrinkWhileAPodJoins(t *testing.T, i *installation) {
-	i.set("replicas=3")
+	i.set(withoutUsers + ",replicas=3")
 	i.awaitMembers(3, 0)
 
 	// The last pod starts only when the Job has exited, and Helm learns of that exit only when the pod is ready.
@@ -96,7 +96,7 @@ func abandonedShrink(t *testing.T, i *installation) {
 
 // The chart has not counted a member that joined after its numbers were read, and nobody has ordered its removal.
 func unnamedMembers(t *testing.T, i *installation) {
-	i.set("replicas=1,readReplicas.count=2")
+	i.set(withoutUsers + ",replicas=1,readReplicas.count=2")
 	i.awaitMembers(1, 2)
 	i.set("readReplicas.count=1,removeMembers=quorate-replica-1", "--no-hooks")
 	i.set("readReplicas.count=0,removeMembers=quorate-replica-0")

@@ -14,7 +14,7 @@ import (
 
 func TestTheChartTellsReadReplicasFromVoters(t *testing.T) {
 	said, err := exec.Command("helm", "template", release, chart, "--set=monitoring.enabled=true,readReplicas.count=1",
-		"--set=nodeSelector.pool=voters,readReplicas.nodeSelector.zone=far").Output()
+		"--set=nodeSelector.pool=voters,readReplicas.nodeSelector.zone=far,"+withoutUsers).Output()
 	Must(t, err)
 
 	// The first selector of an object chooses its pods.
@@ -47,7 +47,8 @@ func TestTheChartTellsReadReplicasFromVoters(t *testing.T) {
 }
 
 func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
-	said, err := exec.Command("helm", "template", "a", chart, "--set=monitoring.enabled=true", "--show-only=templates/monitoring.yaml").Output()
+	said, err := exec.Command("helm", "template", "a", chart, "--set=monitoring.enabled=true,"+withoutUsers,
+		"--show-only=templates/monitoring.yaml").Output()
 	Must(t, err)
 	text, job := string(said), "quorate/default/a-quorate"
 	if !strings.Contains(text, "replacement: "+job) || !strings.Contains(text, `job="`+job+`"`) || strings.Contains(text, `job=~"quorate`) {
@@ -66,7 +67,7 @@ const ownPeerSecret = "--set=peerTls.secretName=peers"
 func TestTheChartRefusesWrongValues(t *testing.T) {
 	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true",
 		"image.tag=20261231235959123"} {
-		if _, err := render(chart, ownPeerSecret, "--set="+wrong); err == nil {
+		if _, err := render(chart, ownPeerSecret, "--set="+withoutUsers, "--set="+wrong); err == nil {
 			t.Errorf("%s is accepted", wrong)
 		}
 	}
@@ -84,13 +85,13 @@ func TestTheChartRefusesWrongValues(t *testing.T) {
 
 // A rendering cannot see where the data is, so a confirmation is valid for one directory.
 func TestARenderingConfirmsItsDataDirectory(t *testing.T) {
-	said, err := render(chart, ownPeerSecret, "--set=storage.folder=first")
+	said, err := render(chart, ownPeerSecret, "--set=storage.folder=first,"+withoutUsers)
 	confirmation := regexp.MustCompile(`confirmRevision=\S+`).FindString(said)
 	if err == nil || confirmation == "" {
 		t.Fatalf("%v: %s", err, said)
 	}
 	for folder, isAccepted := range map[string]bool{"first": true, "second": false} {
-		if said, err := render(chart, ownPeerSecret, "--set=storage.folder="+folder+","+confirmation); (err == nil) != isAccepted {
+		if said, err := render(chart, ownPeerSecret, "--set=storage.folder="+folder+","+withoutUsers+","+confirmation); (err == nil) != isAccepted {
 			t.Errorf("%s: %v: %s", folder, err, said)
 		}
 	}

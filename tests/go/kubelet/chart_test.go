@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// The manual's placeholder for a password is a valid password.
-	password = "..."
+	// password is root's generated password, as a word for the shell.
+	password = "$(kubectl get secret quorate-passwords -o 'jsonpath={.data.root}' | base64 -d)"
 	asRoot   = "kubectl exec quorate-0 -c quorate -- quorate ctl --user root:" + password + " "
 	// memoryLimit is below the data that the test writes.
 	memoryLimit = "256Mi"
@@ -93,14 +93,14 @@ func (r *release) install() {
 // installWith adds to the manual's values. The members' default requests would not fit on a small machine.
 func (r *release) installWith(values string) {
 	r.write("mine.yaml", helmPage.block(r.t, "Install", "mine.yaml;")+"resources: {requests: {cpu: 100m, memory: 128Mi}}\n"+values)
-	said := r.run("{\n%s} <<< %s", helmPage.block(r.t, "Install", "helm install"), password)
+	said := r.follow(helmPage, "Install", "helm install")
 	if !strings.Contains(said, "Succeeded") || strings.Count(said, ", started,") != 3 {
 		r.t.Fatalf("the test or a member is missing:\n%s", said)
 	}
 }
 
 func (r *release) reinstallLastRelease() {
-	r.run(`helm uninstall quorate --wait; kubectl delete pvc --all; kubectl delete configmap/quorate-data-directories secret/{passwords,quorate-tls,quorate-peer-tls}`)
+	r.run(`helm uninstall quorate --wait; kubectl delete pvc --all; kubectl delete configmap/quorate-data-directories secret/{quorate-passwords,quorate-tls,quorate-peer-tls}`)
 	r.run("curl -fsS -X DELETE 'http://127.0.0.1:8888/buckets/backups/prod?recursive=true'")
 	r.installWith("image: {tag: " + lastChartTag + "}\n")
 	r.expect("quorate "+lastChartTag, "kubectl exec quorate-0 -- quorate --version")
@@ -115,7 +115,8 @@ func (r *release) startWriter() {
 func (r *release) newClient() store {
 	config := &tls.Config{ServerName: "quorate.default.svc", RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM([]byte(r.run(`kubectl get secret quorate-tls -o 'jsonpath={.data.ca\.crt}' | base64 -d`)))
-	return r.newServiceStore("https", "quorate", config, fmt.Sprintf(`{"name": "web", "password": %q}`, password))
+	web := r.run(`kubectl get secret quorate-passwords -o 'jsonpath={.data.web}' | base64 -d`)
+	return r.newServiceStore("https", "quorate", config, fmt.Sprintf(`{"name": "web", "password": %q}`, web))
 }
 
 // awaitMembers waits for the rollout, and until the cluster has just so many voters.

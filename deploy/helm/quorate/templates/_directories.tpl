@@ -3,14 +3,16 @@
 {{/* The ConfigMap that lists the data directories. It outlives the release, but a new installation ignores it if the volumes are gone. */}}
 {{- define "quorate.folderRecord" -}}
 {{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-data-directories" (include "quorate.name" .)) }}
-{{- if and $record .Release.IsInstall }}
-  {{- $hasVolumes := false }}
-  {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
-    {{- if hasPrefix (printf "data-%s-" (include "quorate.name" $)) .metadata.name }}{{ $hasVolumes = true }}{{ end }}
-  {{- end }}
-  {{- if not $hasVolumes }}{{ $record = dict }}{{ end }}
-{{- end }}
+{{- if and $record .Release.IsInstall (not (include "quorate.hasVolumes" .)) }}{{ $record = dict }}{{ end }}
 {{- toJson $record }}
+{{- end }}
+
+{{/* Is not empty if a volume claim of a voter or a read replica exists. */}}
+{{- define "quorate.hasVolumes" -}}
+{{- $claims := list (print "data-" (include "quorate.name" .)) (print "data-" (include "quorate.replicaName" .)) }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+  {{- if has (regexReplaceAll "-[0-9]+$" .metadata.name "") $claims }}true{{ end }}
+{{- end }}
 {{- end }}
 
 {{/*

@@ -36,7 +36,7 @@
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
-{{/* Is not empty for a release that lacks `member allow` and `member keep --remove-only`. Its cluster remembers no removed names. */}}
+{{/* Is not empty for a release that lacks `member allow`, `member keep --remove-only` and --quorate-users-file. */}}
 {{- define "quorate.hasOldImage" -}}
 {{ if regexMatch `^0\.[4-7]\.\d+$` (toString .Values.image.tag) }}true{{ end }}
 {{- end }}
@@ -99,6 +99,7 @@ securityContext:
 {{- define "quorate.job" -}}
 {{- $values := .root.Values }}
 {{- $name := include "quorate.name" .root }}
+{{- $passwords := include "quorate.passwords" .root }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -143,11 +144,11 @@ spec:
             - {name: ETCDCTL_CERT, value: /etc/quorate/tls/tls.crt}
             - {name: ETCDCTL_KEY, value: /etc/quorate/tls/tls.key}
             {{- end }}
-            {{- if $values.auth.enabled }}
+            {{- if $passwords }}
             - {name: ETCDCTL_USER, value: root}
             - name: ETCDCTL_PASSWORD
               valueFrom:
-                secretKeyRef: {name: {{ quote $values.auth.secretName }}, key: root}
+                secretKeyRef: {name: {{ quote $passwords }}, key: root}
             {{- end }}
           volumeMounts:
             {{- if $values.tls.enabled }}
@@ -163,6 +164,6 @@ spec:
         {{- end }}
         {{- if eq .name "users" }}
         - {name: users, configMap: {name: {{ $name }}}}
-        - {name: passwords, secret: {secretName: {{ quote $values.auth.secretName }}}}
+        - {name: passwords, secret: {secretName: {{ quote $passwords }}}}
         {{- end }}
 {{- end }}

@@ -8,11 +8,9 @@
 {{- if le (int64 .Values.quotaBytes) 0 }}
 {{- fail "quotaBytes must be a plain number of bytes" }}
 {{- end }}
-{{- if and .Values.auth.enabled (not .Values.auth.secretName) }}
-{{- fail "auth.enabled requires auth.secretName, the name of a Secret with the passwords" }}
-{{- end }}
-{{- if and .Values.auth.users (not .Values.auth.enabled) }}
-{{- fail "auth.users has no effect without auth.enabled" }}
+{{- $passwords := include "quorate.passwords" . }}
+{{- if and .Values.auth.users (not $passwords) }}
+{{- fail "auth.users has no effect without auth.enabled=true" }}
 {{- end }}
 {{- if and .Values.tls.requireClientCertificates (not (and .Values.tls.enabled .Values.tls.secretName)) }}
 {{- fail "tls.requireClientCertificates requires tls.enabled and tls.secretName, because the client certificates must come from your own certificate authority" }}
@@ -43,7 +41,7 @@ data:
     {{- range $number := until (int (include "quorate.replicaCount" .)) }}
     {{- if $number }},{{ end }}{{ $replicaName }}-{{ $number }}=https://{{ $replicaName }}-{{ $number }}.{{ $domain }}:2380
     {{- end }}"
-  {{- if .Values.auth.enabled }}
+  {{- if $passwords }}
   {{- $users := dict }}
   {{- range $user, $rights := merge (dict "root" dict) .Values.auth.users }}
   {{- $_ := set $users $user (merge (dict "password-file" (printf "/etc/quorate/passwords/%s" $user)) ($rights | default dict)) }}
@@ -51,7 +49,7 @@ data:
   users.json: {{ toJson $users | quote }}
   {{- end }}
 ---
-# The volumes keep every data directory, also after `helm uninstall`, so this list has to stay, too.
+# The volumes keep every data directory, also after `helm uninstall`, so this record has to stay, too.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -61,6 +59,10 @@ metadata:
     helm.sh/resource-policy: keep
 data:
   folders: {{ include "quorate.nextFolders" . | quote }}
+  auth: {{ empty $passwords | not | quote }}
+  # auth.enabled=false leaves the passwords in the data, so the name of their Secret stays.
+  passwords: {{ $passwords | default (include "quorate.authBefore" . | fromJson).secretName | quote }}
+{{- include "quorate.passwordSecret" . }}
 {{- $members := list (printf "*.%s" $domain) (printf "*.%s.%v" $domain .Values.clusterDomain) }}
 {{- if not .Values.peerTls.secretName }}
 ---

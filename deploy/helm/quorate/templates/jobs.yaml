@@ -33,7 +33,8 @@ the upgrade would wait for the new pods under --wait, and a hook before it for a
 ---
 {{- include "quorate.job" (dict "root" . "name" (printf "allow-%d" (int .Release.Revision)) "hook" "" "args" (concat (list "member" "allow") $allowing)) }}
 {{- end }}
-{{- if and .Values.auth.enabled $isServing }}
+{{- /* The members enable authentication themselves, so a release with only a generated root password has nothing to apply. */}}
+{{- if and $isServing (or .Values.auth.users .Values.auth.secretName) (include "quorate.passwords" .) }}
 ---
 {{- include "quorate.job" (dict "root" . "name" "users" "hook" "post-install,post-upgrade" "args" (list "auth" "apply" "/etc/quorate/users/users.json")) }}
 {{- end }}

@@ -85,6 +85,7 @@ spec:
 {{- $name := include "quorate.name" . }}
 {{- $host := printf "$(POD_NAME).%s" (include "quorate.domain" .) }}
 {{- $scheme := include "quorate.scheme" . }}
+{{- $passwords := include "quorate.passwords" . }}
     metadata:
       labels: {{- include "quorate.selector" . | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
@@ -163,10 +164,13 @@ spec:
             - name: INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: initial-cluster}
-            # An image of an earlier release ignores the variable, but would refuse the flag.
+            # An image of an earlier release ignores these variables, but would refuse the flags.
             - name: ETCD_QUORATE_INITIAL_REPLICAS
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: initial-replicas}
+            {{- if $passwords }}
+            - {name: ETCD_QUORATE_USERS_FILE, value: /etc/quorate/users/users.json}
+            {{- end }}
             # For `kubectl exec POD -- quorate recover`.
             - name: QUORATE_RECOVER_FLAGS
               value: >-
@@ -192,8 +196,8 @@ spec:
             - {name: metrics, containerPort: 2381}
           # A member that waits for its cluster, repairs its data or has no quorum is alive: a restart would not help it.
           startupProbe:
-            {{- if .Values.auth.enabled }}
-            # A pod must not enter the Service before authentication is enabled, also if the cluster has bootstrapped again.
+            {{- if $passwords }}
+            # A rollout must not pass a member that cannot enable authentication. For an image of an earlier release, the probe enables it.
             # The probe waits for DNS and the quorum, because each failure is logged as a warning.
             exec:
               command: [quorate, ctl, auth, apply, --unless-enabled, /etc/quorate/users/users.json, --dial-timeout=1m, --command-timeout=1m]
@@ -226,7 +230,7 @@ spec:
             {{- if .Values.backup.keySecret }}
             - {name: backup, mountPath: /etc/quorate/backup, readOnly: true}
             {{- end }}
-            {{- if .Values.auth.enabled }}
+            {{- if $passwords }}
             - {name: users, mountPath: /etc/quorate/users, readOnly: true}
             - {name: passwords, mountPath: /etc/quorate/passwords, readOnly: true}
             {{- end }}
@@ -242,9 +246,9 @@ spec:
         {{- end }}
       volumes:
         - {name: temporary, emptyDir: {}}
-        {{- if .Values.auth.enabled }}
+        {{- if $passwords }}
         - {name: users, configMap: {name: {{ $name }}}}
-        - {name: passwords, secret: {secretName: {{ quote .Values.auth.secretName }}}}
+        - {name: passwords, secret: {secretName: {{ quote $passwords }}}}
         {{- end }}
         - {name: peer-tls, secret: {secretName: {{ .Values.peerTls.secretName | default (printf "%s-peer-tls" $name) | quote }}}}
         {{- if .Values.tls.enabled }}
