@@ -1,6 +1,7 @@
 package tls
 
 import (
+	"bufio"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -111,4 +112,59 @@ func TestARevokedMember(t *testing.T) {
 			return Wanted("a refusal")
 		})
 	})
+}
+
+func TestARevocationEndsOpenConnections(t *testing.T) {
+	t.Parallel()
+	authority := NewAuthority(t, "authority")
+	good, leaked := authority.Issue("good", nil), authority.Issue("leaked", nil)
+	s := server(t, Programs(t).Server, authority, "--trusted-ca-file", authority.File, "--client-crl-file", authority.Revoke("list.crl"))
+	s.TLS = authority.Trusting(good)
+	s.Start("", "new")
+	s.AwaitReady()
+
+	// Each client has one connection, and cannot open another unnoticed.
+	asker := func(certificate Certificate) func() error {
+		conn, err := tls.Dial("tcp", s.Endpoint(), authority.Trusting(certificate))
+		Must(t, err)
+		t.Cleanup(func() { conn.Close() })
+		replies := bufio.NewReader(conn)
+		return func() error {
+			fmt.Fprint(conn, "HEAD /metrics HTTP/1.1\r\nHost: member\r\n\r\n")
+			_, err := http.ReadResponse(replies, &http.Request{Method: "HEAD"})
+			return err
+		}
+	}
+	askGood, askLeaked := asker(good), asker(leaked)
+	Must(t, askLeaked())
+	authority.Revoke("list.crl", leaked)
+	Eventually(t, ReadyLimit, "the end of the connection", func() error {
+		if askLeaked() == nil {
+			return Wanted("it is still served")
+		}
+		return nil
+	})
+	Must(t, askGood())
+}
+
+func TestARevokedMemberGetsNoFurtherData(t *testing.T) {
+	t.Parallel()
+	authority := NewAuthority(t, "authority")
+	list, certificates := authority.Revoke("list.crl"), map[*Server]Certificate{}
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
+		own := authority.Issue(s.Name, For(strings.TrimPrefix(s.PeerURL, "http://"), "127.0.0.1"))
+		certificates[s] = own
+		s.SecurePeers("--peer-cert-file", own.CertFile, "--peer-key-file", own.KeyFile, "--peer-trusted-ca-file", authority.File,
+			"--peer-crl-file", list)
+	})
+	leader, revoked := c.Leader(), c.Followers()[0]
+	authority.Revoke("list.crl", certificates[revoked])
+	Eventually(t, ReadyLimit, "the isolation", func() error {
+		if status, err := revoked.Status(); err == nil && status.Leader != 0 {
+			return Wanted("it still hears a leader")
+		}
+		return nil
+	})
+	_, err := Client(t, leader).Put(t.Context(), "later", "secret")
+	Must(t, err)
 }

@@ -12,7 +12,6 @@ use super::transport::Transport;
 use futures::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use quorate_net::client::connect::ConnectError;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,9 +65,6 @@ pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
 async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError> {
     let (peer, dialer) = (link.peer(), &transport.config().dialer);
     let mut stream = dial(&link.addresses(), REVERSE_PATH, "", &transport.route(peer), dialer).await?.stream;
-    if dialer.is_revoked(&stream) {
-        return Err(ConnectError::Handshake("the peer's certificate is revoked".to_owned()).into());
-    }
     stream.write_u8(READY).await?;
     stream.flush().await?;
     let used = Arc::new(Notify::new());

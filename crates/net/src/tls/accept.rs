@@ -8,6 +8,7 @@ use super::files::{self, CertificateAuthorities, TlsError};
 use super::handshakes::{HandshakeCancelled, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
+use super::revocable::Revocable;
 use super::settings::{GeneratedCertificate, TlsSettings};
 use super::sources::{OwnKeyPair, Sources};
 use super::stream::Stream;
@@ -267,7 +268,8 @@ impl TlsAcceptor {
         }
         let common_name =
             names.into_iter().next().filter(|_| self.uses_common_name).map(|names| names.common_name.into());
-        Ok(Accepted { stream: Stream::Tls(Box::new(TlsStream::Server(stream))), common_name, remote })
+        let stream = Revocable::new(TlsStream::Server(stream), self.sources.revocations.clone());
+        Ok(Accepted { stream: Stream::Tls(Box::new(stream)), common_name, remote })
     }
 
     /// Performs etcd's checks after the handshake: the remote address, and the revocation list.
@@ -276,14 +278,8 @@ impl TlsAcceptor {
         if self.checks_addresses {
             remote_address::check(own, remote, &SystemResolver).await?;
         }
-        let revoked = self.sources.revoked();
-        match presented.iter().find(|names| revoked.contains(&names.serial)) {
-            Some(names) => {
-                let serial = quorate_go_compat::hex(&names.serial);
-                Err(format!("transport: certificate serial {serial} revoked"))
-            }
-            None => Ok(()),
-        }
+        let serials = presented.iter().map(|names| &names.serial);
+        self.sources.revocations.as_ref().map_or(Ok(()), |revocations| revocations.check(serials))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The client's side of TLS: presents this side's certificate, if it has one, and verifies the server's.
 
-use super::certificate::CertificateNames;
 use super::credential::Credential;
 use super::files::{self, CertificateAuthorities, TlsError};
 use super::reload::Reloading;
+use super::revocable::Revocable;
 use super::settings::TlsSettings;
 use super::sources::{OwnKeyPair, Sources};
 use super::stream::Stream;
@@ -53,8 +53,10 @@ impl TlsDialer {
     /// Performs the handshake with the server `host`. [`super::handshake_text`] formats the error.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
-        let config = self.sources().map_err(|error| io::Error::other(error.clone()))?.config();
-        client_handshake(config, socket, host).await
+        let sources = self.sources().map_err(|error| io::Error::other(error.clone()))?;
+        let stream = Revocable::new(handshake(sources.config(), socket, host).await?, sources.revocations.clone());
+        stream.check()?;
+        Ok(Stream::Tls(Box::new(stream)))
     }
 
     /// Returns the certificate with which this side connects, unless that is the certificate of its listener.
@@ -66,26 +68,17 @@ impl TlsDialer {
     pub fn certificate(&self) -> Option<Credential> {
         Credential::of_chain(&Option::as_ref(&self.sources().ok()?.own())?.cert)
     }
-
-    /// Returns whether the server's certificate is revoked. [`Self::connect`] does not check this, so a caller must ask
-    /// before it trusts data from the server.
-    pub fn is_revoked(&self, stream: &Stream) -> bool {
-        let (Stream::Tls(stream), Ok(sources)) = (stream, self.sources()) else { return false };
-        let revoked = sources.revoked();
-        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        presented.iter().any(|certificate| {
-            // A certificate that cannot be parsed counts as revoked.
-            CertificateNames::read(certificate).is_none_or(|names| revoked.contains(&names.serial))
-        })
-    }
 }
 
 /// Performs the client's handshake, and verifies that the server's certificate is valid for `host`.
 pub(crate) async fn client_handshake(config: Arc<ClientConfig>, socket: Socket, host: &str) -> io::Result<Stream> {
+    Ok(Stream::Tls(Box::new(Revocable::new(handshake(config, socket, host).await?, None))))
+}
+
+async fn handshake(config: Arc<ClientConfig>, socket: Socket, host: &str) -> io::Result<TlsStream<Socket>> {
     let name = ServerName::try_from(host.to_owned())
         .map_err(|_| io::Error::other(format!("tls: {host:?} is not a valid server name")))?;
-    let stream = TlsConnector::from(config).connect(name, socket).await?;
-    Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
+    Ok(TlsStream::Client(TlsConnector::from(config).connect(name, socket).await?))
 }
 
 fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Sources<ClientConfig>, TlsError> {

@@ -17,6 +17,7 @@ mod keys;
 mod relaxed;
 mod reload;
 mod remote_address;
+mod revocable;
 mod settings;
 mod sources;
 mod stream;

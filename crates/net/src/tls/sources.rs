@@ -2,8 +2,9 @@
 //!
 //! Each kind is read again by itself, so a broken key file does not hold back a revocation or the removal of a CA.
 
-use super::files::{self, CertificateAuthorities, RevokedSerials, TlsError};
+use super::files::{self, CertificateAuthorities, TlsError};
 use super::reload::Reloading;
+use super::revocable::Revocations;
 use super::settings::TlsSettings;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
@@ -19,7 +20,8 @@ type Build<C> = Box<dyn Fn(OwnKeyPair, Option<CertificateAuthorities>) -> Result
 pub(super) struct Sources<C> {
     own: Reloading<OwnKeyPair>,
     authorities: Reloading<Option<CertificateAuthorities>>,
-    revoked: Reloading<RevokedSerials>,
+    /// It is `None` without a revocation list.
+    pub(super) revocations: Option<Arc<Revocations>>,
     build: Build<C>,
     built: Mutex<Built<C>>,
 }
@@ -49,11 +51,8 @@ impl<C> Sources<C> {
         let config = Arc::new(build(OwnKeyPair::clone(&first_own), Option::clone(&first_authorities))?);
         let built = Mutex::new(Built { own: first_own, authorities: first_authorities, config });
 
-        let path = settings.crl_file.clone();
-        let revoked = Reloading::new(Vec::from_iter(path.clone()), move || {
-            Ok(path.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default())
-        })?;
-        Ok(Self { own, authorities, revoked, build: Box::new(build), built })
+        let revocations = settings.crl_file.as_deref().map(Revocations::read).transpose()?.map(Arc::new);
+        Ok(Self { own, authorities, revocations, build: Box::new(build), built })
     }
 
     /// The configuration of the newest good files.
@@ -75,9 +74,5 @@ impl<C> Sources<C> {
 
     pub(super) fn own(&self) -> Arc<OwnKeyPair> {
         self.own.current(Instant::now())
-    }
-
-    pub(super) fn revoked(&self) -> Arc<RevokedSerials> {
-        self.revoked.current(Instant::now())
     }
 }

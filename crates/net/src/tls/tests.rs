@@ -261,7 +261,6 @@ async fn revocations_count_as_soon_as_they_are_written() {
     assert_eq!(Client::new(&trusts, Some(&good)).ask(&server).await, Ok("good x".to_owned()));
 }
 
-/// A member judges by it whom it opens reverse connections for.
 #[tokio::test]
 async fn a_dialer_detects_a_revoked_certificate() {
     let room = Room::new("dialed");
@@ -272,8 +271,8 @@ async fn a_dialer_detects_a_revoked_certificate() {
         let crl_file = Some(room.directory.write(name, room.authority.revoke(&[serial])));
         let dialer = TlsDialer::new(&TlsSettings { crl_file, ..room.demanding() }, Protocol::Http1).expect("settings");
         let socket = Socket::Tcp(TcpStream::connect(server.address).await.expect("connect"));
-        let stream = dialer.connect(socket, "127.0.0.1").await.expect("hands are shaken");
-        assert_eq!(dialer.is_revoked(&stream), expected, "{name}");
+        let refusal = dialer.connect(socket, "127.0.0.1").await.err();
+        assert_eq!(refusal.map(|error| error.to_string().ends_with("revoked")), expected.then_some(true), "{name}");
     }
 }
 
