@@ -74,3 +74,28 @@ func TestABusyLockDoesNotExtendTheQuietPeriod(t *testing.T) {
 		return nil
 	})
 }
+
+func TestAServiceDoesNotInheritTheLogin(t *testing.T) {
+	s := newScene(t)
+	s.put("app/v", "1")
+	for line, expected := range map[string]string{
+		"config run app": "[]", "config run app --restart": "[]", "register services/web a 127.0.0.1:1": "[]",
+		"config run app --pass-login": "[root r]", "register services/web a 127.0.0.1:1 --pass-login": "[root r]",
+	} {
+		p := s.prepare(append(strings.Fields(line), "--", "sh", "-c", `echo [$ETCDCTL_USER${ETCDCTL_PASSWORD:+ $ETCDCTL_PASSWORD}]`)...)
+		p.Env = append(os.Environ(), "ETCDCTL_USER=root", "ETCDCTL_PASSWORD=r")
+		p.launch().endsWith(0, expected)
+	}
+}
+
+func TestAPipelineGetsNoValues(t *testing.T) {
+	s := newScene(t)
+	s.put("app/password", "old-secret")
+	s.write("app.yaml", "password: new-secret\n")
+	s.run(1, `change  "app/password": "old-secret" -> "new-secret"`, "config", "diff", "app", "app.yaml", "--show-values")
+	for _, line := range []string{"config apply app app.yaml", "rollback app/ --to=2"} {
+		if said := s.output(strings.Fields(line)...); strings.Contains(said, "secret") || !strings.Contains(said, "change  \"app/password\"\n") {
+			t.Errorf("%s: %s", line, said)
+		}
+	}
+}

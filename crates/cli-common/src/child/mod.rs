@@ -49,6 +49,22 @@ pub enum Stop {
     Forward(Signal),
 }
 
+/// How a command's environment differs from that of this process.
+#[derive(Clone, Copy)]
+pub struct Environment<'a> {
+    /// The variables that are set.
+    pub variables: &'a [(&'a str, String)],
+    /// The names of the variables that are not inherited.
+    pub withheld: &'a [&'a str],
+}
+
+impl<'a> Environment<'a> {
+    /// Inherits all variables, and sets these.
+    pub fn with(variables: &'a [(&'a str, String)]) -> Self {
+        Self { variables, withheld: &[] }
+    }
+}
+
 /// The children that run now. Any other child of this process is an orphan that it has adopted.
 static STARTED: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
@@ -113,7 +129,15 @@ pub async fn run_until(
     variables: &[(&str, String)],
     cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildError> {
-    run_child(words, variables, None, Orphans::Left, async || std::future::pending().await, cancel.map(|()| None)).await
+    run_child(
+        words,
+        Environment::with(variables),
+        None,
+        Orphans::Left,
+        async || std::future::pending().await,
+        cancel.map(|()| None),
+    )
+    .await
 }
 
 /// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the
@@ -124,11 +148,11 @@ pub async fn run_until(
 /// It could not be started, or ended by itself without success.
 pub async fn supervise(
     words: &[String],
-    variables: &[(&str, String)],
+    environment: Environment<'_>,
     stops: impl AsyncFnMut() -> Stop,
     cancel: impl Future<Output = ()>,
 ) -> Result<bool, ChildError> {
-    supervise_with_deadline(words, variables, stops, cancel.map(|()| None)).await
+    supervise_with_deadline(words, environment, stops, cancel.map(|()| None)).await
 }
 
 /// Works like [`supervise`]. `cancel` may return the time at which the command must be killed, even if that shortens its grace
@@ -138,13 +162,13 @@ pub async fn supervise(
 /// As [`supervise`].
 pub async fn supervise_with_deadline(
     words: &[String],
-    variables: &[(&str, String)],
+    environment: Environment<'_>,
     stops: impl AsyncFnMut() -> Stop,
     cancel: impl Future<Output = Option<Instant>>,
 ) -> Result<bool, ChildError> {
     // This makes the process the parent of every descendant whose own parent ends.
     let _ = set_child_subreaper(Some(getpid()));
-    run_child(words, variables, None, Orphans::Adopted, stops, cancel).await
+    run_child(words, environment, None, Orphans::Adopted, stops, cancel).await
 }
 
 /// Whether the orphans that this process has adopted count as part of a command.
@@ -156,7 +180,7 @@ enum Orphans {
 
 async fn run_child(
     words: &[String],
-    variables: &[(&str, String)],
+    environment: Environment<'_>,
     last_line: Option<&LastLine>,
     orphans: Orphans,
     mut stops: impl AsyncFnMut() -> Stop,
@@ -165,7 +189,8 @@ async fn run_child(
     let [program, ..] = words else { return Ok(true) };
     let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
     let mark = guard.as_ref().and_then(|(guard, _)| guard.mark());
-    let (mut child, _started) = start(words, &[variables, mark.as_slice()].concat(), last_line)?;
+    let variables = &[environment.variables, mark.as_slice()].concat();
+    let (mut child, _started) = start(words, Environment { variables, ..environment }, last_line)?;
     if let (Some((guard, _)), Some(command)) = (&mut guard, pid_of(&child)) {
         guard.assign(command);
     }
@@ -224,7 +249,16 @@ pub async fn run_shell_command(
     let mut is_stopped = false;
     let cancel = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
 
-    match run_child(&words, variables, last_line, Orphans::Left, std::future::pending, cancel.map(|()| None)).await {
+    match run_child(
+        &words,
+        Environment::with(variables),
+        last_line,
+        Orphans::Left,
+        std::future::pending,
+        cancel.map(|()| None),
+    )
+    .await
+    {
         Ok(true) => Ok(()),
         Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
         Ok(false) => Err(format!("it did not exit within {}", duration_text(timeout))),
@@ -234,25 +268,28 @@ pub async fn run_shell_command(
 
 /// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
 /// failure.
-pub fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildError {
-    spawn_error(&words[0], &command_of(words, variables).as_std_mut().exec())
+pub fn replace_process(words: &[String], environment: Environment<'_>) -> ChildError {
+    spawn_error(&words[0], &command_of(words, environment).as_std_mut().exec())
 }
 
-fn command_of(words: &[String], variables: &[(&str, String)]) -> Command {
+fn command_of(words: &[String], Environment { variables, withheld }: Environment<'_>) -> Command {
     let [program, arguments @ ..] = words else { unreachable!("callers look for a program") };
     let mut command = Command::new(word::os_string(program));
     command.args(arguments.iter().map(|argument| word::os_string(argument)));
+    for name in withheld {
+        command.env_remove(name);
+    }
     command.envs(variables.iter().map(|(name, value)| (*name, word::os_string(value))));
     command
 }
 
 fn start(
     words: &[String],
-    variables: &[(&str, String)],
+    environment: Environment<'_>,
     last_line: Option<&LastLine>,
 ) -> Result<(Child, Option<Started>), ChildError> {
     let output = || if last_line.is_some() { Stdio::piped() } else { Stdio::inherit() };
-    let mut command = command_of(words, variables);
+    let mut command = command_of(words, environment);
     command.stdin(Stdio::null()).stdout(output()).stderr(output());
 
     // The lock keeps `reap_orphans` from taking the exit code of a child that ends at once.

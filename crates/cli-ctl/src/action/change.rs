@@ -1,7 +1,10 @@
 //! A planned write of one key, which is made only if the key is still as it was read. `rollback` and `config apply`
 //! make these.
 
+use std::io::IsTerminal;
+
 use bytes::Bytes;
+use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::quote;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,6 +14,14 @@ use super::make_mirror::put_or_delete;
 
 /// The most bytes of a value that are shown.
 const PREVIEW_BYTES_MAX: usize = 64;
+
+pub(crate) const SHOW_VALUES: Flag =
+    Flag::new("show-values", Kind::Bool, "print the values, which is the default on a terminal");
+
+/// Returns whether changes are printed with their values. Any value may be a secret, and a pipeline keeps its output in a log.
+pub(super) fn shows_values(values: &Values) -> bool {
+    if values.is_given(SHOW_VALUES.name) { values.is_set(SHOW_VALUES.name) } else { std::io::stdout().is_terminal() }
+}
 
 /// A key whose value differs from the desired one.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,13 +46,14 @@ impl Change {
     }
 
     /// Describes the change. `creation` is the verb for a key that does not exist.
-    pub(super) fn line(&self, creation: &str) -> String {
+    pub(super) fn line(&self, creation: &str, shows_values: bool) -> String {
+        let (verb, values) = match (&self.wanted, &self.current_preview) {
+            (Some(wanted), Some(current)) => ("change", format!("{current} -> {}", preview(wanted))),
+            (Some(wanted), None) => (creation, preview(wanted)),
+            (None, current) => ("delete", current.clone().unwrap_or_default()),
+        };
         let key = quote(&self.key);
-        match (&self.wanted, &self.current_preview) {
-            (Some(wanted), Some(current)) => format!("change  {key}: {current} -> {}\n", preview(wanted)),
-            (Some(wanted), None) => format!("{creation:7} {key}: {}\n", preview(wanted)),
-            (None, current) => format!("delete  {key}: {}\n", current.as_deref().unwrap_or_default()),
-        }
+        if shows_values { format!("{verb:7} {key}: {values}\n") } else { format!("{verb:7} {key}\n") }
     }
 
     pub(super) fn bytes(&self) -> usize {

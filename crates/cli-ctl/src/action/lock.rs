@@ -110,8 +110,13 @@ pub(super) async fn run_command(
                 lost = Some(wait_for_loss(session, place, true, expired).await);
                 Some(session.kill_deadline())
             };
-            let ran =
-                child::supervise_with_deadline(command, &variables, async || interrupt.next().await, lock_lost).await;
+            let ran = child::supervise_with_deadline(
+                command,
+                child::Environment::with(&variables),
+                async || interrupt.next().await,
+                lock_lost,
+            )
+            .await;
             if let Some(lost) = lost {
                 return Err(lost);
             }

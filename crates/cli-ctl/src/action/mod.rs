@@ -40,6 +40,7 @@ pub(crate) mod rollback;
 pub(crate) mod same_cluster;
 mod server_error;
 pub(crate) mod service;
+pub(crate) mod service_login;
 pub(crate) mod shell;
 pub(crate) mod snapshot;
 pub(crate) mod survey;

@@ -12,7 +12,7 @@ use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::change::{Change, transaction};
+use super::change::{Change, shows_values, transaction};
 use super::only_cluster::ensure_cluster;
 use super::pages::{Pages, range_of};
 use super::revision::{point, revision_of, time_of};
@@ -68,7 +68,8 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             quote(other)
         )));
     }
-    let lines: String = difference.changes.iter().map(|change| change.line("restore")).collect();
+    let shows_values = shows_values(&invocation.values);
+    let lines: String = difference.changes.iter().map(|change| change.line("restore", shows_values)).collect();
     write_out(lines.as_bytes())?;
     let left = match difference.on_leases {
         0 => String::new(),
@@ -362,7 +363,7 @@ mod tests {
         difference.add(kv("other", "1", 0), kv("other", "2", 0));
         difference.add(None, kv("worker", "", 5));
         difference.add(kv("worker-2", "x", 5), None);
-        let lines: Vec<String> = difference.changes.iter().map(|change| change.line("restore")).collect();
+        let lines: Vec<String> = difference.changes.iter().map(|change| change.line("restore", true)).collect();
         assert_eq!(
             lines,
             ["restore \"gone\": \"1\"\n", "delete  \"new\": \"a\\n\\x1b[2J\"\n", "change  \"other\": \"2\" -> \"1\"\n"]

@@ -1,8 +1,10 @@
 //! The commands for application configuration. Only `quorate ctl` has them.
 
 use super::{Action, KEY_VALUE, QUIET_PERIOD, leaf};
+use crate::action::change::SHOW_VALUES;
 use crate::action::config;
 use crate::action::only_cluster::ONLY_CLUSTER;
+use crate::action::service_login::PASS_LOGIN;
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
@@ -36,6 +38,7 @@ The source is a directory, a YAML or JSON file, the output of `consul kv export`
         Flag::new("prune", Kind::Bool, "also delete the keys that are not in the source"),
         Flag::new("in-parts", Kind::Bool, "allow several revisions if the change does not fit into one transaction"),
         ONLY_CLUSTER,
+        SHOW_VALUES,
         STRIP,
         TRIM,
     ])
@@ -50,7 +53,12 @@ const DIFF: Command<Action> = Command {
         &config::diff,
     )
     .completing(Lookup::Key)
-    .flags(&[Flag::new("prune", Kind::Bool, "also show the keys that are not in the source").or("true"), STRIP, TRIM])
+    .flags(&[
+        Flag::new("prune", Kind::Bool, "also show the keys that are not in the source").or("true"),
+        SHOW_VALUES,
+        STRIP,
+        TRIM,
+    ])
     .example("PROGRAM config diff config/app app.yaml")
 };
 
@@ -75,5 +83,6 @@ const RUN: Command<Action> = leaf(
         .or("30s"),
     Flag::new("override", Kind::Bool, "let keys replace variables that are already set"),
     Flag::new("allow", Kind::Texts, "protected variables that keys may set, such as LD_LIBRARY_PATH"),
+    PASS_LOGIN,
 ])
 .example("PROGRAM config run config/app -- env\nPROGRAM config run config/app --restart -- ./server");

@@ -1,6 +1,7 @@
 //! The flags and help of the commands that read, write and watch keys and their history.
 
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
+use crate::action::change::SHOW_VALUES;
 use crate::action::only_cluster::ONLY_CLUSTER;
 use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
@@ -168,6 +169,7 @@ client changes at the same time. `history` shows the revisions of a key. For com
     Flag::new("exact", Kind::Bool, "restore only the key with this name"),
     Flag::new("until", Kind::Int, "undo only the changes up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
+    SHOW_VALUES,
     ONLY_CLUSTER,
     BACKUP,
     KEY_FILE,

@@ -1,6 +1,7 @@
 //! `elect`, `lock`, and the recipes that only `quorate ctl` has.
 
 use super::{Action, CONCURRENCY, QUIET_PERIOD, leaf};
+use crate::action::service_login::PASS_LOGIN;
 use crate::action::{elect, lock, register, render, service};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
@@ -65,6 +66,7 @@ pub(super) const REGISTER: Command<Action> = leaf(
     Flag::new("check-interval", Kind::Duration, "time from one check to the next").or("2s"),
     Flag::new("check-timeout", Kind::Duration, "time after which a check has failed").or("2s"),
     Flag::new("check-failures", Kind::Uint, "number of consecutive failed checks that deregister the instance").or("1"),
+    PASS_LOGIN,
 ])
 .example(
     "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp --tag=canary --meta=zone=b\n\

@@ -16,7 +16,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::guard::Guard;
 use super::source::Source;
 use super::{is_configuration, read_stored, warn};
-use crate::action::change::{Change, transaction};
+use crate::action::change::{Change, shows_values, transaction};
 use crate::action::only_cluster::{ensure_cluster, flag_for};
 use crate::action::pages::{range_of, with_slash};
 use crate::action::server_error;
@@ -94,7 +94,7 @@ pub(crate) async fn diff(mut invocation: Invocation) -> Result<(), Failure> {
         if let Some(key) = &plan.leased {
             warn(&format!("{} is on a lease of another program, so `config apply` would refuse it.", quote(key)));
         }
-        write_out(plan.lines().as_bytes()).map(|()| !plan.changes.is_empty())
+        write_out(plan.lines(&invocation.values).as_bytes()).map(|()| !plan.changes.is_empty())
     };
 
     match differs.await {
@@ -122,7 +122,7 @@ pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
     let connection = format!("{connection} {}", flag_for(&mut client).await?);
     let plan = desired.plan(&mut client).await?;
 
-    let mut report = plan.lines();
+    let mut report = plan.lines(&invocation.values);
     if plan.unpruned > 0 {
         report += &format!("The source lacks {}, which --prune would delete.\n", counted(plan.unpruned, "key"));
     }
@@ -224,8 +224,9 @@ impl DesiredState {
 }
 
 impl Plan {
-    fn lines(&self) -> String {
-        self.changes.iter().map(|change| change.line("add")).collect()
+    fn lines(&self, values: &Values) -> String {
+        let shows_values = shows_values(values);
+        self.changes.iter().map(|change| change.line("add", shows_values)).collect()
     }
 }
 

@@ -13,9 +13,10 @@ use super::is_configuration;
 use super::variables::{Rules, Variables};
 use crate::action::debounce::Debounce;
 use crate::action::pages::with_slash;
+use crate::action::service_login::withheld;
 use crate::action::watch_cache::WatchCache;
 use crate::invocation::Invocation;
-use quorate_cli_common::child::{self, ChildError, Stop};
+use quorate_cli_common::child::{self, ChildError, Environment, Stop};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::notice;
@@ -26,6 +27,7 @@ struct Supervisor {
     prefix: String,
     rules: Rules,
     debounce: Debounce,
+    withheld: &'static [&'static str],
     variables: Variables,
     /// The last error from building the variables. It is kept so that it is printed only once.
     last_error: Option<String>,
@@ -58,13 +60,15 @@ pub(crate) async fn run(mut invocation: Invocation) -> Result<(), Failure> {
 
     // A busy lock must neither begin a quiet period nor extend it.
     let cache = cache.reporting_only(is_configuration);
+    let withheld = withheld(&invocation.values, &command);
     let mut supervisor =
-        Supervisor { cache, prefix, rules, debounce, variables: Variables::default(), last_error: None };
+        Supervisor { cache, prefix, rules, debounce, withheld, variables: Variables::default(), last_error: None };
     supervisor.update().map_err(Failure::failed)?;
 
     if !restarts {
         notice::flush();
-        return Err(child_failure(child::replace_process(&command, &supervisor.variables.pairs())));
+        let environment = Environment { variables: &supervisor.variables.pairs(), withheld };
+        return Err(child_failure(child::replace_process(&command, environment)));
     }
 
     let mut interrupt = Interrupt::listen_for_all()?;
@@ -94,7 +98,7 @@ impl Supervisor {
             }
         };
 
-        let given = self.variables.clone();
+        let (given, withheld) = (self.variables.clone(), self.withheld);
         let mut change = None;
         let kill_signal = async {
             let changed = self.changed().await;
@@ -117,7 +121,8 @@ impl Supervisor {
             let _ = timeout(stop_timeout, follow).await;
             notice::warn(format!("the command has not exited within {}, and is killed", duration_text(stop_timeout)));
         };
-        let ran = child::supervise(command, &given.pairs(), stops, kill_signal).await;
+        let ran =
+            child::supervise(command, Environment { variables: &given.pairs(), withheld }, stops, kill_signal).await;
 
         // A signal that arrived while the command exited is still pending.
         let is_exiting = is_exiting.get() || interrupt.wait().now_or_never().is_some();

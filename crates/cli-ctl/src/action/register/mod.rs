@@ -31,11 +31,12 @@ use tokio::time::sleep;
 use super::lock::canceled;
 use super::server_error;
 use super::watch_cache::WatchCache;
+use crate::action::service_login::withheld;
 use crate::client::{Client, Deadline, Session};
 use crate::invocation::Invocation;
 use failing::Report;
 use health::{Checks, Health};
-use quorate_cli_common::child::Stop;
+use quorate_cli_common::child::{Environment, Stop};
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::{child, notice};
@@ -115,7 +116,11 @@ pub(crate) async fn register(mut invocation: Invocation) -> Result<(), Failure> 
     let running = async {
         match command.is_empty() {
             true => registration.run_until_signal(&mut health, &mut interrupt).await,
-            false => registration.run_with_command(&command, &mut health, &mut interrupt).await,
+            false => {
+                registration
+                    .run_with_command(&command, withheld(&invocation.values, &command), &mut health, &mut interrupt)
+                    .await
+            }
         }
     };
     let ended = tokio::select! {
@@ -153,6 +158,7 @@ impl Registration {
     async fn run_with_command(
         &mut self,
         command: &[String],
+        withheld: &[&str],
         health: &mut Health,
         interrupt: &mut Interrupt,
     ) -> Result<(), Failure> {
@@ -185,7 +191,7 @@ impl Registration {
             std::future::pending().await
         };
 
-        let child = child::supervise(command, &[], stops, refused.notified());
+        let child = child::supervise(command, Environment { variables: &[], withheld }, stops, refused.notified());
         tokio::pin!(child);
 
         tokio::select! {
