@@ -3,8 +3,8 @@
 //! Responses are built one chunk at a time, when the connection asks for more. This gives backpressure: while a client
 //! is slow, no events are taken from the store's watch hub, whose queue for the stream is bounded.
 //!
-//! Each watcher is authorized when it is created. If authentication was on at that time, the watcher is authorized
-//! again after each change of users or roles, before it gets further events.
+//! Each watcher is authorized when it is created. It is authorized again when authentication is enabled, and after each
+//! change of users or roles, before it gets further events.
 
 use crate::eager_progress::{EagerProgress, Recipients};
 use crate::errors::decode_streamed;
@@ -20,7 +20,7 @@ use quorate_api_core::{AbortSignal, Admission, Authorized, Reply, Request, perio
 use quorate_net::fair::CALL_WORK;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
-use quorate_net::grpc::status::Status;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_net::memory::{MemoryPermit, Resource};
 use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -33,6 +33,7 @@ use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, LargeEvents, StreamLimits, WatchRefused, WatchSpec, WatchStream};
 use quorate_telemetry::metrics::StreamFailure;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -67,6 +68,12 @@ const EVENT_WORK: u64 = 3 << 10;
 /// The watch id of responses that belong to no single watcher.
 const NO_WATCHER: i64 = -1;
 
+/// Ends a stream that began before `auth enable`. After this code, clients open a new stream and resume their watches.
+const LOGIN_REQUIRED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: authentication has been enabled, so this watch must resume with a login"),
+};
+
 /// Lets the store's watch hub wake the stream's task from any thread.
 #[derive(Default)]
 struct Wakeup {
@@ -85,9 +92,9 @@ struct WatchCall<B> {
     /// to create a watcher has been authorized.
     stream: Option<WatchStream>,
     wakeup: Arc<Wakeup>,
-    /// Estimated memory of each watcher, by watch id.
-    sizes: BTreeMap<i64, usize>,
-    /// Counts the memory of this stream's watchers (the sum of `sizes`) against the connection's memory limit.
+    /// The watchers by their ids.
+    watchers: BTreeMap<i64, Watcher>,
+    /// Counts the memory of this stream's watchers against the connection's memory limit.
     held: MemoryPermit,
     /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
@@ -96,8 +103,6 @@ struct WatchCall<B> {
     /// Decides when to send extra progress notifications between the client's progress requests. Only a client that
     /// sends such requests often, as the Kubernetes API server does, gets the extra notifications.
     eager: EagerProgress,
-    /// The watchers that were created while authentication was on, by watch id.
-    authorized: BTreeMap<i64, WatcherAuth>,
     /// A create request that waits for a rate limit, or for this member to catch up with the leader. The stream reads
     /// no further requests until this one is handled.
     deferred: Option<DeferredRequest>,
@@ -136,7 +141,7 @@ enum Stage {
 }
 
 /// The user and the key range of a watcher, which are kept to authorize it again.
-struct WatcherAuth {
+struct Watcher {
     call: Authorized,
     key: Bytes,
     range_end: Bytes,
@@ -156,12 +161,11 @@ where
         half_closed: false,
         stream: None,
         wakeup: Arc::default(),
-        sizes: BTreeMap::new(),
+        watchers: BTreeMap::new(),
         held: request.connection().empty_permit(Resource::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
         eager: EagerProgress::new(Client::of(request.connection()).map_or("", |client| client.library())),
-        authorized: BTreeMap::new(),
         deferred: None,
         unsent: VecDeque::new(),
         large: None,
@@ -198,7 +202,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
 
 impl<B> Drop for WatchCall<B> {
     fn drop(&mut self) {
-        self.request.count_watchers(-(self.sizes.len() as i64));
+        self.request.count_watchers(-(self.watchers.len() as i64));
     }
 }
 
@@ -244,7 +248,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         // Ask the watch hub for a progress notification only if no events wait in `unsent`. The notification
         // tells the client that it has received all events up to some revision. But the hub counts the waiting events
         // as delivered, so it could name too high a revision.
-        if self.unsent.is_empty() && self.eager.poll_check(cx, self.sizes.len()) {
+        if self.unsent.is_empty() && self.eager.poll_check(cx, self.watchers.len()) {
             self.request_progress(&mut chunk, Instant::now());
         }
 
@@ -420,8 +424,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Registers a watcher with the store's watch hub. Appends a response to `chunk` that confirms or refuses the
     /// watcher.
     fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut ResponseBuffer) {
-        // Count `key` and `range_end` twice, because both this module and the store's watch hub may keep a copy.
-        let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
+        let bytes = watcher_bytes(&request.key, &request.range_end);
         if !self.held.grow_by(bytes) {
             return self.refuse(request, &refusal_text(WatchRefused::TooMany), chunk);
         }
@@ -449,7 +452,6 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         };
 
         chunk.put(&Fields { created: true, ..Fields::new(&call.header(revision), watch_id) }, &[]);
-        self.sizes.insert(watch_id, bytes);
         self.request.count_watchers(1);
         self.request.note_watch(request, None);
         if request.fragment {
@@ -459,11 +461,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.progress.get_or_insert_with(|| periodic_timer(call.api().limits().progress_interval));
             self.eager.subscribe(watch_id);
         }
-        if call.is_identified() {
-            // The token may have been ahead of this member when the stream was opened.
-            self.request.keep_identity();
-            self.authorized.insert(watch_id, WatcherAuth { call, key, range_end, checked_revision: 0 });
-        }
+        // The token may have been ahead of this member when the stream was opened.
+        self.request.keep_identity();
+        self.watchers.insert(watch_id, Watcher { call, key, range_end, checked_revision: 0 });
     }
 
     /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
@@ -481,16 +481,23 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// permission.
     fn reauthorize(&mut self, large: &mut Vec<LargeEvents>, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         // A block does not close a connection that its user shares with others, so it ends the stream here.
-        let Some(any) = self.authorized.values().next() else { return Ok(()) };
+        let Some(any) = self.watchers.values().next() else { return Ok(()) };
         any.call.check_unblocked()?;
+        if !any.call.reader().access().auth_enabled() {
+            return Ok(());
+        }
 
         let mut ended = BTreeMap::new();
         for watch_id in self.unsent.iter().filter_map(watcher_of).chain(large.iter().map(|large| large.watch_id)) {
-            let Some(watcher) = self.authorized.get_mut(&watch_id) else { continue };
+            let Some(watcher) = self.watchers.get_mut(&watch_id) else { continue };
+            let action = AuthAction::Watch { key: &watcher.key, range_end: &watcher.range_end };
+            if !watcher.call.is_identified() {
+                // A certificate may name a user. Any other client can log in only for a new stream.
+                watcher.call = self.request.authorize_applied(action).map_err(|_| LOGIN_REQUIRED)?;
+            }
             let revision = watcher.call.reader().access().auth_revision();
             if std::mem::replace(&mut watcher.checked_revision, revision) != revision
-                && let Err(status) =
-                    watcher.call.check_user(AuthAction::Watch { key: &watcher.key, range_end: &watcher.range_end })
+                && let Err(status) = watcher.call.check_user(action)
             {
                 ended.insert(watch_id, status.go_text());
             }
@@ -506,7 +513,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Cancels a watcher and notifies the client. An unknown watch id is ignored.
     fn cancel(&mut self, watch_id: i64, reason: &str, chunk: &mut ResponseBuffer) {
-        let Some(stream) = self.stream.as_ref().filter(|_| self.sizes.contains_key(&watch_id)) else { return };
+        let Some(stream) = self.stream.as_ref().filter(|_| self.watchers.contains_key(&watch_id)) else { return };
         stream.cancel(watch_id);
         self.forget(watch_id);
 
@@ -516,11 +523,10 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Releases the state and the memory permit of a watcher that has ended.
     fn forget(&mut self, watch_id: i64) {
-        if let Some(bytes) = self.sizes.remove(&watch_id) {
-            self.held.shrink_by(bytes);
+        if let Some(Watcher { key, range_end, .. }) = self.watchers.remove(&watch_id) {
+            self.held.shrink_by(watcher_bytes(&key, &range_end));
             self.request.count_watchers(-1);
         }
-        self.authorized.remove(&watch_id);
         self.fragmented.remove(&watch_id);
         self.eager.forget(watch_id);
     }
@@ -540,7 +546,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
                 Delivery::Progress { revision } => {
                     header.revision = revision;
-                    match self.eager.recipients(revision, self.sizes.len()) {
+                    match self.eager.recipients(revision, self.watchers.len()) {
                         Recipients::Stream => chunk.put(&Fields::new(&header, NO_WATCHER), &[]),
                         Recipients::Watchers(watch_ids) => {
                             watch_ids.into_iter().for_each(|watch_id| chunk.put(&Fields::new(&header, watch_id), &[]));
@@ -597,6 +603,11 @@ fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> WatchStream {
     });
     let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: WATCHERS_MAX };
     call.reader().watch_hub().open_stream(limits, wake)
+}
+
+/// Estimates a watcher's memory. The keys count twice, because both this module and the store's watch hub may keep a copy.
+fn watcher_bytes(key: &[u8], range_end: &[u8]) -> usize {
+    WATCHER_BYTES + 2 * (key.len() + range_end.len())
 }
 
 /// Returns the memory that the deliveries use. An event that several watchers share counts once.

@@ -527,3 +527,40 @@ func TestTheFirstLoginNeedsNoQuorum(t *testing.T) {
 		return nil
 	})
 }
+
+func TestAWatchFromBeforeAuthEnableNeedsALogin(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	must := func(_ any, err error) { Must(t, err) }
+	s := Single(t, Programs(t).Server, "--bcrypt-cost=4")
+	proxy, admin := s.StartProxy(), Client(t, s)
+	must(admin.UserAdd(within(t), "root", "secret"))
+	must(admin.UserGrantRole(within(t), "root", "root"))
+
+	connect := func(to *Server, user string) *clientv3.Client {
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{to.Endpoint()}, Username: user, Password: "secret"})
+		Must(t, err)
+		t.Cleanup(func() { client.Close() })
+		return client
+	}
+	watches := map[string][]clientv3.WatchChan{}
+	for _, user := range []string{"", "root"} {
+		for _, to := range []*Server{s, proxy} {
+			watch := connect(to, user).Watch(within(t), "k", clientv3.WithCreatedNotify())
+			<-watch
+			watches[user] = append(watches[user], watch)
+		}
+	}
+
+	must(admin.AuthEnable(within(t)))
+	must(connect(s, "root").Put(within(t), "k", "secret"))
+	for user, channels := range watches {
+		for index, watch := range channels {
+			got := <-watch
+			isRefused := got.Err() != nil && strings.Contains(got.Err().Error(), "user name is empty")
+			if user == "" && !isRefused || user != "" && len(got.Events) != 1 {
+				t.Errorf("watch %d of %q: %v, %v", index, user, got.Events, got.Err())
+			}
+		}
+	}
+}

@@ -502,3 +502,41 @@ func TestGRPCProxysFlags(t *testing.T) {
 		t.Errorf("--- expected:\n%s\n--- got:\n%s", strings.Join(expected, "\n"), strings.Join(got, "\n"))
 	}
 }
+
+func TestLocksAndElectionsStayInTheNamespace(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	must := func(_ any, err error) { Must(t, err) }
+	member := Single(t, Programs(t).Server)
+	direct, client := Client(t, member), Client(t, member.StartProxy("--namespace=ns/"))
+	locks, elections := v3lockpb.NewLockClient(client.ActiveConnection()), v3electionpb.NewElectionClient(client.ActiveConnection())
+	must(direct.Put(within(t), "outside/key", "secret"))
+
+	must(locks.Unlock(within(t), &v3lockpb.UnlockRequest{Key: []byte("outside/key")}))
+	if got, err := elections.Leader(within(t), &v3electionpb.LeaderRequest{Name: []byte("outside")}); err == nil {
+		t.Errorf("a key outside was read: %v", got)
+	}
+	if _, err := client.SnapshotWithVersion(within(t)); err == nil {
+		t.Error("the proxy passes a snapshot on")
+	}
+
+	lock, err := locks.Lock(within(t), &v3lockpb.LockRequest{Name: []byte("job")})
+	Must(t, err)
+	won, err := elections.Campaign(within(t), &v3electionpb.CampaignRequest{Name: []byte("chair")})
+	Must(t, err)
+	must(elections.Proclaim(within(t), &v3electionpb.ProclaimRequest{Leader: won.Leader, Value: []byte("mine")}))
+	observer, err := elections.Observe(within(t), &v3electionpb.LeaderRequest{Name: []byte("chair")})
+	Must(t, err)
+	if seen, err := observer.Recv(); err != nil || string(seen.Kv.Key) != string(won.Leader.Key) || string(seen.Kv.Value) != "mine" {
+		t.Errorf("observed %v, %v", seen, err)
+	}
+	if held, err := direct.Get(within(t), "ns/"+string(lock.Key)); err != nil || held.Count != 1 {
+		t.Errorf("the lock %s is not in the namespace: %v", lock.Key, err)
+	}
+
+	must(locks.Unlock(within(t), &v3lockpb.UnlockRequest{Key: lock.Key}))
+	must(elections.Resign(within(t), &v3electionpb.ResignRequest{Leader: won.Leader}))
+	if left, err := direct.Get(within(t), "", clientv3.WithPrefix()); err != nil || left.Count != 1 || string(left.Kvs[0].Key) != "outside/key" {
+		t.Errorf("left: %v, %v", left, err)
+	}
+}

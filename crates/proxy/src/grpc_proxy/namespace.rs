@@ -1,6 +1,7 @@
 //! `--namespace`: clients see only keys with a prefix, and see them without it.
 //!
-//! As in etcd's proxy this concerns keys, watches and the keys of leases; the lock and election services keep their names.
+//! This concerns keys, watches and the keys of leases. Unlike in etcd's proxy, it also concerns locks and elections, whose calls can
+//! read, write and delete any key that they name.
 
 use bytes::Bytes;
 use quorate_net::grpc::failure::KEY_NOT_PROVIDED;
@@ -15,10 +16,20 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
+};
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use quorate_store::kv::range::prefix_end;
+use std::borrow::Cow;
 
 /// The maximum nesting depth of transactions. The cluster has its own, lower limit.
 pub(super) const TXN_LEVELS_MAX: usize = 1_024;
+
+const NOT_PASSED: Status = Status {
+    code: Code::Unimplemented,
+    message: Cow::Borrowed("quorate: a proxy with a namespace does not pass this call on"),
+};
 
 /// Adds the prefix to the keys of requests, and strips it from those of responses.
 pub(super) struct Namespace {
@@ -44,6 +55,10 @@ impl Namespace {
                 | Method::DeleteRange
                 | Method::Txn
                 | Method::LeaseTimeToLive
+                | Method::Lock
+                | Method::Campaign
+                | Method::Leader
+                | Method::Observe
         )
     }
 
@@ -66,8 +81,18 @@ impl Namespace {
                 edit(method, message, |DeleteRangeRequest { key, range_end, .. }| self.prefix_range(key, range_end))
             }
             Method::Txn => edit(method, message, |txn| self.prefix_txn(txn)),
+            Method::Lock => edit(method, message, |LockRequest { name, .. }| self.prefix_name(name)),
+            Method::Unlock => edit(method, message, |UnlockRequest { key }| self.prefix_key(key)),
+            Method::Campaign => edit(method, message, |CampaignRequest { name, .. }| self.prefix_name(name)),
+            Method::Leader | Method::Observe => edit(method, message, |LeaderRequest { name }| self.prefix_name(name)),
+            Method::Proclaim => edit(method, message, |ProclaimRequest { leader, .. }| self.prefix_leader(leader)),
+            Method::Resign => edit(method, message, |ResignRequest { leader }| self.prefix_leader(leader)),
             Method::History | Method::Browse | Method::Usage | Method::Activity | Method::Limit | Method::Kill => {
-                Err(Status::new(Code::Unimplemented, "quorate: a proxy with a namespace does not pass this call on"))
+                Err(NOT_PASSED)
+            }
+            // Each of these gives the client a copy of all keys.
+            Method::Snapshot | Method::Backup | Method::MemberAdd | Method::MemberAllow | Method::MemberUpdate => {
+                Err(NOT_PASSED)
             }
             _ => Ok(message),
         }
@@ -98,6 +123,16 @@ impl Namespace {
                 keys.retain(|key| key.starts_with(&self.prefix));
                 keys.iter_mut().for_each(|key| self.strip(key));
             }),
+            Method::Lock => edit(message, |LockResponse { key, .. }| self.strip(key)),
+            Method::Campaign => edit(message, |CampaignResponse { leader, .. }| {
+                leader
+                    .iter_mut()
+                    .flat_map(|leader| [&mut leader.name, &mut leader.key])
+                    .for_each(|key| self.strip(key));
+            }),
+            Method::Leader | Method::Observe => {
+                edit(message, |LeaderResponse { kv, .. }| self.strip_all(kv.as_mut_slice()))
+            }
             _ => Ok(message),
         }
     }
@@ -108,6 +143,19 @@ impl Namespace {
             self.strip_all(event.kv.as_mut_slice());
             self.strip_all(event.prev_kv.as_mut_slice());
         }
+    }
+
+    /// The name of a lock or an election may be empty.
+    fn prefix_name(&self, name: &mut Bytes) -> Result<(), Status> {
+        *name = self.prefixed_range(name, &[]).0;
+        Ok(())
+    }
+
+    fn prefix_leader(&self, leader: &mut Option<LeaderKey>) -> Result<(), Status> {
+        leader
+            .iter_mut()
+            .flat_map(|leader| [&mut leader.name, &mut leader.key])
+            .try_for_each(|name| self.prefix_name(name))
     }
 
     fn prefix_key(&self, key: &mut Bytes) -> Result<(), Status> {

@@ -28,6 +28,7 @@ use quorate_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use quorate_proto::method::Method;
+use quorate_store::auth::AuthError;
 use std::convert::Infallible;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -293,8 +294,12 @@ impl Source {
 
         match next {
             Ok(NextResponse::Large { first }) => Ok(SourceEvent::Large { first }),
-            // The token has expired since the watch began. Only the client can get another, when it opens a new stream.
-            Ok(NextResponse::Buffered(encoded)) if is_refused_again(&encoded, INVALID_AUTH_TOKEN) => {
+            // The token has expired since the watch began, or authentication has been enabled. Only the client can get a token,
+            // when it opens a new stream.
+            Ok(NextResponse::Buffered(encoded))
+                if is_refused_again(&encoded, INVALID_AUTH_TOKEN)
+                    || is_refused_again(&encoded, AuthError::UserEmpty.into()) =>
+            {
                 Err(Status::new(Code::Unavailable, "the proxy needs a new token to continue a watch"))
             }
             // A member refuses new watchers while unread events fill its budget.
