@@ -327,7 +327,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot write its audit log'
           description: >-
-            The member drops audit records, or rejects writes if it runs with `--quorate-audit-on-full=refuse`. Check
+            The member rejects writes, or drops audit records if it runs with `--quorate-audit-on-full=drop`. Check
             the disk that holds the audit log, and look for `cannot write the audit log` in the member's log.
 
       - alert: QuorateClockDrift

@@ -111,6 +111,7 @@ impl Authorized {
 
     /// Returns a failed admission if the call is a write and this member refuses writes.
     fn refuse_write(&self, class: CallClass) -> Option<Admission> {
+        self.request.stats.is_plain_write.store(class == CallClass::Write, Relaxed);
         let refusal = if class == CallClass::Write { self.api().write_refusal() } else { None };
         refusal.map(|status| ready(Err(status)).boxed())
     }

@@ -6,8 +6,11 @@
 use super::Request;
 use super::call_stats::{Effects, FinishedCall};
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use quorate_go_compat::{escape, lease_text};
 use quorate_net::grpc::request::decode;
+use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::method::{Method, Property};
@@ -35,9 +38,24 @@ impl Request {
     /// Writes a call to the audit log at once. The call need not have ended: an `Observe` call is logged when its
     /// stream of replies starts.
     pub(super) fn audit_now(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
-        let kind = self.kind_of(method);
-        let Some(log) = self.audit_log(kind, outcome) else { return };
+        if let Some(log) = self.audit_log(self.kind_of(method), outcome) {
+            self.audit(log, self.event(method, message, outcome));
+        }
+    }
 
+    /// Records a successful call that has changed something, and returns the wait for its line if the reply needs one.
+    pub(super) fn audit_ahead(
+        &self,
+        method: Method,
+        message: Option<&Bytes>,
+    ) -> Option<BoxFuture<'_, Result<(), Status>>> {
+        let log = self.durable_audit_log()?;
+        let is_change = !method.has(Property::ReadOnly) && matches!(self.kind_of(method), Kind::Write | Kind::Admin);
+        is_change.then(|| self.audit_change(log, self.event(method, message, Outcome::Done)).boxed())
+    }
+
+    fn event<'a>(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'a>) -> Event<'a> {
+        let kind = self.kind_of(method);
         let Effects { branches, deleted } = std::mem::take(&mut *self.stats.effects.lock());
         let mut event = Event::new(kind, self.origin.protocol.name(), method.name(), outcome);
         event.succeeded = branches.first().copied();
@@ -50,7 +68,7 @@ impl Request {
         for (deletion, keys) in event.keys.iter_mut().filter(|key| key.operation == "delete").zip(deleted) {
             deletion.deleted = Some(keys);
         }
-        self.audit(log, event);
+        event
     }
 
     /// Adds a request to create a watcher to the statistics and the audit log, as if it were a call of its own.

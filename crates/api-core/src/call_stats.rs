@@ -7,13 +7,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, size_text};
 use quorate_member::Stages;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::notable_call::Kind;
 use quorate_proto::quoratepb::{Counts, NotableCall};
 use quorate_store::apply::reply::{OperationReply, TxnReply};
 use quorate_store::auth::AuthAction;
 use quorate_store::reader::RangeReply;
 use quorate_telemetry::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,11 @@ const KEY_BYTES_MAX: usize = 256;
 /// The cost of visiting one key of typical length, in the store's units of work (see its `apply::cost`). A read's work
 /// divided by this constant is an estimate of how many keys the read visited.
 const KEY_WORK: u64 = 160;
+
+const NOT_AUDITED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: the write was made, but this member cannot write its audit log"),
+};
 
 /// Facts that are collected while a call runs, and reported to the statistics and the audit log when it ends.
 #[derive(Default)]
@@ -53,6 +60,10 @@ pub(super) struct CallStats {
     /// The id of the lease that the call has granted, or 0 if it has granted none.
     pub(super) granted: AtomicI64,
     pub(super) effects: Mutex<Effects>,
+    /// Whether the call was admitted as a write, which a member refuses while its audit log fails.
+    pub(super) is_plain_write: AtomicBool,
+    /// Whether the call has got its line in the audit log before its end.
+    is_audited: AtomicBool,
 }
 
 /// What the operations of a call did. It is noted only for the audit log.
@@ -266,13 +277,39 @@ impl Request {
     /// A read is reported only if it was refused, or if some audit rule may record reads. All other calls are reported.
     pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
         let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
-        self.api.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
+        self.api
+            .audit
+            .as_deref()
+            .filter(|audit| (!is_plain_read || audit.may_record_reads()) && !self.stats.is_audited.load(Relaxed))
     }
 
-    /// Completes an event with the request's connection, user and revision, and passes it to the audit log.
+    /// Passes an event to the audit log.
     pub(super) fn audit(&self, log: &AuditLog, event: Event<'_>) {
+        log.record(&self.completed(event));
+    }
+
+    /// Works like [`Self::audit`] for a change that has succeeded, and waits until its line is on disk.
+    ///
+    /// While the log fails, only a call that admission would refuse now is an error. The others release locks or repair the cluster.
+    pub(super) fn audit_change<'a>(
+        &'a self,
+        log: &'a AuditLog,
+        event: Event<'_>,
+    ) -> impl Future<Output = Result<(), Status>> + use<'a> {
+        self.stats.is_audited.store(true, Relaxed);
+        let stored = log.record_durably(&self.completed(event));
+        async { if stored.await || !self.stats.is_plain_write.load(Relaxed) { Ok(()) } else { Err(NOT_AUDITED) } }
+    }
+
+    /// Returns the audit log if changes wait for their lines.
+    pub(super) fn durable_audit_log(&self) -> Option<&AuditLog> {
+        self.api.audit.as_deref().filter(|audit| audit.is_durable())
+    }
+
+    /// Adds the request's connection, user and revision to an event.
+    fn completed<'a>(&'a self, event: Event<'a>) -> Event<'a> {
         let client = self.client();
-        log.record(&Event {
+        Event {
             connection: client.map_or(0, |client| client.id),
             address: client.map_or("", Client::address),
             ip: client.and_then(Client::ip),
@@ -280,7 +317,7 @@ impl Request {
             has_proposed: self.command.load(Relaxed) != 0,
             revision: self.stats.revision.load(Relaxed),
             ..event
-        });
+        }
     }
 }
 

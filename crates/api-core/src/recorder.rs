@@ -8,6 +8,7 @@ use super::call_stats::FinishedCall;
 use super::slow_log::{self, Outcome};
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::BoxFuture;
 use http::HeaderMap;
 use http::header::HeaderValue;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
@@ -68,6 +69,11 @@ impl CallRecorder {
         self.request.measure_received(self.method, message);
         self.request.stats.received.store(message.len() as u64, Relaxed);
         self.message = Some(message.clone());
+    }
+
+    /// Call this when the handler has succeeded. The reply must wait for the returned future, until the audit log has the call.
+    pub fn audit_ahead(&self) -> Option<BoxFuture<'_, Result<(), Status>>> {
+        self.request.audit_ahead(self.method, self.message.as_ref())
     }
 
     /// Records the outcome and returns it. A streamed reply is returned in a wrapper, which counts each message as it

@@ -4,10 +4,13 @@ use super::Request;
 use super::call_stats::FinishedCall;
 use crate::activity::short_name;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Body;
 use parking_lot::Mutex;
+use quorate_net::grpc::status::Status;
 use quorate_store::kv::range::prefix_end;
 use quorate_telemetry::audit::{Event, KeyUse, Kind, Outcome};
 use std::sync::Arc;
@@ -69,46 +72,71 @@ impl V2Recorder {
         let mut details = self.details.lock();
         (details.status, details.bytes_out) = (Some(response.status()), response.body().size_hint().lower());
     }
+
+    /// Call this after [`Self::note_response`]. The response must wait for the returned future, until the audit log has the request.
+    pub fn audit_ahead(&self) -> Option<BoxFuture<'_, Result<(), Status>>> {
+        let log = self.request.durable_audit_log()?;
+        let details = self.details.lock();
+        let is_change = self.method != "GET" && details.status.is_some_and(|status| status.is_success());
+        is_change.then(|| self.request.audit_change(log, details.event(self.method, Outcome::Done)).boxed())
+    }
+}
+
+impl Details {
+    fn key(&self) -> Option<Bytes> {
+        self.path.starts_with(KEYS).then(|| self.path.slice(KEYS.len()..))
+    }
+
+    /// A request for a missing key, or one whose comparison fails, is recorded as done and not as refused. The v3
+    /// API also treats these results as ordinary answers.
+    fn is_miss(&self) -> bool {
+        self.path.starts_with(KEYS)
+            && matches!(self.status, Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED))
+    }
+
+    fn kind(&self, method: &str) -> Kind {
+        match method {
+            "GET" => Kind::Read,
+            _ if self.path.starts_with(KEYS) => Kind::Write,
+            _ => Kind::Admin,
+        }
+    }
+
+    fn event<'a>(&self, method: &'static str, outcome: Outcome<'a>) -> Event<'a> {
+        let mut event = Event {
+            succeeded: self.is_miss().then_some(false),
+            ..Event::new(self.kind(method), "v2", method, outcome)
+        };
+        event.subjects.extend(self.failed_login.clone().map(|login| ("account", login)));
+        match self.key() {
+            Some(key) => event.keys = keys_of(method, &key, self.is_recursive),
+            None => event.subjects.push(("path", String::from_utf8_lossy(&self.path).into_owned())),
+        }
+        event
+    }
 }
 
 impl Drop for V2Recorder {
     fn drop(&mut self) {
         let (request, method, details) = (&self.request, self.method, self.details.get_mut());
-        let key = details.path.starts_with(KEYS).then(|| details.path.slice(KEYS.len()..));
-
-        // A request for a missing key, or one whose comparison fails, is recorded as done and not as refused. The v3
-        // API also treats these results as ordinary answers.
-        let is_miss =
-            key.is_some() && matches!(details.status, Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED));
         let cause =
             details.cause.as_deref().or_else(|| details.status?.canonical_reason()).unwrap_or("context canceled");
         let outcome = match details.status {
             None => Outcome::Unknown(cause),
             Some(status) if status.is_server_error() && request.command.load(Relaxed) != 0 => Outcome::Unknown(cause),
-            Some(status) if !status.is_success() && !is_miss => Outcome::Refused(cause),
+            Some(status) if !status.is_success() && !details.is_miss() => Outcome::Refused(cause),
             Some(_) => Outcome::Done,
         };
 
         let Details { bytes_in, bytes_out, .. } = *details;
         let (started, took) = (self.started, Some(self.started.elapsed()));
         request.report_stats_for_key(
-            key.as_deref(),
+            details.key().as_deref(),
             &FinishedCall { method, outcome, started, took, bytes_in, bytes_out, bytes_counted: 0 },
         );
 
-        let kind = match (method, &key) {
-            ("GET", _) => Kind::Read,
-            (_, Some(_)) => Kind::Write,
-            (_, None) => Kind::Admin,
-        };
-        if let Some(log) = request.audit_log(kind, outcome) {
-            let mut event = Event { succeeded: is_miss.then_some(false), ..Event::new(kind, "v2", method, outcome) };
-            event.subjects.extend(details.failed_login.clone().map(|login| ("account", login)));
-            match key {
-                Some(key) => event.keys = keys_of(method, &key, details.is_recursive),
-                None => event.subjects.push(("path", String::from_utf8_lossy(&details.path).into_owned())),
-            }
-            request.audit(log, event);
+        if let Some(log) = request.audit_log(details.kind(method), outcome) {
+            request.audit(log, details.event(method, outcome));
         }
     }
 }

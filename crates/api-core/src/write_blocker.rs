@@ -70,6 +70,11 @@ impl ApiState {
         !status.sole_voter && has_backlog || self.is_quarantined()
     }
 
+    /// Returns the warning for `ctl health` about an audit log that loses lines.
+    pub fn audit_warning(&self) -> Option<String> {
+        self.audit.as_ref()?.warning()
+    }
+
     /// Returns the error for the blockers that neither the log nor the store enforces. It takes no lock, because every write
     /// calls it.
     pub fn write_refusal(&self) -> Option<Status> {

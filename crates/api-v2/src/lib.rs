@@ -78,6 +78,11 @@ pub fn handle(
             },
         };
         caller.recorder().note_response(&response);
+        if let Some(audited) = caller.recorder().audit_ahead()
+            && let Err(status) = audited.await
+        {
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, status.message.into_owned());
+        }
         response
     }
 }

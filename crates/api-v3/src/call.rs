@@ -103,13 +103,17 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
     /// This method takes `&mut self` to keep its future small. An `async fn` that takes `self` by value reserves space
     /// for it twice: as the argument and as a local variable.
     pub async fn outcome(&mut self) -> Result<Reply, Status> {
-        match self.deadline {
+        let reply = match self.deadline {
             None => self.read_and_handle().await,
             Some(deadline) => {
                 let handling = tokio::time::timeout_at(deadline.into(), self.read_and_handle());
                 Box::pin(handling).await.unwrap_or(Err(DEADLINE_EXCEEDED))
             }
+        }?;
+        if let Some(audited) = self.recorder.audit_ahead() {
+            audited.await?;
         }
+        Ok(reply)
     }
 
     /// Records the outcome in metrics, span and log, and returns it.

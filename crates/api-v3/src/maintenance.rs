@@ -111,7 +111,12 @@ pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRe
     if release {
         let release = version::QUORATE.to_owned();
         let peers = call.peers().config();
-        let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
+        let warnings = [
+            peers.trust.warnings(&peers.dialer),
+            call.backup().recovery_warnings(),
+            Vec::from_iter(call.api().audit_warning()),
+        ]
+        .concat();
         let timeline = reader.cluster().timeline().id;
         return Ok(framed(&StatusQueryReply { release, warnings, timeline, ..StatusQueryReply::default() }));
     }

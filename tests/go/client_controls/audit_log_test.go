@@ -204,7 +204,9 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 			Must(t, err)
 
 			Must(t, os.Rename(folder, folder+".away"))
-			d.try("put", "first", "v")
+			if said, code := d.try("put", "first", "v"); (code != 0) != (mode == "refuse") {
+				t.Errorf("the first write without a line: %s", said)
+			}
 			d.server.AwaitLog("cannot write the audit log")
 			if err := writeLong(client, 160); (err != nil) != (mode == "refuse") {
 				t.Errorf("writes ended with %v", err)
@@ -232,6 +234,9 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 				}
 			}
 			isHealthy(mode == "drop")
+			if said, _ := d.try("health"); !strings.Contains(said, "audit log") {
+				t.Errorf("health says %s", said)
+			}
 
 			Must(t, os.Rename(folder+".away", folder))
 			d.server.AwaitLog("the audit log is written again")
@@ -245,7 +250,7 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 func TestLinesThatAStopLosesAreCounted(t *testing.T) {
 	folder := filepath.Join(t.TempDir(), "logs")
 	Must(t, os.Mkdir(folder, 0o700))
-	d := single(t, "--quorate-audit-log="+folder+"/audit.log")
+	d := single(t, "--quorate-audit-log="+folder+"/audit.log", "--quorate-audit-on-full=drop")
 	d.run("put kept v")
 	audited(t, folder+"/audit.log", `"key":"kept"`)
 
@@ -275,4 +280,32 @@ func TestRefusalsDoNotPushOtherLinesOut(t *testing.T) {
 	}
 	d.as("anna").ends(1, "get other", "permission denied")
 	inSequence(t, audited(t, path, `"key":"app/evidence"`, `"event":"dropped"`, `"user":"anna".*"key":"other"`))
+}
+
+func TestAnAcknowledgedWriteHasItsLine(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	d := single(t, "--quorate-audit-log="+path)
+	client := connect(t, d.server, "", "127.0.0.2")
+	post := func(path, kind, body string) {
+		reply, err := http.Post(d.server.ClientURL+path, kind, strings.NewReader(body))
+		Must(t, err)
+		reply.Body.Close()
+	}
+
+	// The file is read at once, as it would be found after a kill.
+	for round := 1; round <= 20; round++ {
+		for line, write := range map[string]func(){
+			`"api":"grpc","method":"Put"`:     func() { put(t, client, "k", "v") },
+			`"api":"grpc","method":"RoleAdd"`: func() { client.RoleAdd(t.Context(), fmt.Sprint("r", round)) },
+			`"api":"json","method":"Put"`:     func() { post("/v3/kv/put", "application/json", `{"key":"aw=="}`) },
+			`"api":"v2","method":"POST"`:      func() { post("/v2/keys/k", "application/x-www-form-urlencoded", "value=v") },
+		} {
+			write()
+			text, err := os.ReadFile(path)
+			Must(t, err)
+			if count := strings.Count(string(text), line); count != round {
+				t.Fatalf("%d lines with %s after %d writes", count, line, round)
+			}
+		}
+	}
 }

@@ -1,7 +1,8 @@
 //! The audit log: one line of JSON for each call that the rules select.
 //!
-//! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. So no call ever waits for that disk. Each
-//! line takes a sequence number even if it is dropped, and a later line counts the dropped ones, so a reader sees every gap.
+//! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. A change is acknowledged only when that
+//! thread has synced its line, unless the operator permits gaps. Each line takes a sequence number even if it is dropped, and a later
+//! line counts the dropped ones, so a reader sees every gap.
 
 mod event;
 mod rules;
@@ -23,13 +24,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 use token_bucket::TokenBucket;
+use tokio::sync::watch;
 
 /// The most bytes of lines that wait. The writer holds at most as many again.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 /// The log counts as failing when this many bytes wait. The rest of the buffer is for the calls that are under way.
 const BEHIND_BYTES: usize = BUFFER_BYTES_MAX / 4;
-/// Lines gather for this long, so that one write serves many calls.
+/// Lines gather for this long, so that one write serves many calls, unless a call waits for its line.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// The log also counts as failing when a call has waited this long for its line.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// This much of the file's end is searched for the last sequence number. It is more than two lines can have.
 const TAIL_BYTES: u64 = 256 << 10;
@@ -42,7 +46,7 @@ pub struct AuditSettings {
     pub path: PathBuf,
     pub rules: Rules,
     pub rotation: LogRotation,
-    /// Whether writes are refused while the log fails.
+    /// Whether changes wait for their lines, and writes are refused while the log fails.
     pub refuses_writes: bool,
 }
 
@@ -52,8 +56,10 @@ pub struct AuditLog {
     member: Vec<u8>,
     metrics: Arc<Metrics>,
     buffer: Mutex<Buffer>,
-    /// Signals the first line in an empty buffer, and the end of a write.
+    /// Signals the first line in an empty buffer, the first one that is awaited, and the end of a write.
     changed: Condvar,
+    /// The sequence number of the newest line that the file has taken. It also signals a failure.
+    written: watch::Sender<u64>,
     /// Whether the last write failed, or too many bytes wait.
     is_failing: AtomicBool,
     /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
@@ -68,8 +74,8 @@ struct Buffer {
     sequence: u64,
     /// The number of lines that were dropped since the last one that was kept.
     dropped: u64,
-    /// The sequence number of the newest line that the file has taken.
-    written: u64,
+    /// Whether a call waits for one of the lines.
+    is_awaited: bool,
     is_writing: bool,
 }
 
@@ -90,7 +96,7 @@ impl AuditLog {
         let (tail, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
 
         let lines = if tail.is_torn { b"\n".to_vec() } else { Vec::new() };
-        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, written: tail.sequence, is_writing: false };
+        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, is_awaited: false, is_writing: false };
         let mut member = Vec::new();
         event::put_text(&mut member, "member", member_name.as_bytes());
         let log = Arc::new(Self {
@@ -99,12 +105,13 @@ impl AuditLog {
             metrics,
             buffer: Mutex::new(buffer),
             changed: Condvar::new(),
+            written: watch::Sender::new(tail.sequence),
             is_failing: AtomicBool::new(false),
             authenticated_failures: Mutex::new(TokenBucket::new(Instant::now())),
             anonymous_failures: Mutex::new(TokenBucket::new(Instant::now())),
         });
         let gap = if tail.is_incomplete { ",\"after_gap\":true" } else { "" };
-        log.append(format!(",\"event\":\"start\"{gap}").as_bytes());
+        log.append(format!(",\"event\":\"start\"{gap}").as_bytes(), false);
 
         let writer = log.clone();
         quorate_net::thread::spawn("audit", move || writer.write_forever(file))
@@ -121,6 +128,38 @@ impl AuditLog {
         self.settings.refuses_writes && self.is_failing.load(Relaxed)
     }
 
+    /// Returns whether changes wait for their lines.
+    pub fn is_durable(&self) -> bool {
+        self.settings.refuses_writes
+    }
+
+    /// Returns the warning for `ctl health` if lines are being lost. A member that refuses writes reports an error instead.
+    pub fn warning(&self) -> Option<String> {
+        let text = "cannot write the audit log, and --quorate-audit-on-full=drop lets calls go on without their lines";
+        (!self.is_durable() && self.is_failing.load(Relaxed)).then(|| text.to_owned())
+    }
+
+    /// Records a change if the rules select it. The future returns whether its line is on disk, or was not needed.
+    pub fn record_durably<'a>(&'a self, event: &Event<'_>) -> impl Future<Output = bool> + use<'a> {
+        let line = self.settings.rules.record(event).then(|| self.append(&event.fields(), true));
+        async move {
+            let Some(appended) = line else { return true };
+            let Some(sequence) = appended else { return false };
+
+            let mut written = self.written.subscribe();
+            let settled = written.wait_for(|written| *written >= sequence || self.is_failing.load(Relaxed));
+            let is_late = tokio::time::timeout(STORE_TIMEOUT, settled).await.is_err();
+
+            // The lock keeps the writer from ending a failure before it is noted.
+            let _buffer = self.buffer.lock();
+            let is_stored = *self.written.borrow() >= sequence;
+            if is_late && !is_stored {
+                self.set_failing(Some(&"its disk does not answer"));
+            }
+            is_stored
+        }
+    }
+
     /// Records a call if the rules select it.
     pub fn record(&self, event: &Event<'_>) {
         if !self.settings.rules.record(event) {
@@ -128,7 +167,8 @@ impl AuditLog {
         }
 
         if !event.is_unprivileged_failure() {
-            return self.append(&event.fields());
+            self.append(&event.fields(), false);
+            return;
         }
 
         // Refusals can come without end. They must leave the buffer and the files to the calls that change something.
@@ -138,35 +178,39 @@ impl AuditLog {
         }
         let fields = event.fields();
         token_bucket.lock().spend(fields.len());
-        self.append(&fields);
+        self.append(&fields, false);
     }
 
     /// Adds the last line, and waits until the file has all lines or the deadline has passed.
     pub fn stop(&self, deadline: Instant) {
-        self.append(b",\"event\":\"stop\"");
+        self.append(b",\"event\":\"stop\"", false);
         let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
         let mut buffer = self.buffer.lock();
         if self.changed.wait_while_until(&mut buffer, is_busy, deadline).timed_out() {
-            let (path, lines) = (self.settings.path.display().to_string(), buffer.sequence - buffer.written);
+            let (path, lines) = (self.settings.path.display().to_string(), buffer.sequence - *self.written.borrow());
             tracing::error!(path, lines, "the last lines of the audit log could not be written, and are lost");
         }
     }
 
-    fn append(&self, fields: &[u8]) {
+    /// Returns the line's sequence number, unless it was dropped.
+    fn append(&self, fields: &[u8], is_awaited: bool) -> Option<u64> {
         let time = Timestamp::of(SystemTime::now()).for_line();
         let mut buffer = self.buffer.lock();
         if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
-            return self.drop_line(&mut buffer);
+            self.drop_line(&mut buffer);
+            return None;
         }
 
-        if buffer.lines.is_empty() {
+        if buffer.lines.is_empty() || is_awaited && !buffer.is_awaited {
             self.changed.notify_all();
         }
+        buffer.is_awaited |= is_awaited;
         self.count_dropped(&mut buffer);
         self.put_line(&mut buffer, &time, fields);
         if buffer.lines.len() > BEHIND_BYTES {
             self.set_failing(Some(&"the file does not take the lines as fast as they come"));
         }
+        Some(buffer.sequence)
     }
 
     fn put_line(&self, buffer: &mut Buffer, time: &str, fields: &[u8]) {
@@ -197,6 +241,7 @@ impl AuditLog {
             return;
         }
 
+        self.written.send_modify(|_| {});
         self.metrics.counts.audit_failing.set(i64::from(reason.is_some()));
         let path = self.settings.path.display().to_string();
         match reason {
@@ -207,22 +252,24 @@ impl AuditLog {
 
     fn write_forever(&self, mut file: RotatingFile) {
         loop {
-            self.changed.wait_while(&mut self.buffer.lock(), |buffer| buffer.lines.is_empty());
-            std::thread::sleep(BATCH_DELAY);
-            let (lines, newest) = {
+            let (lines, newest, is_awaited) = {
                 let mut buffer = self.buffer.lock();
+                self.changed.wait_while(&mut buffer, |buffer| buffer.lines.is_empty());
+                self.changed.wait_while_for(&mut buffer, |buffer| !buffer.is_awaited, BATCH_DELAY);
                 buffer.is_writing = true;
                 let next = Vec::with_capacity(buffer.lines.len());
-                (std::mem::replace(&mut buffer.lines, next), buffer.sequence - buffer.dropped)
+                let is_awaited = std::mem::take(&mut buffer.is_awaited);
+                (std::mem::replace(&mut buffer.lines, next), buffer.sequence - buffer.dropped, is_awaited)
             };
 
-            while let Err(error) = file.write_whole(&lines, SystemTime::now()) {
+            while let Err(error) = file.write_whole(&lines, SystemTime::now(), is_awaited) {
                 self.set_failing(Some(&error));
                 std::thread::sleep(RETRY_PAUSE);
             }
 
             let mut buffer = self.buffer.lock();
-            (buffer.is_writing, buffer.written) = (false, newest);
+            buffer.is_writing = false;
+            self.written.send_replace(newest);
             if self.is_failing.load(Relaxed) {
                 self.count_dropped(&mut buffer);
             }

@@ -72,15 +72,17 @@ impl RotatingFile {
     }
 
     /// Appends lines, and leaves no part of them in the file if that fails. If another program has moved or removed the file, this
-    /// begins a new one.
-    pub fn write_whole(&mut self, lines: &[u8], now: SystemTime) -> io::Result<()> {
+    /// begins a new one. With `syncs`, the lines are on disk when it returns, unless the file is a pipe or a device.
+    pub fn write_whole(&mut self, lines: &[u8], now: SystemTime, syncs: bool) -> io::Result<()> {
         let own = self.file.metadata()?;
         if !fs::metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino())) {
             self.file = open_like(&self.path, &own)?;
         }
 
         self.bytes = self.file.metadata()?.len();
-        self.write(lines, now).inspect_err(|_| drop(self.file.set_len(self.bytes)))
+        self.write(lines, now).inspect_err(|_| drop(self.file.set_len(self.bytes)))?;
+        let synced = if syncs && own.is_file() { self.file.sync_data() } else { Ok(()) };
+        synced.inspect_err(|_| drop(self.file.set_len(self.bytes - lines.len() as u64)))
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
