@@ -1,6 +1,6 @@
 //! A temporary store that is restored from a continuous backup, in order to verify, read or export it.
 //!
-//! Its directory is removed when it is dropped. `utl` restores a member's permanent directory.
+//! Its files have no names, so no decrypted data outlives the process, however that ends. `utl` restores a member's permanent directory.
 
 use crate::new_member::path;
 use crate::point::{Point, now_s, since_1970};
@@ -11,7 +11,7 @@ use quorate_backup::restore::{BackupReader, ReachedPoint, ReadError};
 use quorate_backup::restore_plan::Selector;
 use quorate_backup::target::{Target, TargetError};
 use quorate_backup_storage::{Purpose, open};
-use quorate_datadir::disk::{Durability, RealDisk};
+use quorate_datadir::disk::UnnamedDisk;
 use quorate_datadir::from_backup::{RestoreError, RestoreOutcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
@@ -24,7 +24,7 @@ use quorate_store::store::{Store, StoreConfig};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 pub const BACKUP: Flag = Flag::new(
@@ -84,18 +84,9 @@ pub fn print_notes(outcome: &RestoreOutcome) {
 /// The size of one write to an exported file.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A restored store in a temporary directory.
+/// A restored store in unnamed temporary files.
 pub struct Restored {
     store: Store,
-    _directory: Directory,
-}
-
-struct Directory(PathBuf);
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 impl Restored {
@@ -119,11 +110,9 @@ impl Restored {
         source: &BackupReader<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(Self, ReachedPoint), ReadError> {
-        let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
-        let directory = Directory(std::env::temp_dir().join(name));
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&directory.0, Durability::Unsynced));
+        let disk: Arc<dyn Disk> = Arc::new(UnnamedDisk::default());
         let (store, reached) = source.restore(disk, STORE, StoreConfig { revlog: REVISION_LOG }, progress)?;
-        Ok((Self { store, _directory: directory }, reached))
+        Ok((Self { store }, reached))
     }
 
     pub fn store(&self) -> &Store {

@@ -10,10 +10,12 @@ mod directories;
 #[cfg(target_os = "linux")]
 mod page_cache;
 mod reserve;
+mod unnamed;
 
 pub use directories::{create_directory_durably, create_new_directory_durably};
 pub(crate) use reserve::RESERVE;
 pub use reserve::{RESTART_BYTES, Reserve};
+pub use unnamed::UnnamedDisk;
 
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
 use reserve::with_reserve;

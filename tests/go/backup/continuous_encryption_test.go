@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"time"
 	"bytes"
 	"fmt"
 	"io/fs"
@@ -83,6 +84,14 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	expect(ctl("get", "secret-name", "--rev", "6"), 1, "--backup=URL")
 	expect(ctl("get", "secret-name", "--rev", "6", "--backup", target, "--key-file", key), 0, "secret-value-4")
 	expect(ctl("get", "secret-name", "--backup", target, "--key-file", key), 0, "mistaken")
+
+	// A decrypted store that never has a name cannot be left behind by a signal.
+	temporary, longAgo := t.TempDir(), time.Unix(1e9, 0)
+	Must(t, os.Chtimes(temporary, longAgo, longAgo))
+	Succeed(t, dir, "env", "TMPDIR="+temporary, link, "backup", "verify", target, "--key-file", key)
+	if info, err := os.Stat(temporary); err != nil || !info.ModTime().Equal(longAgo) {
+		t.Errorf("a name was made in the temporary directory: %v", err)
+	}
 	expect(ctl("rollback", "secret-name", "--to", "6", "--backup", target, "--key-file", key), 0, "Rolled back 1 key")
 	expect(ctl("get", "secret-name"), 0, "secret-value-4")
 
