@@ -2,7 +2,7 @@
 
 use super::directory::Directory;
 use super::document::Document;
-use super::member::update_member_lists;
+use super::member::update_initial_cluster;
 use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
 use anyhow::{Context, anyhow, ensure};
 use quorate_go_compat::user_file;
@@ -97,7 +97,7 @@ fn foreign_settings(
         // Such a file need not name the members that were added after it was copied.
         let cluster = sources.member_entries(directory)?;
         for document in known.iter_mut().chain([&mut installed]) {
-            update_member_lists(document, &cluster);
+            update_initial_cluster(document, &cluster);
         }
     }
 

@@ -86,22 +86,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes the lists of a configuration name all members, and returns the entries that `initial-cluster` has lost.
+/// Makes `initial-cluster` name all members, and returns the entries that it has lost.
 ///
 /// A machine that loses its disk gets its file again, and with an outdated list it could bootstrap a second cluster.
-/// Origins that the operator has added to `cors` stay.
-pub(crate) fn update_member_lists(config: &mut Document, cluster: &[MemberEntry]) -> Vec<String> {
-    if let Some(given) = config.string("cors").filter(|origins| *origins != "*") {
-        let mut origins: Vec<&str> = given.split(',').collect();
-        for url in cluster.iter().flat_map(|member| member.client_urls.split(',')) {
-            origins.extend((!origins.contains(&url)).then_some(url));
-        }
-        config.set(Entry::new("cors", origins.join(",")));
-    }
-    update_initial_cluster(config, cluster)
-}
-
-/// Works like [`update_member_lists`], but leaves `cors` alone.
 pub(crate) fn update_initial_cluster(config: &mut Document, cluster: &[MemberEntry]) -> Vec<String> {
     if config.get("initial-cluster").is_none() {
         return Vec::new();
@@ -185,7 +172,6 @@ pub(crate) fn shared_settings(
         ["ca.crt", "server.crt", "server.key", "peer-ca.crt", "peer.crt", "peer.key"].map(path);
     let (token, data_dir) = (quoted(token), quoted(data_dir));
     let members = peer_entries(cluster).join(",");
-    let origins = cluster.iter().map(|member| member.client_urls.as_str()).collect::<Vec<_>>().join(",");
 
     let text = format!(
         "\
@@ -213,8 +199,6 @@ peer-transport-security:
   trusted-ca-file: {peer_ca}
   client-cert-auth: true
 
-# Of all web pages, only the members' dashboards may use the API.
-cors: {origins}
 enable-v2: false
 
 # How much history is kept. Kubernetes compacts by itself: remove these two lines for it.
@@ -253,13 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_follow_the_members_and_keep_other_origins() {
+    fn the_list_follows_the_members() {
         let [first, second] = ["no=[fd00::1]", "2=M2.example.com.,10.0.0.2"].map(|word| Member::parse(word).unwrap());
         let shared = shared_settings(&[first.entry()], "0123", "/etc/a: b/", "data").unwrap().text();
-        let shared =
-            shared.replace("cors: ", "cors: >-\n  https://app:1,").replace("cluster: ", "cluster: gone=http://g:1,");
+        let shared = shared.replace("cluster: ", "cluster: gone=http://g:1,");
         let mut shared = Document::read(&shared).unwrap();
-        assert_eq!(update_member_lists(&mut shared, &[first.entry(), second.entry()]), ["gone=http://g:1"]);
+        assert_eq!(update_initial_cluster(&mut shared, &[first.entry(), second.entry()]), ["gone=http://g:1"]);
 
         let text = second.own_settings().merged_over(&shared).bare_text();
         let settings: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text).unwrap();
@@ -268,6 +251,5 @@ mod tests {
         assert_eq!(settings["initial-cluster"], "no=https://[fd00::1]:2380,2=https://m2.example.com:2380");
         assert_eq!(settings["initial-cluster-token"], "0123");
         assert_eq!(settings["peer-transport-security"]["trusted-ca-file"], "/etc/a: b/peer-ca.crt");
-        assert_eq!(settings["cors"], "https://app:1,https://[fd00::1]:2379,https://m2.example.com:2379");
     }
 }

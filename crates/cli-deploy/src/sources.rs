@@ -7,7 +7,7 @@
 pub(crate) use super::directory::OWN_FILE;
 use super::directory::{Directory, Files};
 use super::document::{Document, Entry};
-use super::member::{Member, MemberEntry, ensure_distinct, update_initial_cluster, update_member_lists};
+use super::member::{Member, MemberEntry, ensure_distinct, update_initial_cluster};
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
 use ring::digest::{SHA256, digest};
@@ -43,8 +43,6 @@ pub(crate) struct Sources {
     pub(crate) members: Vec<MemberSource>,
     /// What the operator must be told once the files are written.
     pub(crate) warnings: Vec<String>,
-    /// The origins in an adopted cluster's `cors` are the operator's choice, and do not follow the members.
-    is_adopted: bool,
 }
 
 /// A file that the operator edits. It is written only if a command changes it.
@@ -120,7 +118,7 @@ impl MemberSource {
 
 impl Sources {
     pub(crate) fn new(shared: Document) -> Self {
-        Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new(), is_adopted: false }
+        Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new() }
     }
 
     /// Splits the complete configurations of running members into shared and own settings. The members keep their order.
@@ -129,8 +127,7 @@ impl Sources {
             let name = config.string("name").unwrap_or_default().to_owned();
             MemberSource { name, own: Source::default(), edited: None, base: Document::default() }
         };
-        let mut sources =
-            Self { members: configs.iter().map(member).collect(), is_adopted: true, ..Self::new(Document::default()) };
+        let mut sources = Self { members: configs.iter().map(member).collect(), ..Self::new(Document::default()) };
         for key in distinct(configs.iter().flat_map(|config| config.keys())) {
             sources.distribute(&key, configs.iter().map(|config| config.entry(&key).cloned()).collect());
         }
@@ -145,8 +142,7 @@ impl Sources {
             members.extend(MemberSource::load(directory, &name, &mut warnings)?);
         }
 
-        let is_adopted = members.iter().any(|member| directory.has(&format!("{}/{ADOPTION_FILE}", member.name)));
-        let mut sources = Self { shared, members, warnings, is_adopted };
+        let mut sources = Self { shared, members, warnings };
         let edited = sources.members.iter().filter_map(|member| Some([&member.edited.as_ref()?.1, &member.base]));
         let mut adopted = Vec::new();
         for key in distinct(edited.flatten().flat_map(Document::keys)) {
@@ -271,11 +267,11 @@ impl Sources {
     /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
     pub(crate) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
         let cluster = self.member_entries(directory)?;
-        let update_lists = if self.is_adopted { update_initial_cluster } else { update_member_lists };
-        let mut dropped = update_lists(&mut self.shared.document, &cluster);
+        let mut dropped = update_initial_cluster(&mut self.shared.document, &cluster);
         for member in &mut self.members {
-            dropped.extend(update_lists(&mut member.own.document, &cluster));
-            dropped.extend(member.edited.iter().flat_map(|(_, keys)| update_lists(&mut keys.clone(), &cluster)));
+            dropped.extend(update_initial_cluster(&mut member.own.document, &cluster));
+            dropped
+                .extend(member.edited.iter().flat_map(|(_, keys)| update_initial_cluster(&mut keys.clone(), &cluster)));
             member.own.write(&format!("{}/{OWN_FILE}", member.name), files);
         }
         self.shared.write(SHARED_FILE, files);

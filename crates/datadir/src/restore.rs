@@ -13,7 +13,8 @@ use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
 use quorate_etcd_files::import::{CopiedRecords, load_records};
-use quorate_proto::quoratepb::Checkpoint;
+use quorate_etcd_files::schema::FROM_ETCD;
+use quorate_proto::quoratepb::{Checkpoint, Timeline};
 use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
@@ -100,7 +101,13 @@ pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<
     }
     let reader = Reader::open(opened)?;
     reader.check()?;
-    let content = Content::read(&reader)?;
+    let mut content = Content::read(&reader)?;
+
+    // Only Quorate puts a v2 tree into a snapshot. A cluster that has served v2 by default must do so after a restore.
+    let is_marked = reader.buckets()?.iter().any(|bucket| bucket.name == FROM_ETCD.as_bytes());
+    if content.checkpoint.v2.is_some() && !is_marked {
+        content.checkpoint.timeline = Some(Timeline { came_from_etcd: Some(false), ..Timeline::default() });
+    }
     Ok((reader, content))
 }
 

@@ -10,6 +10,7 @@ use crate::v2::bucket::is_used;
 use bytes::Bytes;
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
+use quorate_store::meta::timeline::came_from_etcd;
 use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::revlog::{Record, Records};
 use quorate_store::store::FIRST_REVISION;
@@ -117,6 +118,7 @@ impl Export {
         // Our own buckets are omitted if they are unused, so that such a file has only etcd's buckets.
         let is_written = |name: &&str| match *name {
             schema::V2 => has_v2,
+            schema::FROM_ETCD => has_v2 && checkpoint.timeline.as_ref().is_some_and(came_from_etcd),
             schema::LIMITS => !checkpoint.limits.is_empty(),
             schema::REMOVED_NAMES => checkpoint.admissions.iter().any(|admission| !admission.is_allowed),
             _ => true,

@@ -29,6 +29,8 @@ pub const MEMBERS_REMOVED: &str = "members_removed";
 /// The bucket with the applied index and the state of compaction.
 pub const META: &str = "meta";
 
+/// An empty bucket which says that the v2 tree may once have been etcd's: our own, which etcd passes over.
+pub const FROM_ETCD: &str = "quorate_from_etcd";
 /// The operator's limits: our own, which etcd passes over.
 pub const LIMITS: &str = "quorate_limits";
 /// The names of the members that an operator has removed: our own, which etcd passes over.
@@ -37,7 +39,7 @@ pub const REMOVED_NAMES: &str = "quorate_removed_names";
 pub const V2: &str = "quorate_v2";
 
 /// All buckets, in the order of their names.
-pub const BUCKETS: [&str; 13] = [
+pub const BUCKETS: [&str; 14] = [
     ALARM,
     AUTH,
     AUTH_ROLES,
@@ -48,6 +50,7 @@ pub const BUCKETS: [&str; 13] = [
     MEMBERS,
     MEMBERS_REMOVED,
     META,
+    FROM_ETCD,
     LIMITS,
     REMOVED_NAMES,
     V2,

@@ -20,8 +20,6 @@ pub enum Condition {
     Always,
     /// Authentication is enabled.
     Authentication,
-    /// etcd has the v2 API off, and no setting says so.
-    V2OffByDefault,
     /// The v2 API is served, and authentication is enabled for v3.
     V2WithAuthentication,
     /// No setting chooses the format of the log.
@@ -56,12 +54,6 @@ pub static DIFFERENCES: &[Difference] = &[
     difference(V3_6, Condition::Authentication,
         "`prev_kv` needs read permission.",
         "Grant it to the writers that use this option."),
-    difference(V3_6, Condition::V2OffByDefault,
-        "The v2 API is on by default.",
-        "Set `ETCD_ENABLE_V2=false`, or `enable-v2: false` in a configuration file. etcd accepts both."),
-    difference(V3_6, Condition::V2OffByDefault,
-        "If v2 authentication was once enabled, its old users can use the v2 API again.",
-        "Turn the v2 API off."),
     difference(V3_6, Condition::Always,
         "A read with `keys_only` reports no lease for its keys.",
         "Leave that option out where you need the lease."),

@@ -4,6 +4,7 @@
 //! Members, proxies and tools share this crate. It knows neither the store nor the services that a connection carries.
 
 pub mod access;
+pub mod browser;
 pub mod client;
 pub mod client_threads;
 pub mod connection;

@@ -92,8 +92,8 @@ impl SignMethod {
 /// etcd's error for an invalid `--auth-token`.
 pub const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// Parses the flag. `ttl_s` is `--auth-token-ttl`, where 0 means etcd's default. Unknown JWT options are added to `unknown`.
-pub fn parse(text: &str, ttl_s: u64, unknown: &mut Vec<String>) -> Result<TokenOptions, &'static str> {
+/// Parses the flag. `ttl_s` is `--auth-token-ttl`, where 0 means etcd's default.
+pub fn parse(text: &str, ttl_s: u64) -> Result<TokenOptions, &'static str> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
     let mut settings = BTreeMap::new();
@@ -108,13 +108,13 @@ pub fn parse(text: &str, ttl_s: u64, unknown: &mut Vec<String>) -> Result<TokenO
             let ttl = if ttl_s == 0 { TTL_DEFAULT } else { Duration::from_secs(ttl_s) };
             Ok(TokenOptions::Simple { ttl })
         }
-        "jwt" => jwt(&settings, unknown).map(TokenOptions::Jwt),
+        "jwt" => jwt(&settings).map(TokenOptions::Jwt),
         "" => Ok(TokenOptions::None),
         _ => Err(INVALID_OPTIONS),
     }
 }
 
-fn jwt(settings: &BTreeMap<&str, &str>, unknown: &mut Vec<String>) -> Result<JwtOptions, &'static str> {
+fn jwt(settings: &BTreeMap<&str, &str>) -> Result<JwtOptions, &'static str> {
     let option = |name: &str| settings.get(name).copied().filter(|value| !value.is_empty());
     let ttl = match option("ttl") {
         None => TTL_DEFAULT,
@@ -125,7 +125,10 @@ fn jwt(settings: &BTreeMap<&str, &str>, unknown: &mut Vec<String>) -> Result<Jwt
     };
     let method = option("sign-method").and_then(SignMethod::find).ok_or(INVALID_OPTIONS)?;
     let known = ["sign-method", "pub-key", "priv-key", "ttl"];
-    unknown.extend(settings.keys().filter(|name| !known.contains(name)).map(|name| (*name).to_owned()));
+    if !settings.keys().all(|name| known.contains(name)) {
+        // etcd would ignore a misspelled `ttl`, or an `aud` that the operator believes to be checked.
+        return Err("auth: invalid auth options: those of jwt are sign-method, pub-key, priv-key and ttl");
+    }
     Ok(JwtOptions {
         method,
         public_key: option("pub-key").map(PathBuf::from),
@@ -139,28 +142,27 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<TokenOptions, &'static str> {
-        parse(text, 7, &mut Vec::new())
+        parse(text, 7)
     }
 
     #[test]
     fn simple_tokens_take_their_life_from_their_own_flag() {
         assert_eq!(read("simple"), Ok(TokenOptions::Simple { ttl: Duration::from_secs(7) }));
-        assert_eq!(parse("simple", 0, &mut Vec::new()), Ok(TokenOptions::Simple { ttl: TTL_DEFAULT }));
+        assert_eq!(parse("simple", 0), Ok(TokenOptions::Simple { ttl: TTL_DEFAULT }));
         assert_eq!(read(""), Ok(TokenOptions::None));
     }
 
     #[test]
     fn a_jwt_names_its_method() {
-        let mut unknown = Vec::new();
-        let text = "jwt,pub-key=a.pem,priv-key=b.pem,sign-method=RS256,ttl=1m30s,colour=blue";
+        let text = "jwt,pub-key=a.pem,priv-key=b.pem,sign-method=RS256,ttl=1m30s";
         let expected = JwtOptions {
             method: SignMethod::Rs(Hash::Sha256),
             public_key: Some("a.pem".into()),
             private_key: Some("b.pem".into()),
             ttl: Duration::from_secs(90),
         };
-        assert_eq!(parse(text, 7, &mut unknown), Ok(TokenOptions::Jwt(expected)));
-        assert_eq!(unknown, ["colour"]);
+        assert_eq!(parse(text, 7), Ok(TokenOptions::Jwt(expected)));
+        assert!(read("jwt,sign-method=RS256,tll=1m").is_err());
         let Ok(TokenOptions::Jwt(plain)) = read("jwt,sign-method=EdDSA") else { panic!("a JWT") };
         assert_eq!((plain.ttl, plain.public_key, plain.private_key), (TTL_DEFAULT, None, None));
         for (name, method) in METHODS {

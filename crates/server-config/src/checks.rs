@@ -13,7 +13,7 @@ use super::sections::{
     ClientSettings, ConsensusSettings, LimitSettings, LogSettings, PeerSettings, connection_settings, http_settings,
 };
 use super::security::{self, ListenAddresses};
-use super::{audit, dns};
+use super::{audit, dns, enforced};
 use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::urls::{self, Address};
 use quorate_telemetry::audit::AuditSettings;
@@ -47,7 +47,7 @@ pub struct Config {
     pub backup: BackupSettings,
     /// `--auth-token`, with `--auth-token-ttl`.
     pub tokens: TokenOptions,
-    /// `--bcrypt-cost`, unchecked.
+    /// `--bcrypt-cost`. It may be too low, which selects the default.
     pub bcrypt_cost: u64,
     /// `--quorate-users-file`.
     pub users_file: Option<PathBuf>,
@@ -55,8 +55,6 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Compaction, metrics, log rotation and tracing.
     pub operations: OperationsSettings,
-    /// Whether the v2 API is on only because that is the default.
-    pub is_v2_implied: bool,
     /// Whether the log is JSON only because that is the default.
     pub is_log_format_implied: bool,
     /// The messages about these settings, which are logged once the log is open.
@@ -113,9 +111,8 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         }
         parsed => parsed?,
     };
-    let mut unknown = Vec::new();
-    let tokens = auth_token::parse(flags.text("auth-token"), flags.unsigned("auth-token-ttl"), &mut unknown)?;
-    notes.extend(unknown.into_iter().map(|setting| Note::warning("unknown JWT option", setting)));
+    enforced::check_bcrypt_cost(&flags)?;
+    let tokens = auth_token::parse(flags.text("auth-token"), flags.unsigned("auth-token-ttl"))?;
 
     Ok(Config {
         cluster: ClusterSettings {
@@ -179,7 +176,6 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         unsafe_no_fsync: flags.boolean("unsafe-no-fsync"),
         operations,
         log: LogSettings::resolve(&flags)?,
-        is_v2_implied: !flags.is_set("enable-v2"),
         is_log_format_implied: !flags.is_set("log-format") && !flags.is_set("logger"),
         notes,
     })

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 impl Config {
     /// Returns the effective values by the names of their flags, so two spellings of one value are equal. A setting
-    /// that has no effect on this member is left out. The quota is not here, because a member's status has it.
+    /// that has no effect on this member is left out. The quota is not here, because a member's status has it, and neither is
+    /// `enable-v2`, whose default depends on the data.
     ///
     /// Members of different releases compare these texts, so the text for a value must not change.
     pub fn common_settings(&self, backup_key_id: Option<u64>) -> BTreeMap<&'static str, String> {
@@ -30,7 +31,6 @@ impl Config {
             ("auto-compaction-retention", compaction),
             ("client-cert-auth", self.clients.tls.client_cert_auth.to_string()),
             ("election-timeout", self.consensus.election_timeout_ms.to_string()),
-            ("enable-v2", self.clients.http.v2.to_string()),
             ("heartbeat-interval", self.consensus.heartbeat_interval_ms.to_string()),
             ("max-learners", self.cluster.max_learners.to_string()),
             ("max-request-bytes", self.limits.max_request_bytes.to_string()),

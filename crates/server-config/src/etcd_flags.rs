@@ -85,7 +85,8 @@ const FLAGS_OF_ETCD: &[(&str, Option<&str>)] = &[
     ("self-signed-cert-validity", Some("1")),
     ("peer-crl-file", Some("")),
     ("cipher-suites", Some("")),
-    ("cors", Some("*")),
+    // etcd's default lets every web page use the API.
+    ("cors", None),
     ("host-whitelist", Some("*")),
     ("tls-min-version", Some("TLS1.2")),
     ("tls-max-version", Some("")),

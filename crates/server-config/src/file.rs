@@ -1,6 +1,7 @@
 //! The configuration file: YAML or JSON with etcd's key names; durations are whole nanoseconds, empty values count as
 //! not given.
 
+use super::enforced::UNKNOWN_KEY;
 use super::flag_values::Note;
 use super::retired::{self, RetiredSetting};
 use super::table::{Flag, Kind, Section, find, find_setting};
@@ -205,7 +206,7 @@ fn read_map(
         } else if WITHOUT_EFFECT.iter().any(|name| name.eq_ignore_ascii_case(&key_path)) {
             notes.push(Note::information("accepted for etcd's sake, without effect", key_path));
         } else {
-            notes.push(Note::warning("unknown key in the configuration file", key_path));
+            notes.push(Note::warning(UNKNOWN_KEY, key_path));
         }
     }
     Ok(())

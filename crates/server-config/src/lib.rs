@@ -11,6 +11,7 @@ mod cluster;
 mod common_settings;
 mod discovery;
 mod dns;
+mod enforced;
 mod export;
 mod features;
 mod file;

@@ -1,6 +1,7 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
 use super::checks::{self, Config};
+use super::enforced::{self, UNKNOWN_VARIABLE};
 use super::file;
 use super::flag_values::{Note, Values};
 use super::retired::{self, RetiredSetting};
@@ -105,11 +106,18 @@ fn collect(
                 let text = "the configuration file is all that counts: flags and environment variables are ignored";
                 notes.push(Note::warning(text, path.clone()));
             }
+            let ignored = std::mem::take(&mut values);
             (values, retired) = read_file(&path, read, &mut notes)?;
+            let variables = FLAGS.iter().filter_map(|flag| {
+                let (_, text) = environment.iter().find(|(name, _)| *name == variable_name(flag.name))?;
+                Some((flag.name, text))
+            });
+            enforced::check_ignored(ignored.iter().map(|(name, text)| (*name, text)).chain(variables), &values, &path)?;
         }
         None => drop(retired.splice(..0, read_environment(environment, &mut values, &mut notes)?)),
     }
     retired::apply(retired, &mut values, &mut notes)?;
+    enforced::check_spelling(&notes, &values)?;
     drop_without_effect(&mut values, &mut notes)?;
     offset_ports(&mut values)?;
     Ok((values, notes))
@@ -221,7 +229,7 @@ fn read_environment(
 
         let Some(flag) = FLAGS.iter().find(|flag| variable_name(flag.name) == *variable) else {
             if variable != "ETCD_CONFIG_FILE" {
-                notes.push(Note::warning("unrecognized environment variable", variable.clone()));
+                notes.push(Note::warning(UNKNOWN_VARIABLE, variable.clone()));
             }
             continue;
         };

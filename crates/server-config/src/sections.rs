@@ -4,6 +4,7 @@ use super::flag_values::{FlagValues, Note};
 use super::operations;
 use quorate_go_compat::urls::Address;
 use quorate_net::access::{Allowed, HttpSettings};
+use quorate_net::browser::Origins;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::TlsSettings;
 use quorate_proto::REQUEST_BYTES_MAX;
@@ -157,15 +158,19 @@ pub struct ClientSettings {
     pub threads: usize,
 }
 
+impl PeerSettings {
+    /// Returns whether every listener demands a trusted certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.tls.asks_for_certificate() && self.listen_urls.iter().all(Address::is_encrypted)
+    }
+}
+
 pub(super) fn http_settings(flags: &FlagValues<'_>) -> HttpSettings {
     HttpSettings {
-        origins: match flags.text("cors") {
-            "*" | "" => Allowed::Any,
-            _ => Allowed::parse(&flags.urls("cors").join(",")),
-        },
+        origins: Origins::parse(flags.text("cors")).expect("checked by the flag's kind"),
         hosts: Allowed::parse(flags.text("host-whitelist")),
         gateway: flags.boolean("enable-grpc-gateway"),
-        v2: flags.boolean("enable-v2"),
+        v2: flags.is_set("enable-v2").then(|| flags.boolean("enable-v2")),
     }
 }
 

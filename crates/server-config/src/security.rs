@@ -1,5 +1,6 @@
 //! The flags about TLS, and every rule between them.
 
+use super::enforced::{self, CLIENT_CHECKS, PEER_CHECKS, first_given};
 use super::flag_values::{FlagValues, Note};
 use quorate_go_compat::urls::Address;
 use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
@@ -56,13 +57,6 @@ pub(super) fn resolve(
         ..common.clone()
     };
 
-    let has_allowed = !client.allowed_common_names.is_empty() || !client.allowed_hostnames.is_empty();
-    if has_allowed && !client.asks_for_certificate() {
-        let text = "clients are not asked for a certificate, so every client is let in: set --client-cert-auth or \
-                    --trusted-ca-file to have its names checked";
-        notes.push(Note::warning(text, "--client-cert-allowed-hostname".to_owned()));
-    }
-
     let validity_years = flags.unsigned("self-signed-cert-validity");
     let mut apply_auto_tls = |settings: TlsSettings, side: Side<'_>| -> Result<TlsSettings, String> {
         if !flags.boolean(side.auto_flag) {
@@ -73,22 +67,32 @@ pub(super) fn resolve(
             notes.push(Note::warning(&text, format!("--{}", side.auto_flag)));
             return Ok(settings);
         }
-        if settings != common {
-            let text = "a self-made certificate is used without any check of the others' certificates: every other flag \
-                        about them is ignored, as in etcd";
-            notes.push(Note::warning(text, format!("--{}", side.auto_flag)));
+        if let Some(flag) = first_given(flags, side.checks) {
+            return Err(format!(
+                "--{} checks no certificates, so --{flag} would have no effect. Give the member a certificate and a key \
+                 instead, or remove --{flag}",
+                side.auto_flag
+            ));
         }
         generated(&common, data_dir, validity_years, &side)
     };
-    let client = apply_auto_tls(client, Side { name: "client", auto_flag: "auto-tls", listening: listening.client })?;
-    let peer = apply_auto_tls(peer, Side { name: "peer", auto_flag: "peer-auto-tls", listening: listening.peer })?;
+    let client = apply_auto_tls(
+        client,
+        Side { name: "client", auto_flag: "auto-tls", checks: &CLIENT_CHECKS, listening: listening.client },
+    )?;
+    let peer = apply_auto_tls(
+        peer,
+        Side { name: "peer", auto_flag: "peer-auto-tls", checks: &PEER_CHECKS, listening: listening.peer },
+    )?;
     check_urls(&client, &peer, listening, notes)?;
+    enforced::check_tls(flags, listening.client, listening.peer, listening.metrics)?;
     Ok((client, peer))
 }
 
 struct Side<'a> {
     name: &'static str,
     auto_flag: &'static str,
+    checks: &'static [&'static str],
     listening: &'a [Address],
 }
 
@@ -119,7 +123,7 @@ fn generated(
     Ok(TlsSettings { generated: Some(generated), ..common.clone() })
 }
 
-/// Refuses a TLS URL without a certificate, and warns about a plaintext URL that ignores the TLS settings.
+/// Refuses a TLS URL without a certificate, and warns about each plaintext URL, in etcd's words.
 fn check_urls(
     client: &TlsSettings,
     peer: &TlsSettings,

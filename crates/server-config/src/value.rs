@@ -4,6 +4,7 @@ use super::features::Features;
 use super::table::{Flag, Kind};
 use quorate_go_compat::go_flags::{bool_value, duration_value, int_value, uint_value};
 use quorate_go_compat::{parse_uint, quote, urls};
+use quorate_net::browser::Origins;
 
 /// Quotes a value for an error message, as Go does.
 pub(super) fn quoted(text: &str) -> String {
@@ -14,7 +15,7 @@ pub(super) fn quoted(text: &str) -> String {
 pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
     match flag.kind {
         Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
-        Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
+        Kind::Text if flag.name == "cors" => Origins::parse(text).map(drop),
         Kind::Text => Ok(()),
         Kind::Bool => bool_value(text).map(drop).map_err(String::from),
         Kind::Int => int_value(text).map(drop).map_err(String::from),

@@ -258,6 +258,7 @@ impl Server {
             features: config.operations.features,
             debug_pages: config.operations.debug_pages,
             http: config.clients.http.clone(),
+            has_etcd_files: quorate_datadir::adopt::kept(&config.directories).is_some(),
             connection: config.clients.connection,
             memory_pool,
             threads,

@@ -13,6 +13,7 @@ use quorate_net::connection::ConnectionSettings;
 use quorate_net::memory::MemoryPool;
 use quorate_net::tls::TlsAcceptor;
 use quorate_server_config::Features;
+use quorate_store::meta::timeline::came_from_etcd;
 use quorate_telemetry::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub(crate) struct ServerState {
     pub(crate) debug_pages: DebugPages,
     /// Which HTTP endpoints are served, and which clients may use them.
     pub(crate) http: HttpSettings,
+    /// Whether the data directory has kept etcd's files at the start.
+    pub(crate) has_etcd_files: bool,
     /// Settings of client connections.
     pub(crate) connection: ConnectionSettings,
     /// Accounts for the memory that each connection holds.
@@ -49,4 +52,13 @@ pub(crate) struct ServerState {
     pub(crate) certificates: Vec<(&'static str, Arc<TlsAcceptor>)>,
     /// The settings of the peer port, whose dangers the metrics show.
     pub(crate) trust: Arc<Trust>,
+}
+
+impl ServerState {
+    /// Returns whether the v2 API is on. etcd has it off by default, and its data may hold v2 keys and users that are long
+    /// forgotten. A member that joins learns where the data came from only with the leader's snapshot.
+    pub(crate) fn serves_v2(&self) -> bool {
+        let is_of_etcd = || self.has_etcd_files || came_from_etcd(&self.handle.reader().cluster().timeline());
+        self.http.v2.unwrap_or_else(|| !is_of_etcd())
+    }
 }

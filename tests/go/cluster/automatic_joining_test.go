@@ -274,3 +274,20 @@ func TestAutoFoundsNoEmptyClusterBesideItsBackup(t *testing.T) {
 	other.Start("", "auto")
 	other.AwaitReady()
 }
+
+func TestAWellKnownTokenAdmitsNobody(t *testing.T) {
+	for _, token := range []string{"etcd-cluster", "etcd-cluster-1"} {
+		t.Run(token, func(t *testing.T) {
+			a := newAutomatic(t, 1, "--initial-cluster-token="+token)
+			a.found()
+			stranger := NewServer(t, Programs(t).Server, "m1", "--initial-cluster-token="+token)
+			stranger.Start(initial(a.Members[0], stranger), "auto")
+			waitsFor(t, stranger, "neither a secret --initial-cluster-token nor peer certificates")
+
+			if text, code := control(t, a.Members[0], "member", "allow", "m1"); code != 0 {
+				t.Fatalf("%d %s", code, text)
+			}
+			stranger.AwaitReady()
+		})
+	}
+}

@@ -85,7 +85,7 @@ func page(t *testing.T, s *Side, method, path, body string, header ...string) st
 // shownHeaders are the further headers that clients look at, those that are there.
 func shownHeaders(headers http.Header) string {
 	var shown []string
-	for _, name := range []string{"Grpc-Metadata-Content-Type", "Location", "Www-Authenticate", "Access-Control-Allow-Origin", "Access-Control-Allow-Methods", "Access-Control-Allow-Headers"} {
+	for _, name := range []string{"Grpc-Metadata-Content-Type", "Location", "Www-Authenticate"} {
 		if value := headers.Get(name); value != "" {
 			shown = append(shown, name+": "+value)
 		}

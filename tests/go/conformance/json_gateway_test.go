@@ -207,8 +207,8 @@ func TestGateway(t *testing.T) {
 		}},
 		{"headers", func(t *testing.T, s *Side) {
 			for _, path := range []string{"/v3/kv/range", "/v3/kv/nosuch"} {
-				_, headers, _ := ask(t, s, "POST", path, `{"key":"Zm9v"}`, "Origin=http://elsewhere")
-				for _, name := range []string{"Content-Type", "Grpc-Metadata-Content-Type", "Access-Control-Allow-Origin", "Access-Control-Allow-Methods", "Access-Control-Allow-Headers"} {
+				_, headers, _ := ask(t, s, "POST", path, `{"key":"Zm9v"}`)
+				for _, name := range []string{"Content-Type", "Grpc-Metadata-Content-Type"} {
 					s.Note(path+" "+name, headers.Get(name))
 				}
 			}
@@ -486,10 +486,21 @@ func TestHTTPAccess(t *testing.T) {
 			pair := NewPair(t, flags...)
 			pair.Both(t, func(t *testing.T, s *Side) {
 				for _, host := range []string{"localhost", "localhost:2379", "good.example", "evil.example:80", "[::1]:80", "a:b:c", "Good.example"} {
-					for _, origin := range []string{"", "http://a.example:80", "http://a.example", "http://evil.example:80"} {
+					// etcd also serves the origins that are not listed, which the dashboard's suite tries in a browser.
+					for _, origin := range []string{"", "http://a.example:80"} {
+						if origin != "" && !slices.Contains(flags, "--cors") {
+							continue
+						}
 						for _, asked := range []string{"POST /v3/kv/range", "GET /health", "OPTIONS /v3/kv/range", "GET /nosuch", "GET /v3/kv/range"} {
 							method, path, _ := strings.Cut(asked, " ")
-							page(t, s, method, path, "{}", "Host="+host, "Origin="+origin)
+							if origin == "" {
+								page(t, s, method, path, "{}", "Host="+host)
+								continue
+							}
+							code, headers, _ := ask(t, s, method, path, "{}", "Host="+host, "Origin="+origin)
+							for _, name := range []string{"Origin", "Methods", "Headers"} {
+								s.Note(host+" "+asked+" "+name, fmt.Sprint(code, headers.Get("Access-Control-Allow-"+name)))
+							}
 						}
 					}
 				}

@@ -5,7 +5,7 @@ import "testing"
 // handMade starts three members with mTLS as the user etcd, under the unit etcd. m1 has variables, m2 has flags in a script and a
 // wal-dir, and m3 has a configuration file. Stopping the unit of m2 ends only the script, as with KillMode=process.
 const handMade = `quorate init pki m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --config-dir=/etc/etcd --data-dir=/var/lib/etcd/default
-sed -i '/^auto-compaction\|^enable-v2\|^cors/d; s/state: auto/state: new/' pki/cluster.yaml
+sed -i '/^auto-compaction\|^enable-v2/d; s/state: auto/state: new/' pki/cluster.yaml
 quorate init pki && sed -i '$a cors: https://10.0.0.100:443' pki/m?/quorate.yaml
 flags() {
 	sed -n 's/"//g; s/^\([a-z-]*\): \(.*\)/--\1=\2/p' pki/$1/quorate.yaml

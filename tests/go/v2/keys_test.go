@@ -111,8 +111,7 @@ func ask(server *harness.Server, r request) string {
 	}
 	var out strings.Builder
 	fmt.Fprintln(&out, response.StatusCode)
-	for _, name := range []string{"Content-Type", "X-Etcd-Index", "Allow", "Location", "X-Content-Type-Options",
-		"Access-Control-Allow-Origin"} {
+	for _, name := range []string{"Content-Type", "X-Etcd-Index", "Allow", "Location", "X-Content-Type-Options"} {
 		fmt.Fprintf(&out, "%s: %s\n", name, response.Header.Get(name))
 	}
 	for _, name := range []string{"X-Etcd-Cluster-Id", "X-Raft-Index", "X-Raft-Term"} {

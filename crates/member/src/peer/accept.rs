@@ -18,7 +18,7 @@ use super::{
     STREAM_PATH, TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
-use http::header::{ALLOW, CONNECTION, UPGRADE};
+use http::header::{ALLOW, CONNECTION, ORIGIN, UPGRADE};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming as Body;
 use hyper::service::service_fn;
@@ -97,6 +97,9 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
 /// Authorizes and serves a request on a connection that this member has accepted.
 async fn respond(request: Request<Body>, caller: &Caller, transport: &Transport, handlers: &Handlers) -> PeerResponse {
     let (config, path) = (transport.config(), request.uri().path());
+    if request.headers().contains_key(ORIGIN) {
+        return text(StatusCode::FORBIDDEN, "the peer port serves no web page\n".to_owned());
+    }
     if [JOIN_PATH, RECOVERY_PATH].contains(&path) {
         // These requests carry their credentials in the body, so their handler authorizes them.
         return handlers.handle_join_or_recovery(request, caller, transport).await;

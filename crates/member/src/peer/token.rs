@@ -10,22 +10,37 @@ use ring::hmac::{self, HMAC_SHA256, Key};
 /// The default of `--initial-cluster-token`, which many clusters share.
 const DEFAULT: &str = "etcd-cluster";
 
+/// The placeholder in our manual.
+const EXAMPLE: &str = "A-SECRET";
+
 /// `--initial-cluster-token`.
 #[derive(Clone)]
 pub struct Token {
     key: Key,
     is_default: bool,
     is_empty: bool,
+    is_example: bool,
 }
 
 impl Token {
     pub fn new(text: &str) -> Self {
-        Self { key: Key::new(HMAC_SHA256, text.as_bytes()), is_default: text == DEFAULT, is_empty: text.is_empty() }
+        let is_example = text == EXAMPLE || text.strip_prefix(DEFAULT).is_some_and(|rest| rest.len() <= "-99".len());
+        Self {
+            key: Key::new(HMAC_SHA256, text.as_bytes()),
+            is_default: text == DEFAULT,
+            is_empty: text.is_empty(),
+            is_example,
+        }
     }
 
     /// Returns whether the operator has chosen the token. The default token and the empty one are no secrets.
     pub fn is_secret(&self) -> bool {
         !self.is_default && !self.is_empty
+    }
+
+    /// Returns whether the token alone may admit a new member. One from a manual, such as `etcd-cluster-1`, may not.
+    pub fn admits(&self) -> bool {
+        self.is_secret() && !self.is_example
     }
 
     /// Returns a hash that identifies the cluster in its backup, even after its members have changed. The hash is 0 for the

@@ -2277,9 +2277,9 @@ pub struct Timeline {
     /// Set by a restore, from feature level 6 on. The first `MemberPublish` raises the revision by its time, and clears this.
     #[prost(bool, tag = "8")]
     pub awaits_revision_bump: bool,
-    /// Set if an earlier timeline began with etcd's files or with a snapshot, from feature level 6 on.
-    #[prost(bool, tag = "9")]
-    pub came_from_etcd: bool,
+    /// Whether the data may once have been etcd's. It is absent if no earlier timeline or snapshot says so.
+    #[prost(bool, optional, tag = "9")]
+    pub came_from_etcd: ::core::option::Option<bool>,
 }
 /// A learner, and the voter that is removed when the learner is promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -72,8 +72,7 @@ fn log_differences(config: &Config, adoption: &Adoption) {
     let holds = |condition| match condition {
         Condition::Always => true,
         Condition::Authentication => adoption.has_auth,
-        Condition::V2OffByDefault => config.is_v2_implied,
-        Condition::V2WithAuthentication => adoption.has_auth && config.clients.http.v2 && !config.is_v2_implied,
+        Condition::V2WithAuthentication => adoption.has_auth && config.clients.http.v2 == Some(true),
         Condition::DefaultLog => config.is_log_format_implied,
     };
     for Difference { change, remedy, .. } in differences::since(release, holds) {

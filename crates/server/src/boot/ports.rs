@@ -233,7 +233,7 @@ impl Listeners {
     ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
-            admission: join::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
+            admission: join::admission(config, member.handle().clone(), member.peers().clone()),
             recovery: recovery_handler.service(member.handle().clone(), member.lag().clone()),
         };
         for listener in self.peers {

@@ -40,7 +40,7 @@ pub(super) struct SnapshotFile {
     handle: MemberHandle,
     held: HeldDirectories,
     is_enabled: bool,
-    /// Whether the directory shows that the cluster came from etcd. A recovery below feature level 6 forgets that.
+    /// Whether the directory shows that the cluster came from etcd. A recovery by an earlier release forgets that.
     has_traces_of_etcd: bool,
     /// Has the warning for `ctl health` while refreshes keep failing.
     warning: watch::Sender<Option<String>>,

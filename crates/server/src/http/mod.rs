@@ -12,13 +12,15 @@ use crate::metrics_page;
 use crate::state::ServerState;
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use quorate_api_core::activity::Client;
 use quorate_api_core::{ClientProtocol, Origin};
 use quorate_api_v3::gateway::{self, socket};
 use quorate_etcd_releases::retired;
+use quorate_net::access::Allowed;
+use quorate_net::browser::{BrowserPolicy, add_cors_headers};
 use quorate_net::connection::{ConnectionInfo, DrainingBody};
 use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
 use quorate_net::reply::{JSON, content, json, method_not_allowed, not_found, refusal, version_text};
@@ -33,6 +35,8 @@ use std::sync::Arc;
 const METRICS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 
+const V2_OFF: &str = "404 page not found: as in etcd, the v2 API needs --enable-v2=true\n";
+
 /// The work for one byte of a page, relative to one byte of a gRPC response. Compression costs up to ten times more.
 const PAGE_FACTOR: u64 = 32;
 
@@ -46,10 +50,19 @@ pub(crate) fn respond(
         return Box::pin(ready(refusal));
     }
 
-    let allowed_origin = server.http.allowed_origin(request.headers());
+    let member_urls = || server.handle.reader().cluster().members().into_iter().flat_map(|it| it.client_urls).collect();
+    let policy = BrowserPolicy {
+        origins: &server.http.origins,
+        member_urls: &member_urls,
+        is_host_checked: info.is_encrypted || server.http.hosts != Allowed::Any,
+    };
+    let allowed_origin = match policy.admit(&request) {
+        Ok(origin) => origin,
+        Err(reason) => return Box::pin(ready(refusal(StatusCode::FORBIDDEN, format!("{reason}\n")))),
+    };
     let with_cors = move |mut response: Response<ReplyBody>| {
         if let Some(origin) = allowed_origin.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
-            quorate_net::access::add_cors_headers(response.headers_mut(), origin);
+            add_cors_headers(response.headers_mut(), origin);
         }
         response
     };
@@ -59,7 +72,10 @@ pub(crate) fn respond(
     }
 
     let server = server.clone();
-    if server.http.v2 && quorate_api_v2::is_v2(request.uri().path()) {
+    if quorate_api_v2::is_v2(request.uri().path()) && server.http.v2 != Some(false) {
+        if !server.serves_v2() {
+            return Box::pin(ready(with_cors(refusal(StatusCode::NOT_FOUND, V2_OFF))));
+        }
         let origin = Origin::new(ClientProtocol::V2, info);
         return Box::pin(async move { with_cors(quorate_api_v2::handle(&server.api, origin, request).await) });
     }
@@ -103,10 +119,6 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Drain
 
     if gateway && path.starts_with(routes::ROOT) {
         if socket::is_upgrade_request(request.headers()) {
-            // Browsers send no CORS preflight for a WebSocket, so the server must refuse a forbidden origin itself.
-            if request.headers().contains_key(ORIGIN) && server.http.allowed_origin(request.headers()).is_none() {
-                return refusal(StatusCode::FORBIDDEN, "Forbidden\n");
-            }
             return socket::open(
                 &server.api,
                 Origin { protocol: ClientProtocol::WebSocket, ..origin },

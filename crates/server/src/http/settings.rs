@@ -26,7 +26,11 @@ pub(super) async fn respond(
 
     let request = Request::new(&server.api, origin, headers, false);
     match request.authorize(AuthAction::Call(ApiMethod::Backup), Freshness::Applied).await {
-        Ok(_) => content(JSON, serde_json::json!(server.common_settings).to_string()),
+        Ok(_) => {
+            let mut settings = serde_json::json!(server.common_settings);
+            settings["enable-v2"] = server.serves_v2().to_string().into();
+            content(JSON, settings.to_string())
+        }
         Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
     }
 }

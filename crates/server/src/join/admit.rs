@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
-use quorate_server_config::{ClusterSettings, InitialClusterState};
+use quorate_server_config::{Config, InitialClusterState};
 use quorate_store::error::Error;
 use quorate_store::meta::admissions::Admission;
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -30,6 +30,11 @@ enum AdmissionError {
         "it leads, but runs without --initial-cluster-state=auto: run `quorate ctl member allow {0}`, or use `quorate ctl member add`"
     )]
     NotAuto(String),
+    #[error(
+        "it leads, but has neither a secret --initial-cluster-token nor peer certificates to tell a member from a stranger: run \
+         `quorate ctl member allow {0}`, or use `quorate ctl member add`"
+    )]
+    NoSecret(String),
     #[error(
         "the member {0} was removed from this cluster. Disable its service, or run `quorate ctl member allow {0}` to let it join again"
     )]
@@ -61,19 +66,23 @@ struct Admitter {
     handle: MemberHandle,
     peers: Transport,
     /// Only a member that runs with `auto` itself adds a newcomer that no operator has allowed.
-    is_open: bool,
+    is_auto: bool,
+    /// Whether every newcomer has shown a certificate or a secret.
+    has_proof: bool,
     learners_max: u32,
     /// Held while a member is added.
     adding: Mutex<()>,
 }
 
 /// The peer port's service for members without data.
-pub(crate) fn admission(config: &ClusterSettings, handle: MemberHandle, peers: Transport) -> JoinHandler {
+pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport) -> JoinHandler {
+    let has_proof = peers.config().trust.token.admits() || config.peers.requires_certificate();
     let admitter = Arc::new(Admitter {
         handle,
         peers,
-        is_open: config.initial_cluster_state == InitialClusterState::Auto,
-        learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
+        is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
+        has_proof,
+        learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),
         adding: Mutex::new(()),
     });
     Arc::new(move |sender, request| {
@@ -148,8 +157,11 @@ impl Admitter {
         }
 
         match self.handle.reader().cluster().admissions().of(&joiner.name) {
-            admission if admission.admits(self.is_open) => self.ensure_vote_not_reassigned(&joiner, &membership)?,
+            admission if admission.admits(self.is_auto && self.has_proof) => {
+                self.ensure_vote_not_reassigned(&joiner, &membership)?
+            }
             Admission::Removed => return Err(AdmissionError::Removed(joiner.name)),
+            _ if self.is_auto => return Err(AdmissionError::NoSecret(joiner.name)),
             _ => return Err(AdmissionError::NotAuto(joiner.name)),
         }
 

@@ -142,13 +142,13 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
         frozen_up_to_renewal: parent.frozen_up_to_renewal,
         // Runbooks start a restored directory with `--force-new-cluster`, which begins another timeline.
         awaits_revision_bump: timeline_start.bumps_at_start || parent.awaits_revision_bump,
+        came_from_etcd: checkpoint.timeline.as_ref().map(came_from_etcd),
         ..Timeline::default()
     };
     if timeline.awaits_revision_bump {
         // Earlier releases would serve the old revisions.
         checkpoint.feature_level = checkpoint.feature_level.max(FeatureLevel::V0_8.0);
     }
-    timeline.came_from_etcd = came_from_etcd(&parent) && checkpoint.feature_level >= FeatureLevel::V0_8.0;
 
     if timeline_start.revision_bump > 0 {
         let raised = revision.checked_add_unsigned(timeline_start.revision_bump).ok_or(RevisionOverflow(revision))?;
@@ -191,8 +191,8 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
 
 /// Returns whether this timeline or an earlier one may have begun with etcd's data.
 pub fn came_from_etcd(timeline: &Timeline) -> bool {
-    // Data without a parent timeline was read from etcd's files or from a snapshot, which does not say who wrote it.
-    timeline.came_from_etcd || timeline.parent == 0 && timeline.parted_revision > 0
+    // Data without a parent timeline was read from etcd's files, or from a snapshot that does not say who wrote it.
+    timeline.came_from_etcd.unwrap_or(timeline.parent == 0 && timeline.parted_revision > 0)
 }
 
 /// Removes everything through which a copy could reach its original.
@@ -414,11 +414,13 @@ mod tests {
     fn every_later_timeline_knows_that_its_data_came_from_etcd() {
         let next = |mut checkpoint: Checkpoint| {
             checkpoint.timeline.as_mut().unwrap().id = 8;
-            after_loss(Checkpoint { feature_level: FeatureLevel::V0_8.0, ..checkpoint }, 35, NOW_S)
+            after_loss(checkpoint, 35, NOW_S)
         };
         let imported = begun(Checkpoint { timeline: None, ..parent() }, TimelineStart::default());
         assert!(came_from_etcd(&next(next(imported)).timeline.unwrap()));
         assert!(!came_from_etcd(&next(next(parent())).timeline.unwrap()));
+        let drill = begun(parent(), TimelineStart { is_drill: true, ..TimelineStart::default() });
+        assert!(!came_from_etcd(&drill.timeline.unwrap()));
     }
 
     #[test]

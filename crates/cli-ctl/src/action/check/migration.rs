@@ -78,7 +78,6 @@ fn differences(surveyed: &[Surveyed]) -> String {
             match condition {
                 Condition::Always => true,
                 Condition::Authentication => answer.may_need_login,
-                Condition::V2OffByDefault => !answer.serves_v2 && !has("enable-v2"),
                 Condition::V2WithAuthentication => answer.is_v2_open && answer.may_need_login,
                 Condition::DefaultLog => !has("logger"),
             }

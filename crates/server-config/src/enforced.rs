@@ -1,0 +1,235 @@
+//! Refuses a security setting that would have no effect.
+//!
+//! etcd logs a warning for each of these and starts, so its operator believes in a protection that is missing.
+
+use super::flag_values::{FlagValues, Note, Values};
+use super::table::{FLAGS, Flag, Kind, Section, find_setting};
+use quorate_go_compat::parse_bool;
+use quorate_go_compat::urls::Address;
+use std::net::IpAddr;
+use strsim::osa_distance;
+
+pub(super) const UNKNOWN_KEY: &str = "unknown key in the configuration file";
+pub(super) const UNKNOWN_VARIABLE: &str = "unrecognized environment variable";
+
+/// The flags that restrict who may connect. The first two of each list make a listener ask for a certificate.
+pub(super) const CLIENT_CHECKS: [&str; 5] = [
+    "client-cert-auth",
+    "trusted-ca-file",
+    "client-crl-file",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+];
+pub(super) const PEER_CHECKS: [&str; 5] = [
+    "peer-client-cert-auth",
+    "peer-trusted-ca-file",
+    "peer-crl-file",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+];
+
+/// The flags that protect data, apart from those in the sections about security and authentication.
+const OTHER_PROTECTIONS: [&str; 4] =
+    ["enable-v2", "enable-grpc-gateway", "quorate-audit-log", "quorate-backup-key-file"];
+
+/// The sections of the configuration file, each with a flag that it would set.
+const SECTIONS: [(&str, &str); 2] =
+    [("client-transport-security", "cert-file"), ("peer-transport-security", "peer-cert-file")];
+
+const BCRYPT_COST_MAX: u64 = 31;
+
+/// Returns the first of these flags that differs from its default.
+pub(super) fn first_given(flags: &FlagValues<'_>, names: &[&'static str]) -> Option<&'static str> {
+    names
+        .iter()
+        .copied()
+        .find(|name| find_setting(name).is_some_and(|flag| !are_equal(flag, flags.text(name), flag.default)))
+}
+
+fn are_equal(flag: &Flag, one: &str, other: &str) -> bool {
+    if flag.kind == Kind::Bool { parse_bool(one) == parse_bool(other) } else { one == other }
+}
+
+fn protects(flag: &Flag) -> bool {
+    matches!(flag.section, Section::Security | Section::Auth) || OTHER_PROTECTIONS.contains(&flag.name)
+}
+
+/// Checks that the listeners apply the TLS flags.
+pub(super) fn check_tls(
+    flags: &FlagValues<'_>,
+    client: &[Address],
+    peer: &[Address],
+    metrics: &[Address],
+) -> Result<(), String> {
+    let has_tls = client.iter().chain(metrics).any(Address::is_encrypted);
+    let needs_tls = first_given(flags, &CLIENT_CHECKS).or_else(|| first_given(flags, &["cert-file", "auto-tls"]));
+    if let Some(flag) = needs_tls.filter(|_| !has_tls) {
+        return Err(format!(
+            "--{flag} would have no effect, because no URL in --listen-client-urls is https. Change them, or remove the flag"
+        ));
+    }
+    ensure_no_bypass(first_given(flags, &CLIENT_CHECKS), client)?;
+
+    // While a cluster changes to TLS, a member with a plaintext port needs the other peer flags to call those that have changed.
+    let peer_auth = first_given(flags, &PEER_CHECKS[..1]);
+    if let Some(flag) = peer_auth.filter(|_| !peer.iter().any(Address::is_encrypted)) {
+        return Err(format!(
+            "--{flag} would have no effect, because no URL in --listen-peer-urls is https. Change them, or remove the flag"
+        ));
+    }
+    ensure_no_bypass(peer_auth, peer)?;
+
+    for checks @ [_, authority, ..] in [CLIENT_CHECKS, PEER_CHECKS] {
+        if let Some(flag) = first_given(flags, &checks).filter(|_| flags.text(authority).is_empty()) {
+            return Err(format!(
+                "--{flag} needs --{authority}. Without it, a member accepts every caller, or every certificate of a public CA"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a plaintext URL through which other machines would get around a check of certificates. One for this machine alone is
+/// how operators make an exception for their own tools.
+fn ensure_no_bypass(check: Option<&str>, listening: &[Address]) -> Result<(), String> {
+    let is_local = |url: &Address| {
+        url.is_unix() || url.host == "localhost" || url.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    };
+    match check.zip(listening.iter().find(|url| !url.is_encrypted() && !is_local(url))) {
+        Some((flag, url)) => Err(format!(
+            "--{flag} would have no effect on {url}, which other machines can reach. Change that URL to https, or remove the flag"
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn check_bcrypt_cost(flags: &FlagValues<'_>) -> Result<(), String> {
+    match flags.unsigned("bcrypt-cost") {
+        ..=BCRYPT_COST_MAX => Ok(()),
+        cost => Err(format!("--bcrypt-cost[{cost}] must be at most {BCRYPT_COST_MAX}")),
+    }
+}
+
+/// Checks the flags and variables that the configuration file at `path` replaces with `values`.
+pub(super) fn check_ignored<'a>(
+    mut ignored: impl Iterator<Item = (&'a str, &'a String)>,
+    values: &Values,
+    path: &str,
+) -> Result<(), String> {
+    let is_lost = |(name, text): &(&str, &String)| {
+        let is_given = |flag: &Flag| protects(flag) && !text.is_empty() && !are_equal(flag, text, flag.default);
+        find_setting(name).is_some_and(is_given) && !values.contains_key(name)
+    };
+    match ignored.find(is_lost) {
+        Some((name, _)) => Err(format!(
+            "--{name} would have no effect, because only {path} counts. Move it from the flags or the environment into that file, or remove it"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses an unknown key or variable that is ours, or that is nearly the name of a protection which is not set.
+pub(super) fn check_spelling(notes: &[Note], values: &Values) -> Result<(), String> {
+    for Note { text, subject, .. } in notes.iter().filter(|note| [UNKNOWN_KEY, UNKNOWN_VARIABLE].contains(&&*note.text))
+    {
+        let name = subject.to_ascii_lowercase().replace('_', "-");
+        let name = name.trim_start_matches("etcd-").trim_start_matches('-');
+        let is_near = |known: &str| {
+            osa_distance(name, known) <= known.len() / 12 + usize::from(known.len() >= 8)
+                || known.strip_prefix("quorate-") == Some(name)
+        };
+
+        let protections = FLAGS.iter().filter(|flag| protects(flag)).map(|flag| (flag.name, flag.name)).chain(SECTIONS);
+        let meant =
+            protections.filter(|(known, flag)| is_near(known) && !values.contains_key(flag)).map(|(known, _)| known);
+        // Kubernetes gives each pod such variables for a Service that is named `etcd-quorate`.
+        let is_ours = name.starts_with("quorate-") && !name.contains("-port") && !name.contains("-service-");
+        let ours = FLAGS.iter().map(|flag| flag.name).filter(|known| is_ours && known.starts_with("quorate-"));
+        if let Some(meant) = meant.chain(ours).min_by_key(|known| osa_distance(name, known)) {
+            return Err(format!("{text}: {subject}. Did you mean {meant}? Correct or remove it"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::checks::resolve;
+    use crate::parse::given_values;
+
+    /// Returns the error for flags, variables in their midst, and the text of a file that `--config-file=f` names.
+    fn refusal(line: &str, file: &str) -> Option<String> {
+        let (flags, variables): (Vec<&str>, Vec<&str>) =
+            line.split_whitespace().partition(|word| word.starts_with("--"));
+        let flags: Vec<String> = flags.into_iter().map(str::to_owned).collect();
+        let pairs = variables.iter().filter_map(|word| word.split_once('='));
+        let variables: Vec<_> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        given_values(&flags, &variables, &|_| Ok(file.into())).and_then(|(values, notes)| resolve(&values, notes)).err()
+    }
+
+    #[test]
+    fn a_check_of_certificates_is_enforced_or_refused() {
+        let client = |urls: &str, flags: &str| {
+            format!("--advertise-client-urls=https://a:1 --listen-client-urls={urls} {flags}")
+        };
+        let (tls, own) = ("https://10.0.0.1:1", "--cert-file=c --key-file=k");
+        let mutual = format!("{own} --trusted-ca-file=ca --client-cert-auth");
+        let peer = "--listen-peer-urls=https://10.0.0.1:2";
+        for (line, expected) in [
+            (client(tls, "--auto-tls --client-cert-auth"), "--auto-tls checks no certificates, so --client-cert-auth"),
+            (client(tls, "--auto-tls --trusted-ca-file=ca"), "so --trusted-ca-file"),
+            (format!("{peer} --peer-auto-tls --peer-cert-allowed-cn=m"), "so --peer-cert-allowed-cn"),
+            (client(tls, &format!("{own} --client-cert-auth")), "--client-cert-auth needs --trusted-ca-file"),
+            (client(tls, &format!("{own} --client-crl-file=l")), "--client-crl-file needs --trusted-ca-file"),
+            (
+                format!("{peer} --peer-cert-file=c --peer-key-file=k --peer-client-cert-auth"),
+                "needs --peer-trusted-ca-file",
+            ),
+            (mutual.clone(), "no URL in --listen-client-urls is https"),
+            (own.to_owned(), "--cert-file would have no effect"),
+            (client("https://10.0.0.1:1,http://0.0.0.0:3", &mutual), "no effect on http://0.0.0.0:3"),
+            ("--peer-client-cert-auth --peer-trusted-ca-file=ca".to_owned(), "no URL in --listen-peer-urls is https"),
+            ("--bcrypt-cost=32".to_owned(), "at most 31"),
+        ] {
+            assert!(
+                refusal(&line, "").is_some_and(|reason| reason.contains(expected)),
+                "{line}: {:?}",
+                refusal(&line, "")
+            );
+        }
+        for line in [
+            client(tls, "--auto-tls --client-cert-auth=false"),
+            client("https://10.0.0.1:1,http://127.0.0.1:1", &format!("{mutual} --auto-tls")),
+            client("https://10.0.0.1:1,http://10.0.0.1:1", own),
+            "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=ca".to_owned(),
+        ] {
+            assert_eq!(refusal(&line, ""), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_protection_is_lost_neither_to_a_typo_nor_to_a_file() {
+        for (line, file, expected) in [
+            ("--config-file=f", "quorate-backup-key: k", "Did you mean quorate-backup-"),
+            ("--config-file=f", "quorate_backup_key_file: k", "Did you mean quorate-backup-key-file?"),
+            ("--config-file=f", "backup-key-file: k", "Did you mean quorate-backup-key-file?"),
+            ("--config-file=f", "client-transport-securty: {cert-file: c}", "Did you mean client-transport-security?"),
+            ("ETCD_CLIENT_CERT_AUHT=true", "", "Did you mean client-cert-auth?"),
+            ("ETCD_QUORATE_AUDIT=a", "", "Did you mean quorate-audit-log?"),
+            ("--config-file=f --client-cert-auth", "name: a", "only f counts"),
+            ("--config-file=f ETCD_QUORATE_BACKUP_KEY_FILE=k", "name: a", "only f counts"),
+        ] {
+            assert!(
+                refusal(line, file).is_some_and(|reason| reason.contains(expected)),
+                "{file}: {:?}",
+                refusal(line, file)
+            );
+        }
+        for (line, file) in [
+            ("ETCD_QUORATE_SERVICE_HOST=h ETCD_QUORATE_PORT_2379_TCP=t ETCD_PORT=1 ETCD_VERSION=3", ""),
+            ("--config-file=f --name=b ETCD_AUTO_TLS=false ETCD_AUTH_TOKEN_TTL=5", "auth-token-ttl: 5\nx-notes: a"),
+        ] {
+            assert_eq!(refusal(line, file), None, "{line}");
+        }
+    }
+}
