@@ -115,6 +115,8 @@ struct WatchCall<B> {
     unsent_held: Option<MemoryPermit>,
     /// Set while the stream waits for the thread's scheduler (`scheduler::acquire_slot`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
+    /// Whether the stream has had a turn since its last request. It then needs no other to find that it has nothing to do.
+    has_had_turn: bool,
     abort_signal: AbortSignal,
 }
 
@@ -171,6 +173,7 @@ where
         large: None,
         unsent_held: None,
         turn: None,
+        has_had_turn: false,
         abort_signal: AbortSignal::for_events(&request),
         request,
     }))
@@ -266,12 +269,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// recently, waits until its scheduler (`scheduler`) picks this connection. Otherwise returns `Ready` at
     /// once.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.turn.is_none() && scheduler::is_saturated() {
+        // An idle stream must not queue again. Its turn wakes it, so a few such streams would keep the scheduler busy for ever.
+        let is_idle = self.has_had_turn && self.unsent.is_empty() && !self.wakeup.is_signaled.load(Ordering::Acquire);
+        if self.turn.is_none() && !is_idle && scheduler::is_saturated() {
             self.turn = Some(Box::pin(scheduler::acquire_slot(self.request.connection())));
         }
         if let Some(turn) = &mut self.turn {
             ready!(turn.as_mut().poll(cx));
-            self.turn = None;
+            (self.turn, self.has_had_turn) = (None, true);
         }
         Poll::Ready(())
     }
@@ -356,6 +361,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// and is then passed to this method again. `stage` tells which waits are already over.
     fn handle_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         let started = Instant::now();
+        self.has_had_turn = false;
         scheduler::record_work(CALL_WORK + bytes.len() as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
 

@@ -271,21 +271,21 @@ impl Client {
         let mut path = format!("{}{}", path_prefix(endpoint), request.path);
         for _ in 0..=REDIRECTS_MAX {
             match self.send_once(endpoint, request, &path, is_sent).await? {
-                Ok(response) => return Ok(response),
-                Err(location) => path = location,
+                Hop::Response(response) => return Ok(response),
+                Hop::Redirect(location) => path = location,
             }
         }
         Err(EndpointError { text: "client: too many redirects".to_owned(), is_connection: false })
     }
 
-    /// Makes one HTTP request, and sets `is_sent` once it is connected. The inner error is the path of a redirect on the same server.
+    /// Makes one HTTP request, and sets `is_sent` once it is connected.
     async fn send_once(
         &self,
         endpoint: &str,
         request: &HttpRequest,
         path: &str,
         is_sent: &AtomicBool,
-    ) -> Result<Result<HttpResponse, String>, EndpointError> {
+    ) -> Result<Hop, EndpointError> {
         let other = |text: String| EndpointError { text, is_connection: false };
         if !endpoint.contains("://") {
             let scheme = endpoint.split(':').next().unwrap_or_default();
@@ -327,14 +327,21 @@ impl Client {
             if !location.starts_with('/') {
                 return Err(other("location header not set".to_owned()));
             }
-            return Ok(Err(location.to_owned()));
+            return Ok(Hop::Redirect(location.to_owned()));
         }
         let status = reply.head.status.as_u16();
         let index = reply.head.headers.get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
         let body = reply.body.read(RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|error| other(error.to_string()))?;
-        Ok(Ok(HttpResponse { status, index: index.unwrap_or(0), body }))
+        Ok(Hop::Response(HttpResponse { status, index: index.unwrap_or(0), body }))
     }
+}
+
+/// The result of one HTTP request.
+enum Hop {
+    Response(HttpResponse),
+    /// Another path on the same server.
+    Redirect(String),
 }
 
 /// Returns the text of the TLS alert that caused an error, if any. In TLS 1.3 such an alert can arrive after the handshake.
