@@ -226,6 +226,7 @@ const EDGES: [(&str, &[&str]); 39] = [
         "quorate-cli-ctl",
         &[
             "quorate-etcd-releases",
+            "quorate-server-config",
             "quorate-cli-utl",
             "quorate-go-compat",
             "quorate-proto",

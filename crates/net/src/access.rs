@@ -1,8 +1,10 @@
-//! The settings of plain HTTP, and the check of host names (`--host-whitelist`). [`crate::browser`] checks web pages.
+//! The settings of plain HTTP, and the check of host names (`--host-whitelist`). [`browser`] checks web pages.
 
-use crate::browser::Origins;
+pub mod browser;
+
 use crate::grpc::body::ReplyBody;
 use crate::reply::refusal;
+use browser::Origins;
 use http::header::HOST;
 use http::{Request, Response, StatusCode};
 use std::collections::BTreeSet;
@@ -67,7 +69,7 @@ impl HttpSettings {
 
 /// Returns the request's host without its port. As in Go's `net.SplitHostPort`, an IPv6 address loses its brackets only if it
 /// has a port.
-pub(crate) fn host_name<B>(request: &Request<B>) -> &str {
+fn host_name<B>(request: &Request<B>) -> &str {
     let named = authority(request);
     match named.rsplit_once(':') {
         Some((host, _)) => match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
@@ -80,7 +82,7 @@ pub(crate) fn host_name<B>(request: &Request<B>) -> &str {
 }
 
 /// Returns the host and the port by which the client has called this server.
-pub(crate) fn authority<B>(request: &Request<B>) -> &str {
+fn authority<B>(request: &Request<B>) -> &str {
     let named = request.uri().authority().map(|authority| authority.as_str());
     named.or_else(|| request.headers().get(HOST).and_then(|host| host.to_str().ok())).unwrap_or("")
 }

@@ -4,7 +4,6 @@
 //! Members, proxies and tools share this crate. It knows neither the store nor the services that a connection carries.
 
 pub mod access;
-pub mod browser;
 pub mod client;
 pub mod client_threads;
 pub mod connection;

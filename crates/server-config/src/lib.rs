@@ -24,6 +24,7 @@ mod retired;
 mod sections;
 mod security;
 mod table;
+pub mod users_file;
 mod value;
 mod yaml;
 

@@ -3,8 +3,8 @@
 use super::flag_values::{FlagValues, Note};
 use super::operations;
 use quorate_go_compat::urls::Address;
+use quorate_net::access::browser::Origins;
 use quorate_net::access::{Allowed, HttpSettings};
-use quorate_net::browser::Origins;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::TlsSettings;
 use quorate_proto::REQUEST_BYTES_MAX;

@@ -4,7 +4,7 @@ use super::features::Features;
 use super::table::{Flag, Kind};
 use quorate_go_compat::go_flags::{bool_value, duration_value, int_value, uint_value};
 use quorate_go_compat::{parse_uint, quote, urls};
-use quorate_net::browser::Origins;
+use quorate_net::access::browser::Origins;
 
 /// Quotes a value for an error message, as Go does.
 pub(super) fn quoted(text: &str) -> String {

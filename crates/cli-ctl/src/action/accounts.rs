@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_go_compat::{io_text, user_file, word};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb as pb;
-use quorate_store::auth::users_file::{self, Account, without_line_end};
+use quorate_server_config::users_file::{self, Account, without_line_end};
 
 use super::config::check_json;
 use super::server_error;

@@ -15,7 +15,7 @@ use quorate_member::{CallError, MemberHandle};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::auth::users_file::{self, Account};
+use quorate_server_config::users_file::{self, Account};
 use quorate_store::auth::{AuthError, ROOT};
 use quorate_store::error::Error;
 use std::path::{Path, PathBuf};

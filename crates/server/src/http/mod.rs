@@ -20,7 +20,7 @@ use quorate_api_core::{ClientProtocol, Origin};
 use quorate_api_v3::gateway::{self, socket};
 use quorate_etcd_releases::retired;
 use quorate_net::access::Allowed;
-use quorate_net::browser::{BrowserPolicy, add_cors_headers};
+use quorate_net::access::browser::{BrowserPolicy, add_cors_headers};
 use quorate_net::connection::{ConnectionInfo, DrainingBody};
 use quorate_net::grpc::body::{ReplyBody, ResponseFuture};
 use quorate_net::reply::{JSON, content, json, method_not_allowed, not_found, refusal, version_text};

@@ -10,7 +10,6 @@ mod change;
 mod role;
 mod size;
 mod user;
-pub mod users_file;
 mod view;
 
 #[cfg(test)]

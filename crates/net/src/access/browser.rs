@@ -4,7 +4,7 @@
 //! and a WebSocket need no preflight, so the request itself is refused. The rules use only headers that a page cannot forge or
 //! remove. gRPC needs no check, because its content type needs a preflight.
 
-use crate::access::{authority, host_name};
+use super::{authority, host_name};
 use http::header::{
     ACCEPT_LANGUAGE, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     HeaderMap, HeaderValue, ORIGIN,

@@ -1,8 +1,8 @@
 //! The JSON file with users and their permissions that `auth apply` and `--quorate-users-file` take.
 
-use super::ROOT;
-use crate::kv::range::prefix_end;
 use quorate_proto::authpb::{Permission, permission::Type};
+use quorate_store::auth::ROOT;
+use quorate_store::kv::range::prefix_end;
 use serde_json::Value;
 
 /// A user, and the role that has the same name.
