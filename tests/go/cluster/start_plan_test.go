@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -217,6 +218,20 @@ func forcedAndGrown(t *testing.T, names ...string) (*automatic, *Server) {
 		join(t, a.Cluster, forced, name)
 	}
 	return a, forced
+}
+
+func TestAFirstMemberPassesTheProbeAfterWhichTheOthersStart(t *testing.T) {
+	t.Parallel()
+	metrics := "http://" + Address(t)
+	first, second := NewServer(t, Programs(t).Server, "m0", "--listen-metrics-urls="+metrics), NewServer(t, Programs(t).Server, "m1")
+	first.Start(initial(first, second), "new")
+	Eventually(t, ReadyLimit, "the probe", func() error {
+		reply, err := http.Get(metrics + "/health?serializable=true")
+		if err == nil && reply.Body.Close() == nil && reply.StatusCode != http.StatusOK {
+			return Wanted("it has the status %d", reply.StatusCode)
+		}
+		return err
+	})
 }
 
 func TestAForceFlagThatWasLeftDropsNobody(t *testing.T) {

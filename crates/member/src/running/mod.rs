@@ -89,7 +89,8 @@ impl RunningMember {
         self.mailbox.post(Input::Superseded);
         tracing::error!(
             advice = "to have it join the recovered cluster, run `quorate recover` on this machine. If that recovery was a mistake, \
-                      such as a copy that was made without --drill, run `quorate recover --undo` (docs/disaster-recovery.md)",
+                      such as a copy that was made without --drill, run `quorate recover --undo` (docs/disaster-recovery.md). If no recovery \
+                      was made, this member has lost its data: move its new data directory aside, and run `quorate ctl member replace`",
             "a recovery has replaced this member's cluster; it keeps its data, and serves nobody"
         );
     }

@@ -66,10 +66,11 @@ pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
 
     let own = held.members.iter().find(|member| member.id == held.member_id);
     let is_alone = held.members.len() == 1 && own.is_some();
-    let given = &facts.settings.own;
-    let is_elsewhere = !given.peer_urls.is_empty() && own.is_some_and(|own| !share_url(own, given));
     match held.force_record {
-        _ if is_alone => Plan::ForceNewCluster,
+        // Nobody is left to drop. Another timeline would end the fence and the pause of locks with which this one has begun.
+        Some(_) if is_alone => Plan::Resume,
+        None if is_alone && held.timeline.id == 0 => Plan::Resume,
+        None if is_alone => Plan::ForceNewCluster,
         // The agents of two-node clusters force again whenever the other node is gone. That loses no write, because each of the
         // two members is part of every quorum.
         Some(ForceRecord::Used) if held.members.len() == 2 && own.is_some() && running.is_empty() => {
@@ -77,8 +78,6 @@ pub(super) fn plan(facts: &Facts, held: &HeldData) -> Plan {
         }
         Some(ForceRecord::Used | ForceRecord::Inherited) => Plan::ResumeUnforced,
         Some(ForceRecord::Refused) => Plan::Refuse(StartRefusal::Force(ForceRefusal::Earlier)),
-        // Data at another address than the member list has for it is a copy too, whose original may be stopped.
-        None if is_elsewhere => Plan::ForceNewCluster,
         None => objection(facts, held, own.unwrap_or(&facts.settings.own), &running)
             .map_or(Plan::ForceNewCluster, |refusal| Plan::Refuse(StartRefusal::Force(refusal))),
     }

@@ -14,7 +14,8 @@ use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
 use quorate_net::memory::MemoryPool;
-use quorate_net::reply::{content, refusal};
+use quorate_net::query::parameters;
+use quorate_net::reply::{JSON, content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
 use quorate_recovery_command::RecoveryHandler;
@@ -116,6 +117,12 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
         }
         // A restart would not end the wait.
         (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
+        // Some setups start the next member only when this probe passes.
+        (Port::Metrics, "/health")
+            if parameters(request.uri().query().unwrap_or_default(), "serializable").next() == Some("true") =>
+        {
+            content(JSON, r#"{"health":"true","reason":""}"#)
+        }
         (Port::Metrics, _) => {
             unavailable(format!("this member has no data, and waits: {}\n", redact(&wait_reason(&shared.facts.lock()))))
         }

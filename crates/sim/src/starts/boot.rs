@@ -172,7 +172,7 @@ impl World {
         self.machines[index]
             .disk
             .iter_mut()
-            .for_each(|disk| disk.force_record = disk.force_record.filter(|_| has_flag));
+            .for_each(|disk| disk.force_record = disk.force_record.or(Some(ForceRecord::Used)).filter(|_| has_flag));
         self.machines[index].process = Process::Running;
     }
 

@@ -64,8 +64,22 @@ fn a_refusal_holds_when_the_others_have_stopped() {
 #[test]
 fn a_copy_never_stays_in_the_cluster_of_its_original() {
     assert_eq!(forced(USED, [at(20), at(20), at(20)]), Plan::ForceNewCluster);
+}
 
+#[test]
+fn a_flag_that_was_left_begins_no_further_timeline() {
+    let alone = |force_record, timeline_id| {
+        let mut held = held(1, force_record);
+        held.timeline.id = timeline_id;
+        plan(&Facts::new(Settings { force_new_cluster: true, ..settings(1, New) }, LocalData::Held(held), None))
+    };
+    assert_eq!([alone(USED, 7), alone(None, 0), alone(None, 7)], [Plan::Resume, Plan::Resume, Plan::ForceNewCluster]);
+}
+
+#[test]
+fn a_member_that_has_moved_splits_no_cluster_that_runs() {
     let elsewhere = Settings { force_new_cluster: true, ..settings(4, New) };
     let facts = Facts::new(elsewhere, LocalData::Held(held(3, None)), None);
-    assert_eq!(plan(&finding(facts, [refused(), at(20), at(20)])), Plan::ForceNewCluster);
+    let planned = plan(&finding(facts, [refused(), at(20), at(20)]));
+    assert!(matches!(planned, Plan::Refuse(StartRefusal::Force(ForceRefusal::QuorumRuns(_)))), "{planned:?}");
 }
