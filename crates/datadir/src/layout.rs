@@ -169,7 +169,7 @@ impl DataDirectories {
     }
 
     /// Returns whether our placeholder is at the path of etcd's data file: the text, or the member's own snapshot.
-    pub(crate) fn has_placeholder(&self) -> bool {
+    pub fn has_placeholder(&self) -> bool {
         placeholder::is_text(&self.etcd_db_path()) || self.has_snapshot()
     }
 

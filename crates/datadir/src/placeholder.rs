@@ -15,6 +15,13 @@ pub(crate) const TEXT: &str = "This file only tells start scripts that a member 
 /// Before etcd opens its data file, it writes a file of this name to test its permissions. A directory makes that fail, even for
 /// root. It holds an empty file that is named after the snapshot's checksum, which tells the member's own snapshot from any other.
 pub(crate) const GUARD: &str = ".touch";
+/// A file of this name in [`GUARD`] says that the member has stopped, and that its snapshot lacks nothing.
+pub(crate) const FINAL: &str = "final";
+
+/// Returns whether the path has the snapshot that a member has written as it stopped.
+pub(crate) fn is_final(path: &Path) -> bool {
+    is_snapshot(path) && path.with_file_name(GUARD).join(FINAL).exists()
+}
 
 /// Returns whether the path has the text.
 pub(crate) fn is_text(path: &Path) -> bool {

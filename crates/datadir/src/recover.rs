@@ -3,17 +3,20 @@
 //! [`quorate_store::store::salvage`] and [`quorate_consensus::salvage`] decide what is kept of damaged files.
 
 use crate::build::{BuildPlan, Built, build};
+use crate::disk::UnnamedDisk;
 use crate::initial_cluster::NewCluster;
 use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 pub use quorate_consensus::salvage::LogEnd;
 use quorate_consensus::salvage::SalvagedLog;
 use quorate_consensus::wal::Wal;
+use quorate_etcd_files::export::Export;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, DataSummary};
 use quorate_store::meta::timeline::{TimelineStart, timeline_id_in};
+use quorate_store::storage::disk::{Disk, DiskFile};
 use quorate_store::store::Store;
 use quorate_store::store::salvage::{Losses, Salvage};
 use std::sync::Arc;
@@ -24,6 +27,9 @@ use std::time::Duration;
 const ATTEMPTS_MAX: u32 = 100;
 /// The pause between two attempts.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
+
+/// The size of one write to an exported file.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The open files of a surviving directory.
 pub struct Survivor {
@@ -104,6 +110,14 @@ fn try_open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
     Ok(Survivor { store, log: SalvagedLog::from_intact(identity, &log, applied) })
 }
 
+fn ensure_whole(preview: &RecoveryPreview) -> anyhow::Result<()> {
+    ensure!(
+        preview.losses.is_empty(),
+        "the member's store is damaged: stop the member, and ask `quorate utl check` what to do"
+    );
+    Ok(())
+}
+
 impl Survivor {
     /// Returns the id of the old cluster, or 0 if it is lost.
     pub fn cluster_id(&self) -> u64 {
@@ -157,13 +171,7 @@ impl Survivor {
         timeline_start: TimelineStart,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Built> {
-        self.recover(directories, cluster, timeline_start, progress, |preview| {
-            ensure!(
-                preview.losses.is_empty(),
-                "the member's store is damaged: stop the member, and ask `quorate utl check` what to do"
-            );
-            Ok(())
-        })
+        self.recover(directories, cluster, timeline_start, progress, ensure_whole)
     }
 
     /// Builds the new cluster's only member in `directories`. The losses are known only after the log is applied there. If
@@ -174,8 +182,38 @@ impl Survivor {
         directories: &DataDirectories,
         cluster: &NewCluster,
         timeline_start: TimelineStart,
-        mut progress: impl FnMut(u64),
+        progress: impl FnMut(u64),
         confirm: impl FnOnce(&RecoveryPreview) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Built> {
+        self.rebuild(directories, cluster, timeline_start, progress, |_, preview| confirm(preview))
+    }
+
+    /// Returns etcd's snapshot file of the data, as a temporary file. The log is applied in `directories`, which stay vacant.
+    pub(crate) fn export(
+        &self,
+        directories: &DataDirectories,
+        cluster: &NewCluster,
+    ) -> anyhow::Result<Arc<dyn DiskFile>> {
+        let mut exported = None;
+        let built = self.rebuild(directories, cluster, TimelineStart::default(), drop, |store, preview| {
+            ensure_whole(preview)?;
+            let (file, mut export) = (UnnamedDisk::default().create("db")?, Export::new(&store.point_in_time())?);
+            while let Some(chunk) = export.next(CHUNK_BYTES)? {
+                file.write_at(&chunk, file.len()?)?;
+            }
+            exported = Some(file);
+            bail!("the directories are not needed any more")
+        });
+        exported.ok_or_else(|| built.expect_err("the build was given up"))
+    }
+
+    fn rebuild(
+        &self,
+        directories: &DataDirectories,
+        cluster: &NewCluster,
+        timeline_start: TimelineStart,
+        mut progress: impl FnMut(u64),
+        confirm: impl FnOnce(&Store, &RecoveryPreview) -> anyhow::Result<()>,
     ) -> anyhow::Result<Built> {
         let timeline_start =
             TimelineStart { parent_term: timeline_start.parent_term.max(self.log.term), ..timeline_start };
@@ -188,7 +226,7 @@ impl Survivor {
             })?;
             let replay_step = move |store: &mut Store| {
                 let (revision, losses) = self.log.apply(store, replay)?;
-                confirm(&self.preview(store, revision, losses))
+                confirm(store, &self.preview(store, revision, losses))
             };
             let plan = BuildPlan {
                 replay_step: Some(Box::new(replay_step)),

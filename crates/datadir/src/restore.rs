@@ -5,21 +5,22 @@
 
 use crate::build::{BuildPlan, Built, build};
 use crate::initial_cluster::NewCluster;
-use crate::layout::DataDirectories;
+use crate::layout::{DataDirectories, STORE};
+use crate::placeholder;
 use crate::reading_disk::ReadingFile;
-use crate::recover::open_in_use;
+use crate::recover::{Survivor, open_in_use};
 use anyhow::{Context, bail, ensure};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
 use quorate_etcd_files::import::{CopiedRecords, load_records};
-use quorate_etcd_files::schema::FROM_ETCD;
-use quorate_proto::quoratepb::{Checkpoint, Timeline};
+use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
 use ring::digest::{self, SHA256};
 use std::path::Path;
+use std::sync::Arc;
 
 /// The length of a file with a checksum is a multiple of this, plus the length of the checksum.
 const SUM_MODULUS: u64 = 512;
@@ -99,24 +100,35 @@ pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<
     if hash_check == HashCheck::Required {
         check_sum(&*opened)?;
     }
+    read_backup(opened)
+}
+
+fn read_backup(opened: Arc<dyn DiskFile>) -> anyhow::Result<(Reader, Content)> {
     let reader = Reader::open(opened)?;
     reader.check()?;
-    let mut content = Content::read(&reader)?;
-
-    // Only Quorate puts a v2 tree into a snapshot. A cluster that has served v2 by default must do so after a restore.
-    let is_marked = reader.buckets()?.iter().any(|bucket| bucket.name == FROM_ETCD.as_bytes());
-    if content.checkpoint.v2.is_some() && !is_marked {
-        content.checkpoint.timeline = Some(Timeline { came_from_etcd: Some(false), ..Timeline::default() });
-    }
+    let content = Content::read(&reader)?;
     Ok((reader, content))
 }
 
-/// Returns the data directory in which `file` is the placeholder, if the store lies beside it.
-fn owner_of(file: &Path) -> Option<DataDirectories> {
-    [std::path::absolute(file), file.canonicalize()].into_iter().flatten().find_map(|path| {
-        let owner = DataDirectories::new(path.ancestors().nth(3)?);
-        (owner.etcd_db_path() == path && owner.has_placeholder() && owner.has_store()).then_some(owner)
-    })
+/// Opens the store that lies beside a member's own `snap/db`, unless that file is known to have all its writes.
+fn store_beside(file: &Path) -> anyhow::Result<Option<Survivor>> {
+    let file = file.canonicalize().unwrap_or_default();
+    let is_behind = placeholder::is_text(&file) || placeholder::is_snapshot(&file) && !placeholder::is_final(&file);
+    let Some(member) = file.ancestors().nth(2).filter(|member| is_behind && member.join(STORE).is_dir()) else {
+        return Ok(None);
+    };
+
+    // Runbooks copy or rename the directory `member` before they restore from it.
+    let link = tempfile::tempdir()?;
+    let owner = DataDirectories::new(link.path());
+    std::os::unix::fs::symlink(member, owner.member())?;
+    ensure!(
+        owner.has_log(),
+        "{} may lack writes of the store beside it, whose log lies elsewhere. Use `quorate utl recover` with the member's data \
+         directory and its log",
+        file.display()
+    );
+    open_in_use(&owner).map(Some).with_context(|| format!("{} may lack writes of the store beside it", file.display()))
 }
 
 /// Restores `file` into `directories`. `progress` is told the records so far. A member's own `member/snap/db` stands for the
@@ -129,33 +141,19 @@ pub fn restore(
     timeline_start: TimelineStart,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Built> {
-    let mut stored = None;
-    if let Some(owner) = owner_of(file) {
-        let advice = format!(
-            "{} may lack writes of the store beside it. Use `quorate utl recover {}`, or restore a copy of the file",
-            file.display(),
-            owner.data.display()
-        );
-        let survivor = open_in_use(&owner).context(advice.clone())?;
-        if cluster.members.len() == 1 {
+    let (reader, content) = match store_beside(file)? {
+        None => open_backup(file, hash_check)?,
+        Some(survivor) if cluster.members.len() == 1 => {
             return survivor.copy(directories, cluster, timeline_start, progress);
         }
-
-        // A store makes only a cluster of one. Several members need the file, so it must be current.
-        let summary = survivor.data_summary();
-        ensure!(owner.has_snapshot() && summary.unapplied == 0, advice);
-        stored = Some((summary.revision, advice));
-    }
-
-    let (reader, content) = open_backup(file, hash_check)?;
+        // The stores of several members differ in their files, and a snapshot makes them equal.
+        Some(survivor) => read_backup(survivor.export(directories, cluster)?)?,
+    };
     // As etcd does it: the log of a restored member holds one change for each member.
     let position = Some((cluster.members.len() as u64, 1));
     build(directories, cluster, |builder| {
         let taken = load_records(&reader, builder, progress)?;
         let checkpoint = checkpoint_of(content, taken);
-        if let Some((revision, advice)) = stored {
-            ensure!(checkpoint.revision == revision, advice);
-        }
         Ok((checkpoint, BuildPlan { position, timeline_start, ..BuildPlan::default() }))
     })
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	. "quorate/tests/fixtures"
@@ -74,16 +75,52 @@ func TestARestoreOfTheDataFileInItsPlaceHasEveryWrite(t *testing.T) {
 	PutKey(t, s, "/later", "value")
 	Stop(s)
 
-	// This is what a crash before the next refresh leaves.
-	Succeed(t, "", "cp", "-a", filepath.Join(old, "snap"), filepath.Join(s.DataDir, "member"))
-	c, ctx := Connect(t, Restored(t, Programs(t).Utility, Programs(t).Server, dataFile(s), "--skip-hash-check"))
-	if got, err := c.Get(ctx, "/later"); err != nil || got.Count != 1 {
-		t.Errorf("the last write: %v, %v", got, err)
+	// This is what a crash before the next refresh leaves, in a copy with another name.
+	member := filepath.Join(t.TempDir(), "member.bak")
+	Succeed(t, "", "cp", "-a", filepath.Join(s.DataDir, "member"), member)
+	Must(t, os.RemoveAll(filepath.Join(member, "snap")))
+	Succeed(t, "", "cp", "-a", filepath.Join(old, "snap"), member)
+	file := filepath.Join(member, "snap", "db")
+	hasLastWrite := func(s *Server) {
+		c, ctx := Connect(t, s)
+		if got, err := c.Get(ctx, "/later"); err != nil || got.Count != 1 {
+			t.Errorf("the last write: %v, %v", got, err)
+		}
 	}
+	hasLastWrite(Restored(t, Programs(t).Utility, Programs(t).Server, file, "--skip-hash-check"))
 
-	const peers = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381"
-	Succeed(t, t.TempDir(), "sh", "-c", `"$0" snapshot restore "$1" "$2" 2>&1 | grep "quorate utl recover"`,
-		Programs(t).Utility, dataFile(s), peers)
+	// One member reads the store, and the other the file of the clean stop.
+	members, initial := newMembers(t)
+	for index, from := range []string{file, dataFile(s)} {
+		restoreMember(t, Programs(t).Utility, from, members[index], initial)
+		members[index].Start(initial, "new")
+	}
+	members[0].AwaitReady()
+	hasLastWrite(members[0])
+}
+
+func TestAStopSavesTheLastWriteOfALargeStoreWithItsLogElsewhere(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer, "--wal-dir="+filepath.Join(t.TempDir(), "wal"))
+	PutKey(t, s, "/of-etcd", "value")
+	Stop(s)
+	awaitCopyWith(t, become(s, Programs(t).Server), "/of-etcd")
+	for index := range 200 {
+		PutKey(t, s, fmt.Sprint("/large/", index), strings.Repeat("v", 1<<20))
+	}
+	want := state(t, s)
+	Stop(s)
+	SameText(t, "the data", state(t, Restored(t, Programs(t).Utility, Programs(t).Server, dataFile(s))), want)
+}
+
+func TestTheTextAloneStartsNoEmptyStore(t *testing.T) {
+	t.Parallel()
+	own, s := Single(t, Programs(t).Server), NewServer(t, Programs(t).Server, "m0")
+	Must(t, os.MkdirAll(filepath.Dir(dataFile(s)), 0o700))
+	CopyFile(t, dataFile(own), dataFile(s))
+	if serves(t, s, Programs(t).Server) || !strings.Contains(s.LogText(), "only a text for start scripts") {
+		t.Error("the member starts empty, or does not say why it cannot")
+	}
 }
 
 func TestEtcdRefusesADirectoryWithTheSnapshot(t *testing.T) {

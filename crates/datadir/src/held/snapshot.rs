@@ -5,7 +5,7 @@
 
 use super::HeldDirectories;
 use crate::disk::{RealDisk, free_bytes};
-use crate::placeholder::{self, GUARD};
+use crate::placeholder::{self, FINAL, GUARD};
 use crate::switch::unless_absent;
 use anyhow::ensure;
 use quorate_etcd_files::export::Export;
@@ -74,6 +74,19 @@ impl HeldDirectories {
         // A full disk has no room for the text before the snapshot is gone. A start writes the text if it is missing.
         self.in_place(|disk| disk.remove(SNAPSHOT))?;
         write_text().map(|()| true)
+    }
+
+    /// Notes that the snapshot has all writes of this member, which serves no further one.
+    pub fn mark_snapshot_final(&self) -> io::Result<()> {
+        self.in_place(|disk| disk.create(&format!("snap/{GUARD}/{FINAL}")).map(drop))
+    }
+
+    /// Takes that note back durably, at a start.
+    pub fn unmark_snapshot_final(&self) -> io::Result<()> {
+        let guard = format!("snap/{GUARD}");
+        self.in_place(|disk| {
+            unless_absent(disk.remove(&format!("{guard}/{FINAL}")).and_then(|()| disk.sync_dir(&guard)))
+        })
     }
 
     /// Removes what an interrupted [`Self::write_snapshot`] has left.

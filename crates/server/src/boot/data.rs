@@ -99,6 +99,15 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
         "{} was left as it is, because Quorate does not start from member/snap/db. {RESTORE_ADVICE}",
         directories.data.display()
     );
+    // A member writes the text only after its store and its log. One that may join a cluster gets the data from there.
+    let may_join =
+        config.cluster.initial_cluster_state != InitialClusterState::New && config.cluster.initial_cluster.len() > 1;
+    ensure!(
+        !is_new || !directories.has_placeholder() || may_join || directories.is_set_aside(),
+        "{} has no data: its member/snap/db is only a text for start scripts, and member/store is missing. Copy the whole directory \
+         member, or restore a snapshot. To start without data instead, remove that file",
+        directories.data.display()
+    );
     ensure!(
         !is_new || !directories.data.join("proxy/cluster").exists(),
         "{} belongs to etcd's v2 proxy, and this process would become a member. Use `etcd gateway start --endpoints=...` \
@@ -299,7 +308,8 @@ pub(super) fn open_data(
     };
     // With fewer voters, this member was part of every quorum.
     let may_lack_writes = held_data.members.iter().filter(|member| !member.is_learner).count() > 2;
-    let mut force_record = if has_wal { held_data.force_record } else { Some(ForceRecord::Inherited) };
+    let mut force_record =
+        if has_wal { held_data.force_record.or(Some(ForceRecord::Used)) } else { Some(ForceRecord::Inherited) };
     if has_wal && runtime.block_on(join::must_force(config, held_data, dialer))? {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
         let timeline_start = TimelineStart {

@@ -28,7 +28,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 const WARNING_AFTER: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a stopping member waits for its last refresh, and for the quorum within that time.
-const STOP_TIMEOUT: Duration = Duration::from_millis(400);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(50);
 
 const FAILURE: &str = "cannot refresh member/snap/db; a job that copies it saves old data or none";
@@ -56,8 +56,6 @@ struct State {
     confirmed: Option<SystemTime>,
     /// How long the last refresh took, without its wait for the quorum.
     cost: Duration,
-    /// Whether the last write took far longer than a stop may.
-    is_slow: bool,
     /// Whether the last write failed. Unlike a missing quorum, that shows that the file is behind.
     has_failed: bool,
     /// Set by the last refresh. Its thread may outlive the lock, so no other refresh may follow.
@@ -68,8 +66,10 @@ impl SnapshotFile {
     /// Removes the snapshot if the operator has turned it off.
     pub(super) fn new(config: &Config, handle: MemberHandle, held: HeldDirectories) -> Arc<Self> {
         let (directories, is_enabled) = (&config.directories, config.operations.keeps_snapshot_file);
-        let removed =
-            held.remove_temporary().and_then(|()| if is_enabled { Ok(()) } else { directories.remove_snapshot() });
+        let removed = held
+            .remove_temporary()
+            .and_then(|()| held.unmark_snapshot_final())
+            .and_then(|()| if is_enabled { Ok(()) } else { directories.remove_snapshot() });
         if let Err(error) = removed {
             tracing::warn!(%error, "cannot remove an old snapshot from the data directory");
         }
@@ -131,21 +131,27 @@ impl SnapshotFile {
         }
     }
 
-    /// Adds the last changes at a stop, if the store is small enough for that. Otherwise it puts the text in the file's place.
+    /// Adds the last changes at a stop, because the most careful jobs copy the file then. If that fails, it puts the text in the
+    /// file's place.
     pub(super) async fn finish(&self) {
+        let last_served = Some(self.handle.reader().applied_index());
         let last = async {
             let mut state = self.state.lock().await;
             state.is_stopping = true;
-            if self.is_wanted() && self.is_allowed() && !self.is_current(&state) {
-                if state.is_slow {
-                    let data = self.handle.point_in_time().await.ok().context("the store is busy")?;
-                    ensure!(state.fingerprint == Some(fingerprint(data.checkpoint())), "the stop has no time");
-                    return Ok(());
-                }
+            if !self.is_wanted() || !self.is_allowed() {
+                return Ok(());
+            }
+            if state.applied_index < last_served {
                 // The other members may be stopping too, so a missing quorum alone is no failure.
                 let refreshed = self.refresh(&mut state, STOP_CONFIRMATION_TIMEOUT).await;
-                return if self.is_current(&state) { Ok(()) } else { refreshed };
+                if state.applied_index < last_served {
+                    return refreshed;
+                }
             }
+
+            // Without the mark, a restore reads the store instead.
+            let held = self.held.clone();
+            let _ = spawn_blocking(move || held.mark_snapshot_final()).await;
             Ok(())
         };
         if let Err(error) = timeout(STOP_TIMEOUT, last).await.unwrap_or_else(|_| Err(anyhow!("the stop has no time"))) {
@@ -205,7 +211,6 @@ impl SnapshotFile {
             let began = Instant::now();
             let written = self.write(state, modified).await;
             state.cost = began.elapsed();
-            state.is_slow = state.cost > 2 * STOP_TIMEOUT;
             state.has_failed = written.is_err() && is_sound(&self.handle);
             written?;
         }
