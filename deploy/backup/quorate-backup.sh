@@ -4,7 +4,8 @@
 #   quorate-backup.sh DIRECTORY [KEEP]
 #
 # The backup is DIRECTORY/quorate-TIME.db, with the time in UTC. After a success the script deletes all but the newest
-# KEEP (14) of these files, and no file with another name.
+# KEEP (14) of these files, and no file with another name. It also keeps a file whose revision is above the new one's,
+# and then fails, because the cluster has lost data.
 # After a failure it exits with a non-zero code, and keeps the older backups. A snapshot that no quorum has confirmed
 # is a failure.
 #
@@ -54,7 +55,18 @@ older=()
 for backup in "$folder"/quorate-*.db; do
   if [[ ${backup##*/} =~ ^quorate-[0-9]{8}T[0-9]{6}\.[0-9]{3}Z\.db$ && $backup != "$file" ]]; then older+=("$backup"); fi
 done
-for ((i = 0; i < ${#older[@]} - (keep - 1); i++)); do
-  rm "${older[i]}"
-  echo "deleted ${older[i]}"
+revision_of() { quorate utl snapshot status "$1" --write-out=fields 2>/dev/null | sed -n 's/^"Revision" : //p'; }
+revision=$(revision_of "$file")
+ahead=
+for ((i = 0; i < ${#older[@]}; i++)); do
+  is_due=$((i < ${#older[@]} - (keep - 1)))
+  # Reading a file takes time, so only those that are due and the newest are compared.
+  if ((is_due || i == ${#older[@]} - 1)) && (($(revision_of "${older[i]}" || true) + 0 > revision)); then
+    ahead=${older[i]}
+  elif ((is_due)); then
+    rm "${older[i]}"
+    echo "deleted ${older[i]}"
+  fi
 done
+[ -z "$ahead" ] || fail "the cluster is at revision $revision, below that of $ahead, which was kept. If the cluster was \
+reset or restored on purpose, move the older backups away"

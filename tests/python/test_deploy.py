@@ -389,6 +389,28 @@ def test_backup(tmp_path: pathlib.Path, programs: pathlib.Path, member: harness.
             assert sorted(folder.iterdir()) == kept, what
 
 
+def test_backup_keeps_what_the_cluster_has_lost(
+    tmp_path: pathlib.Path, programs: pathlib.Path, member: harness.Server
+) -> None:
+    """Snapshots of a member that has started empty do not push out the last one with data."""
+    quorate, folder = str(programs / "quorate"), tmp_path / "backups"
+    variables = {"ETCDCTL_ENDPOINTS": f"http://{member.endpoint}", "PATH": f"{programs}:{os.environ['PATH']}"}
+    empty, good = tmp_path / "empty.db", folder / "quorate-20200101T000000.000Z.db"
+    folder.mkdir()
+    for words in (["snapshot", "save", str(empty)], ["put", "k", "v"], ["snapshot", "save", str(good)]):
+        assert run([quorate, "ctl", *words], **variables).returncode == 0
+
+    # This program saves what the member had before its write.
+    wiped = tmp_path / "wiped"
+    wiped.mkdir()
+    (wiped / "quorate").write_text(f'#!/bin/sh\n[ "$1" = utl ] && exec {quorate} "$@"; cp {empty} "$4"\n')
+    (wiped / "quorate").chmod(0o755)
+    for _ in range(3):
+        refused = run(backup_command(folder, keep=2), PATH=f"{wiped}:{os.environ['PATH']}")
+        assert refused.returncode == 1 and f"below that of {good}" in refused.stderr
+    assert good.exists()
+
+
 def test_backup_keeps_the_new_snapshot(tmp_path: pathlib.Path, programs: pathlib.Path, member: harness.Server) -> None:
     """Files with similar names are not backups, and a name from the future does not displace the new one."""
     foreign = {"quorate-snapshot-20200101.db", "quorate-2020.db", "quorate-20200101T000000.000Z.copy.db"}

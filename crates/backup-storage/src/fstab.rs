@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf};
 
 /// Returns the mount point at or above `directory` on which `/etc/fstab` expects a file system that is not mounted.
 pub(crate) fn missing_mount(directory: &Path) -> Option<PathBuf> {
-    let (table, directory) = (fs::read("/etc/fstab").ok()?, directory.canonicalize().ok()?);
+    let (table, resolved) = (fs::read("/etc/fstab").ok()?, directory.canonicalize().ok()?);
 
     // Only the path's own ancestors are examined, because any other mount may hang. The devices are compared because the list of
-    // mounts misleads: a service's sandbox binds the bare directory onto itself.
+    // mounts misleads: a service's sandbox binds the bare directory onto itself. A mount further down holds the directory anyway.
     let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
-    let is_bare = |point: &Path| point.parent().is_some_and(|parent| device(parent) == device(point));
-    mount_points(&String::from_utf8_lossy(&table)).find(|point| directory.starts_with(point) && is_bare(point))
+    let is_bare = |point: &Path| device(&point.join("..")) == device(point) && device(point) == device(&resolved);
+    // The table may name a mount point through a symbolic link.
+    let is_above =
+        |point: &Path| point.parent().is_some() && (resolved.starts_with(point) || directory.starts_with(point));
+    mount_points(&String::from_utf8_lossy(&table)).find(|point| is_above(point) && is_bare(point))
 }
 
 /// Lists the mount points of a table. It leaves out bind mounts, which may have the device of their parent.

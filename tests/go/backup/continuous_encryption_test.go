@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"time"
 	"bytes"
 	"fmt"
 	"io/fs"
@@ -11,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	. "quorate/tests/fixtures"
 	. "quorate/tests/harness"

@@ -163,10 +163,17 @@ func TestAnotherSeriesInTheMountPointIsNotTakenForTheBackup(t *testing.T) {
 func TestNoBackupBeginsInAMountPointThatFstabLists(t *testing.T) {
 	v := newVolume(t)
 	table := filepath.Join(t.TempDir(), "fstab")
-	Must(t, os.WriteFile(table, []byte("tmpfs "+v.point+" tmpfs defaults 0 0\n"), 0o600))
+	link := filepath.Join(t.TempDir(), "link")
+	Must(t, os.Symlink(v.point, link))
 	s := NewServer(t, Programs(t).Server, "m")
+	Must(t, os.WriteFile(table, []byte("tmpfs "+link+" tmpfs defaults 0 0\n"), 0o600))
 	s.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/fstab; exec "$@"`, table}
-	v.expect(v.ctl(Begun(s), "backup", "start", v.point), 1, v.point+" is not mounted")
+	v.expect(v.ctl(Begun(s), "backup", "start", link), 1, link+" is not mounted")
+
+	// The absent disk above the mount point is no obstacle once the mount is there.
+	lines := "tmpfs " + v.point + " tmpfs defaults 0 0\n/dev/absent " + filepath.Dir(v.point) + " ext4 nofail 0 0\n"
+	Must(t, os.WriteFile(table, []byte(lines), 0o600))
+	v.expect(v.ctl(s, "backup", "start", v.point), 1, v.point+" is not mounted")
 
 	Succeed(t, "", "nsenter", "--mount", "--target", fmt.Sprint(s.PID()), "mount", v.point)
 	v.expect(v.ctl(s, "backup", "start", v.point), 0, "running since")

@@ -34,6 +34,7 @@ func TestARollbackTakesNoOtherClustersValuesUnasked(t *testing.T) {
 	nextSecond(t, 2)
 
 	s := Single(t, Programs(t).Server)
+	p.expect(p.ctl(s, "rollback", "k", "--to", revision, "--backup", p.path), 1, "--backup-order=")
 	p.start(s)
 	p.write(s, "own")
 	p.expect(p.ctl(s, "rollback", "k", "--to", revision, "--backup", p.path), 1, "--backup-order=")

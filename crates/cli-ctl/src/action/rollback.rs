@@ -143,12 +143,13 @@ async fn from_backup(
     }
 
     let (series, is_chosen) = (&outcome.plan.series, !invocation.values.text("backup-order").is_empty());
-    if let (Some(manifest), Some(others), false) = (&series.manifest, &outcome.plan.other_cluster_note, is_chosen) {
+    if let (Some(manifest), false) = (&series.manifest, is_chosen) {
+        let others = outcome.plan.other_cluster_note.as_ref().map_or_else(String::new, |note| format!(" {note}"));
         let own_id =
             client.call_with_timeout(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
         if manifest.cluster_id != own_id {
             return Err(Failure::failed(format!(
-                "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}. {others} To write \
+                "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}.{others} To write \
                  those values here, add \
                  --backup-order={}",
                 manifest.cluster_id, series.directory
