@@ -62,28 +62,29 @@ pub fn handle(
         let path = unescape_path(head.uri.path()).map(Bytes::from);
         caller.recorder().note_path(path.clone().unwrap_or_default());
 
-        let response = match &path {
-            _ if api.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
-            None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
-            Some(path) if is_redirected(path) => redirect(&head, path),
-            Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
-                let response = keys::handle(&caller, &head, body, path).await;
-                caller.count_key_request(response.status());
-                response
-            }
-            Some(path) => match std::str::from_utf8(path) {
-                // Boxing this rare path keeps the future of a request for keys small.
-                Ok(path) => Box::pin(handle_other_path(&caller, Request::from_parts(head, body), path)).await,
-                Err(_) => not_found(),
-            },
+        let audited = {
+            let response = match &path {
+                _ if api.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
+                None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
+                Some(path) if is_redirected(path) => redirect(&head, path),
+                Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
+                    let response = keys::handle(&caller, &head, body, path).await;
+                    caller.count_key_request(response.status());
+                    response
+                }
+                Some(path) => match std::str::from_utf8(path) {
+                    // Boxing this rare path keeps the future of a request for keys small.
+                    Ok(path) => Box::pin(handle_other_path(&caller, Request::from_parts(head, body), path)).await,
+                    Err(_) => not_found(),
+                },
+            };
+            caller.recorder().note_response(&response);
+            let Some(audited) = caller.recorder().audit_ahead() else { return response };
+            let refused = |status: Status| refusal(StatusCode::SERVICE_UNAVAILABLE, status.message.into_owned());
+            // Boxing keeps the response out of the future of every request.
+            Box::pin(async move { audited.await.map_or_else(refused, |()| response) })
         };
-        caller.recorder().note_response(&response);
-        if let Some(audited) = caller.recorder().audit_ahead()
-            && let Err(status) = audited.await
-        {
-            return refusal(StatusCode::SERVICE_UNAVAILABLE, status.message.into_owned());
-        }
-        response
+        audited.await
     }
 }
 

@@ -11,7 +11,7 @@ use prost::Message;
 use quorate_etcd_releases::Release;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
-use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, Limit, UserRecord, V2Record, limit};
+use quorate_proto::quoratepb::{AuthRecord, Checkpoint, LeaseRecord, Limit, Timeline, UserRecord, V2Record, limit};
 use quorate_store::meta::admissions::{Admission, Admissions};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::LIMITS_MAX;
@@ -112,6 +112,10 @@ impl Content {
             }
             schema::CLUSTER if key == schema::DOWNGRADE.as_bytes() => {
                 checkpoint.downgrade_target = schema::parse_downgrade(value).unwrap_or_default();
+            }
+            // etcd carries the bucket along, but changes the index in `meta`, which has been read already.
+            schema::OWN_V2 if value == checkpoint.applied_index.to_be_bytes() => {
+                checkpoint.timeline = Some(Timeline { came_from_etcd: Some(false), ..Timeline::default() });
             }
             schema::LIMITS => take_limit(checkpoint, value)?,
             schema::REMOVED_NAMES => {
@@ -250,6 +254,9 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision:
         schema::REMOVED_NAMES => {
             let numbered = (0_u64..).zip(Admissions::load(&checkpoint.admissions).removed());
             pairs.extend(numbered.map(|(number, name)| (number.to_be_bytes().into(), name.into_bytes())));
+        }
+        schema::OWN_V2 => {
+            pairs.extend([(schema::CONSISTENT_INDEX.into(), checkpoint.applied_index.to_be_bytes().into())])
         }
         schema::V2 => pairs.extend(checkpoint.v2.iter().flat_map(v2_bucket::pairs)),
         _ => {}

@@ -118,7 +118,7 @@ impl Export {
         // Our own buckets are omitted if they are unused, so that such a file has only etcd's buckets.
         let is_written = |name: &&str| match *name {
             schema::V2 => has_v2,
-            schema::FROM_ETCD => has_v2 && checkpoint.timeline.as_ref().is_some_and(came_from_etcd),
+            schema::OWN_V2 => has_v2 && !checkpoint.timeline.as_ref().is_some_and(came_from_etcd),
             schema::LIMITS => !checkpoint.limits.is_empty(),
             schema::REMOVED_NAMES => checkpoint.admissions.iter().any(|admission| !admission.is_allowed),
             _ => true,

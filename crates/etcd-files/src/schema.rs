@@ -29,10 +29,10 @@ pub const MEMBERS_REMOVED: &str = "members_removed";
 /// The bucket with the applied index and the state of compaction.
 pub const META: &str = "meta";
 
-/// An empty bucket which says that the v2 tree may once have been etcd's: our own, which etcd passes over.
-pub const FROM_ETCD: &str = "quorate_from_etcd";
 /// The operator's limits: our own, which etcd passes over.
 pub const LIMITS: &str = "quorate_limits";
+/// Says that the v2 tree has never been etcd's: our own, which etcd passes over.
+pub const OWN_V2: &str = "quorate_own_v2";
 /// The names of the members that an operator has removed: our own, which etcd passes over.
 pub const REMOVED_NAMES: &str = "quorate_removed_names";
 /// The tree of the v2 API: our own, which etcd passes over.
@@ -50,8 +50,8 @@ pub const BUCKETS: [&str; 14] = [
     MEMBERS,
     MEMBERS_REMOVED,
     META,
-    FROM_ETCD,
     LIMITS,
+    OWN_V2,
     REMOVED_NAMES,
     V2,
 ];

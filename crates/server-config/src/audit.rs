@@ -10,9 +10,8 @@ pub(super) fn resolve(flags: &FlagValues<'_>) -> Result<Option<AuditSettings>, S
     let (path, rules_path) = (flags.text("quorate-audit-log"), flags.text("quorate-audit-rules"));
     let refuses_writes = flags.text("quorate-audit-on-full") == "refuse";
     if path.is_empty() {
-        let is_expected = refuses_writes && flags.is_set("quorate-audit-on-full") || !rules_path.is_empty();
-        let text = "--quorate-audit-rules and --quorate-audit-on-full need --quorate-audit-log";
-        return if is_expected { Err(text.to_owned()) } else { Ok(None) };
+        let text = "--quorate-audit-rules needs --quorate-audit-log";
+        return if rules_path.is_empty() { Ok(None) } else { Err(text.to_owned()) };
     }
 
     let read = || user_file::read(word::os_string(rules_path)).map_err(|error| io_text::reason(&error));

@@ -29,12 +29,16 @@ pub(super) const PEER_CHECKS: [&str; 5] = [
 ];
 
 /// The flags that protect data, apart from those in the sections about security and authentication.
-const OTHER_PROTECTIONS: [&str; 4] =
-    ["enable-v2", "enable-grpc-gateway", "quorate-audit-log", "quorate-backup-key-file"];
+const OTHER_PROTECTIONS: [&str; 5] =
+    ["enable-v2", "enable-grpc-gateway", "quorate-audit-log", "quorate-backup-key-file", "quorate-backup-to"];
 
 /// The sections of the configuration file, each with a flag that it would set.
 const SECTIONS: [(&str, &str); 2] =
     [("client-transport-security", "cert-file"), ("peer-transport-security", "peer-cert-file")];
+
+/// The names that etcd 3.3 had for the CA files, each with today's name and with the certificate of that port.
+const RENAMED: [(&str, &str, &str); 2] =
+    [("ca-file", "trusted-ca-file", "cert-file"), ("peer-ca-file", "peer-trusted-ca-file", "peer-cert-file")];
 
 const BCRYPT_COST_MAX: u64 = 31;
 
@@ -62,7 +66,8 @@ pub(super) fn check_tls(
     metrics: &[Address],
 ) -> Result<(), String> {
     let has_tls = client.iter().chain(metrics).any(Address::is_encrypted);
-    let needs_tls = first_given(flags, &CLIENT_CHECKS).or_else(|| first_given(flags, &["cert-file", "auto-tls"]));
+    let needs_tls =
+        first_given(flags, &CLIENT_CHECKS).or_else(|| first_given(flags, &["cert-file", "key-file", "auto-tls"]));
     if let Some(flag) = needs_tls.filter(|_| !has_tls) {
         return Err(format!(
             "--{flag} would have no effect, because no URL in --listen-client-urls is https. Change them, or remove the flag"
@@ -117,8 +122,9 @@ pub(super) fn check_ignored<'a>(
     path: &str,
 ) -> Result<(), String> {
     let is_lost = |(name, text): &(&str, &String)| {
-        let is_given = |flag: &Flag| protects(flag) && !text.is_empty() && !are_equal(flag, text, flag.default);
-        find_setting(name).is_some_and(is_given) && !values.contains_key(name)
+        let Some(flag) = find_setting(name).filter(|flag| protects(flag)) else { return false };
+        let is_default = |text: &String| text.is_empty() || are_equal(flag, text, flag.default);
+        !is_default(text) && values.get(name).is_none_or(is_default)
     };
     match ignored.find(is_lost) {
         Some((name, _)) => Err(format!(
@@ -129,27 +135,48 @@ pub(super) fn check_ignored<'a>(
 }
 
 /// Refuses an unknown key or variable that is ours, or that is nearly the name of a protection which is not set.
-pub(super) fn check_spelling(notes: &[Note], values: &Values) -> Result<(), String> {
-    for Note { text, subject, .. } in notes.iter().filter(|note| [UNKNOWN_KEY, UNKNOWN_VARIABLE].contains(&&*note.text))
-    {
+pub(super) fn check_spelling(notes: &[Note], environment: &[(String, String)], values: &Values) -> Result<(), String> {
+    let is_empty = |variable: &String| environment.iter().any(|(name, text)| name == variable && text.is_empty());
+    let unknown = notes
+        .iter()
+        .filter(|note| note.text == UNKNOWN_KEY || note.text == UNKNOWN_VARIABLE && !is_empty(&note.subject));
+    for Note { text, subject, .. } in unknown {
         let name = subject.to_ascii_lowercase().replace('_', "-");
-        let name = name.trim_start_matches("etcd-").trim_start_matches('-');
-        let is_near = |known: &str| {
-            osa_distance(name, known) <= known.len() / 12 + usize::from(known.len() >= 8)
-                || known.strip_prefix("quorate-") == Some(name)
-        };
-
-        let protections = FLAGS.iter().filter(|flag| protects(flag)).map(|flag| (flag.name, flag.name)).chain(SECTIONS);
-        let meant =
-            protections.filter(|(known, flag)| is_near(known) && !values.contains_key(flag)).map(|(known, _)| known);
-        // Kubernetes gives each pod such variables for a Service that is named `etcd-quorate`.
-        let is_ours = name.starts_with("quorate-") && !name.contains("-port") && !name.contains("-service-");
-        let ours = FLAGS.iter().map(|flag| flag.name).filter(|known| is_ours && known.starts_with("quorate-"));
-        if let Some(meant) = meant.chain(ours).min_by_key(|known| osa_distance(name, known)) {
+        if let Some(meant) =
+            meant_by(name.trim_start_matches("etcd-").trim_start_matches('-'), text == UNKNOWN_KEY, values)
+        {
             return Err(format!("{text}: {subject}. Did you mean {meant}? Correct or remove it"));
         }
     }
+
+    // The variables of our own flags also begin with `ETCD_`.
+    for (variable, _) in environment.iter().filter(|(name, text)| name.starts_with("QUORATE_") && !text.is_empty()) {
+        let flag = find_setting(&variable.to_ascii_lowercase().replace('_', "-"));
+        if flag.is_some_and(|flag| protects(flag) && !values.contains_key(flag.name)) {
+            return Err(format!("{UNKNOWN_VARIABLE}: {variable}. Did you mean ETCD_{variable}? Correct or remove it"));
+        }
+    }
     Ok(())
+}
+
+/// Returns the setting that an unknown name stands for, if ignoring the name could be dangerous.
+fn meant_by(name: &str, is_key: bool, values: &Values) -> Option<&'static str> {
+    if let Some((_, current, certificate)) = RENAMED.into_iter().find(|(old, ..)| *old == name) {
+        return (values.contains_key(certificate) && !values.contains_key(current)).then_some(current);
+    }
+
+    let is_near = |known: &str| osa_distance(name, known) <= known.len() / 10;
+    // Backup scripts share the member's environment, and have variables such as `ETCD_BACKUP`.
+    let is_short_for =
+        |known: &str| is_near(known) || known.starts_with(name) && (is_key && name.len() > 4 || name.contains('-'));
+    let protections = FLAGS.iter().filter(|flag| protects(flag)).map(|flag| (flag.name, flag.name)).chain(SECTIONS);
+    let missing = protections.filter(|(_, flag)| !values.contains_key(flag)).map(|(known, _)| known);
+    let near = missing.filter(|known| is_near(known) || known.strip_prefix("quorate-").is_some_and(is_short_for));
+
+    // Kubernetes gives each pod such variables for a Service that is named `etcd-quorate`.
+    let is_ours = name.starts_with("quorate-") && !name.contains("-port") && !name.contains("-service-");
+    let ours = FLAGS.iter().map(|flag| flag.name).filter(|known| is_ours && known.starts_with("quorate-"));
+    near.chain(ours).min_by_key(|known| (!known.starts_with(name), osa_distance(name, known)))
 }
 
 #[cfg(test)]
@@ -210,7 +237,13 @@ mod tests {
     #[test]
     fn a_protection_is_lost_neither_to_a_typo_nor_to_a_file() {
         for (line, file, expected) in [
-            ("--config-file=f", "quorate-backup-key: k", "Did you mean quorate-backup-"),
+            ("--config-file=f", "quorate-backup-key: k", "Did you mean quorate-backup-key-file?"),
+            ("--config-file=f", "backup-key: k", "Did you mean quorate-backup-key-file?"),
+            ("--config-file=f", "backup: {key-file: k}", "Did you mean quorate-backup-"),
+            ("--config-file=f", "key-file: k", "--key-file would have no effect"),
+            ("QUORATE_BACKUP_KEY_FILE=k", "", "Did you mean ETCD_QUORATE_BACKUP_KEY_FILE?"),
+            ("--peer-cert-file=c ETCD_PEER_CA_FILE=ca", "", "Did you mean peer-trusted-ca-file?"),
+            ("--config-file=f ETCD_CLIENT_CERT_AUTH=true", "client-cert-auth: false", "only f counts"),
             ("--config-file=f", "quorate_backup_key_file: k", "Did you mean quorate-backup-key-file?"),
             ("--config-file=f", "backup-key-file: k", "Did you mean quorate-backup-key-file?"),
             ("--config-file=f", "client-transport-securty: {cert-file: c}", "Did you mean client-transport-security?"),
@@ -227,6 +260,8 @@ mod tests {
         }
         for (line, file) in [
             ("ETCD_QUORATE_SERVICE_HOST=h ETCD_QUORATE_PORT_2379_TCP=t ETCD_PORT=1 ETCD_VERSION=3", ""),
+            ("ETCD_ENABLE_V3=true ETCD_BACKUP=true ETCD_BACKUP_DIR=d ETCD_CLIENT_CERT_AUHT= ETCD_CA_FILE=ca", ""),
+            ("--peer-cert-file=c --peer-trusted-ca-file=ca ETCD_PEER_CA_FILE=ca", ""),
             ("--config-file=f --name=b ETCD_AUTO_TLS=false ETCD_AUTH_TOKEN_TTL=5", "auth-token-ttl: 5\nx-notes: a"),
         ] {
             assert_eq!(refusal(line, file), None, "{line}");

@@ -117,7 +117,7 @@ fn collect(
         None => drop(retired.splice(..0, read_environment(environment, &mut values, &mut notes)?)),
     }
     retired::apply(retired, &mut values, &mut notes)?;
-    enforced::check_spelling(&notes, &values)?;
+    enforced::check_spelling(&notes, environment, &values)?;
     drop_without_effect(&mut values, &mut notes)?;
     offset_ports(&mut values)?;
     Ok((values, notes))

@@ -287,7 +287,6 @@ fn certificates_reach_the_settings() {
             "--tls-max-version=TLS1.2",
             "--listen-peer-urls=https://127.0.0.1:3",
             "--peer-auto-tls",
-            "--peer-cert-allowed-cn=z",
             "--self-signed-cert-validity=3",
         ],
         &[],
@@ -314,7 +313,6 @@ fn certificates_reach_the_settings() {
     assert_eq!(
         warnings,
         [
-            ("--peer-auto-tls", ""),
             ("http://127.0.0.1:2", "key and cert files are present; ignoring key and cert files"),
             ("http://127.0.0.1:2", "--client-cert-auth is enabled; ignoring client cert auth for this URL"),
         ]
@@ -445,6 +443,7 @@ fn every_nested_key_of_etcds_file_is_read() {
         "nested",
         &format!(
             "client-transport-security: {{{section}}}\npeer-transport-security: {{{section}}}\n\
+             listen-client-urls: https://127.0.0.1:1\nlisten-peer-urls: https://127.0.0.1:2\n\
              socket-options: {{reuse-port: true, reuse-address: true}}\n\
              discovery-config:\n  token: t\n  client:\n    endpoints: [a:1]\n    request-timeout: 1\n    \
              dial-timeout: 1\n    keepalive-time: 1\n    keepalive-timeout: 1\n    max-request-bytes: 1\n    \
@@ -468,7 +467,8 @@ fn every_nested_key_of_etcds_file_is_read() {
     assert_eq!(registry.auth_token.map(|token| token.0).as_deref(), Some("t"));
     let file = File::new(
         "hostnames",
-        "client-transport-security: {allowed-hostname: [a]}\npeer-transport-security: {allowed-hostname: [b, c]}\n\
+        "client-transport-security: {allowed-hostname: [a], cert-file: c, trusted-ca-file: ca}\n\
+         peer-transport-security: {allowed-hostname: [b, c], trusted-ca-file: ca}\nlisten-client-urls: https://127.0.0.1:1\n\
          ClientTLSInfo: {CRLFile: x}\nPeerTLSInfo: {CRLFile: y}\n",
     );
     let config = config(&["--config-file", file.path()], &[]);
@@ -477,7 +477,6 @@ fn every_nested_key_of_etcds_file_is_read() {
         (&["a".to_owned()][..], 2)
     );
     assert_eq!(config.clients.tls.crl_file.zip(config.peers.tls.crl_file), Some(("x".into(), "y".into())));
-    assert!(config.notes.iter().any(|note| note.text.contains("every client is let in")), "{:?}", config.notes);
 }
 
 /// A setting that is not read may leave a door open: `allowed-hostname` was taken for a typing error once.

@@ -246,6 +246,7 @@ impl Server {
             settings,
         ));
         tokio::spawn(api.clone().run_limit_maintenance());
+        let (ready, readiness) = watch::channel(false);
         let server = Arc::new(ServerState {
             api,
             handle: handle.clone(),
@@ -258,6 +259,8 @@ impl Server {
             features: config.operations.features,
             debug_pages: config.operations.debug_pages,
             http: config.clients.http.clone(),
+            has_users_file: config.users_file.is_some(),
+            readiness: readiness.clone(),
             has_etcd_files: quorate_datadir::adopt::kept(&config.directories).is_some(),
             connection: config.clients.connection,
             memory_pool,
@@ -266,7 +269,6 @@ impl Server {
             trust: tls.trust.clone(),
         });
 
-        let (ready, readiness) = watch::channel(false);
         let mut clients = listeners.serve(&config, &member, &server, recovery_handler, &readiness, &stopped);
         if let Some(dns) = dns {
             dns.start(&handle, server.metrics.clone(), readiness.clone(), withdrawal.disconnects())?;

@@ -17,6 +17,7 @@ use quorate_store::meta::timeline::came_from_etcd;
 use quorate_telemetry::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The state that all client connections share.
 pub(crate) struct ServerState {
@@ -42,6 +43,10 @@ pub(crate) struct ServerState {
     pub(crate) http: HttpSettings,
     /// Whether the data directory has kept etcd's files at the start.
     pub(crate) has_etcd_files: bool,
+    /// Whether `--quorate-users-file` keeps clients out until authentication is enabled.
+    pub(crate) has_users_file: bool,
+    /// Whether the member has begun to serve clients.
+    pub(crate) readiness: watch::Receiver<bool>,
     /// Settings of client connections.
     pub(crate) connection: ConnectionSettings,
     /// Accounts for the memory that each connection holds.

@@ -214,6 +214,9 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 			_, err = client.KeepAliveOnce(within(t, ReadyLimit), lease.ID)
 			Must(t, err)
 			d.run("get first")
+			if d.run("role add during"); mode == "refuse" && !d.server.Logs(`\"method\":\"RoleAdd\"`) {
+				t.Error("no log has the administrative change")
+			}
 			if _, err := v3lockpb.NewLockClient(client.ActiveConnection()).Unlock(t.Context(), &v3lockpb.UnlockRequest{Key: []byte("first")}); (err != nil) != (mode == "refuse") {
 				t.Errorf("the deletion of a key that is no lock ended with %v", err)
 			}

@@ -276,7 +276,7 @@ func TestAutoFoundsNoEmptyClusterBesideItsBackup(t *testing.T) {
 }
 
 func TestAWellKnownTokenAdmitsNobody(t *testing.T) {
-	for _, token := range []string{"etcd-cluster", "etcd-cluster-1"} {
+	for _, token := range []string{"etcd-cluster", "etcd-cluster-1", "restored-1"} {
 		t.Run(token, func(t *testing.T) {
 			a := newAutomatic(t, 1, "--initial-cluster-token="+token)
 			a.found()

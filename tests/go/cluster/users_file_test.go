@@ -114,10 +114,15 @@ func TestAUsersFileClosesDataThatWasOpen(t *testing.T) {
 	expectCheck(`user "web": open ` + password)
 	s.AddFlags(flag)
 	answer := firstAnswer(t.Context(), s)
+	metrics := "http://" + Address(t)
+	s.AddFlags("--listen-metrics-urls=" + metrics)
 	c.Start(s)
 	s.AwaitLog("there is no leader, and authentication is not enabled yet: no client is served")
 	c.Start(other)
 	s.AwaitLog("cannot enable authentication with --quorate-users-file: no client is served until another attempt succeeds")
+	if _, said := Page(t, metrics+"/health"); !strings.Contains(said, "--quorate-users-file") {
+		t.Errorf("/health says %s", said)
+	}
 
 	Must(t, os.WriteFile(password, []byte("page"), 0o600))
 	expectCheck("is valid")

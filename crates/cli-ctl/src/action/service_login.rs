@@ -15,7 +15,7 @@ pub(crate) const PASS_LOGIN: Flag = Flag::new(
 /// `ETCDCTL_USER` and its v2 form `ETCDCTL_USERNAME` may have the password after a colon.
 const LOGIN_VARIABLES: [&str; 4] = ["ETCDCTL_USER", "ETCDCTL_USERNAME", "ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"];
 
-/// Returns the variables that `command` must not inherit. Our own commands can be chained, and the last of them withholds the login.
+/// Returns the variables that `command` must not inherit. Another of our commands needs the login, and decides about its own command.
 pub(super) fn withheld(values: &Values, command: &[String]) -> &'static [&'static str] {
     let is_own = matches!(command, [program, tool, ..] if Path::new(program).ends_with("quorate") && tool == "ctl");
     if is_own || values.is_set(PASS_LOGIN.name) { &[] } else { &LOGIN_VARIABLES }

@@ -10,8 +10,9 @@ use ring::hmac::{self, HMAC_SHA256, Key};
 /// The default of `--initial-cluster-token`, which many clusters share.
 const DEFAULT: &str = "etcd-cluster";
 
-/// The placeholder in our manual.
-const EXAMPLE: &str = "A-SECRET";
+/// The tokens in etcd's manuals and ours, without the small number that may follow.
+const EXAMPLES: [&str; 8] =
+    [DEFAULT, "etcd-cluster-", "etcd-cluster-token", "token-", "A-SECRET", "back-", "migrated-", "restored-"];
 
 /// `--initial-cluster-token`.
 #[derive(Clone)]
@@ -24,7 +25,8 @@ pub struct Token {
 
 impl Token {
     pub fn new(text: &str) -> Self {
-        let is_example = text == EXAMPLE || text.strip_prefix(DEFAULT).is_some_and(|rest| rest.len() <= "-99".len());
+        let stem = text.trim_end_matches(|letter: char| letter.is_ascii_digit());
+        let is_example = EXAMPLES.contains(&stem) && text.len() - stem.len() <= 4;
         Self {
             key: Key::new(HMAC_SHA256, text.as_bytes()),
             is_default: text == DEFAULT,

@@ -6,8 +6,8 @@
 
 use super::{authority, host_name};
 use http::header::{
-    ACCEPT_LANGUAGE, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    HeaderMap, HeaderValue, ORIGIN,
+    ACCEPT_ENCODING, ACCEPT_LANGUAGE, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, HeaderMap, HeaderValue, ORIGIN, UPGRADE,
 };
 use http::{Request, Uri};
 use std::net::IpAddr;
@@ -76,7 +76,6 @@ impl BrowserPolicy<'_> {
             return Ok(None);
         }
 
-        let mode = headers.get("sec-fetch-mode");
         let may_be_rebound = match headers.get(ORIGIN) {
             Some(header) => {
                 let text = header.to_str().unwrap_or_default();
@@ -84,7 +83,10 @@ impl BrowserPolicy<'_> {
                     return Ok(Some(header.clone()));
                 }
                 match text.split_once("://") {
-                    Some((scheme, page)) if site.is_none() && page == authority(request) => scheme != "https",
+                    Some((scheme, page)) if site.is_none() && page == authority(request) => {
+                        // Some WebSocket libraries send an origin.
+                        scheme != "https" && (is_plain_browser(headers) || !headers.contains_key(UPGRADE))
+                    }
                     _ => {
                         return Err(format!(
                             "a web page of the origin {text:?} may not use this member, unless --cors names it"
@@ -93,12 +95,11 @@ impl BrowserPolicy<'_> {
                 }
             }
             // A link may lead to the dashboard, but an image or a script must not probe for keys.
-            None if site.is_some() && mode.is_none_or(|mode| mode != "navigate") => {
+            None if site.is_some() && headers.get("sec-fetch-dest").is_none_or(|place| place != "document") => {
                 return Err("a web page of another origin may not embed a response of this member".to_owned());
             }
-            // A page's GET of its own origin has no `Origin`, but browsers always name their language. So does Node's `fetch`,
-            // which unlike them sends its mode over plain HTTP.
-            None => headers.contains_key(ACCEPT_LANGUAGE) && mode.is_none(),
+            // A page's GET of its own origin has no `Origin`.
+            None => is_plain_browser(headers),
         };
 
         let host = host_name(request).to_ascii_lowercase();
@@ -110,6 +111,16 @@ impl BrowserPolicy<'_> {
         }
         Ok(None)
     }
+}
+
+/// Returns whether a request looks like a browser's over plain HTTP. A page can change the user agent, but cannot remove the language.
+/// The `fetch` of Node and of Deno has a language too, but also a mode or Brotli, which browsers keep for secure addresses.
+fn is_plain_browser(headers: &HeaderMap) -> bool {
+    let takes_brotli = headers
+        .get(ACCEPT_ENCODING)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|codings| codings.contains("br"));
+    headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode") && !takes_brotli
 }
 
 /// Returns whether a stranger could own this name, and point it at a member after a browser has loaded a page from it.
@@ -168,8 +179,9 @@ mod tests {
 
     #[test]
     fn another_site_may_link_but_not_embed() {
-        let loads = |mode| admitted("", "localhost:2379", &[("sec-fetch-site", "same-site"), ("sec-fetch-mode", mode)]);
-        assert!(loads("navigate").is_some() && loads("no-cors").is_none());
+        let loads =
+            |place| admitted("", "localhost:2379", &[("sec-fetch-site", "same-site"), ("sec-fetch-dest", place)]);
+        assert!(loads("document").is_some() && loads("image").is_none() && loads("object").is_none());
     }
 
     #[test]
@@ -183,5 +195,9 @@ mod tests {
         assert!(admitted("http://kv.example:2379", "kv.example:2379", &browser).is_some());
         assert!(admitted("", "kv.example", &[]).is_some());
         assert!(admitted("", "kv.example", &[("accept-language", "*"), ("sec-fetch-mode", "cors")]).is_some());
+        assert!(admitted("", "kv.example", &[("accept-language", "*"), ("accept-encoding", "gzip,br")]).is_some());
+
+        let socket = [("origin", "http://kv.example"), ("upgrade", "websocket"), browser[0]];
+        assert!(admitted("", "kv.example", &socket[..2]).is_some() && admitted("", "kv.example", &socket).is_none());
     }
 }

@@ -117,6 +117,12 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     check_common_name(&member_tls)?;
     let is_encrypted = member_tls != TlsSettings::default();
 
+    let is_plain = |endpoint: &str| parse_endpoint(endpoint, is_encrypted).is_ok_and(|address| !address.is_encrypted());
+    let has_files = member_tls.cert_file.is_some() || member_tls.trusted_ca_file.is_some();
+    if has_files && flags.text("discovery-srv").is_empty() && flags.text("endpoints").split(',').all(is_plain) {
+        return Err("--cacert and --cert would have no effect, because all --endpoints are http. Change them, or remove the flags".to_owned());
+    }
+
     let client_tls = client_tls(flags)?;
     let scheme = if client_tls.is_empty() { "http" } else { "https" };
     let address =
@@ -196,6 +202,11 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     if given != common {
         // A certificate without a key, or a key without a certificate, has its own error.
         given.server_files().map_err(|error| error.to_string())?;
+        if given.crl_file.is_some() && given.trusted_ca_file.is_none() {
+            return Err(
+                "--client-crl-file needs --trusted-ca-file. Without it, the proxy accepts every client".to_owned()
+            );
+        }
         return Ok(given);
     }
 

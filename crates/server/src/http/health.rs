@@ -172,6 +172,9 @@ fn serializable_read(server: &ServerState) -> Result<(), String> {
 /// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy. Our reads need
 /// no disk, unlike etcd's, so the check also writes.
 async fn linearizable_read(server: &ServerState) -> Result<(), String> {
+    if server.has_users_file && !*server.readiness.borrow() && !server.handle.reader().access().auth_enabled() {
+        return Err("quorate: this member serves no client until it has applied --quorate-users-file".to_owned());
+    }
     let handle = &server.handle;
     if handle.status().is_superseded {
         return Err(SUPERSEDED.to_owned());

@@ -1,7 +1,7 @@
 //! Answers a member without data that asks to join. Every member describes its cluster, and the leader adds the new member.
 
 use quorate_member::MemberHandle;
-use quorate_member::peer::{JoinHandler, Transport};
+use quorate_member::peer::{Exposure, JoinHandler, Transport};
 use quorate_member::{BOOTSTRAP_TERM, CallError};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
@@ -31,7 +31,7 @@ enum AdmissionError {
     )]
     NotAuto(String),
     #[error(
-        "it leads, but has neither a secret --initial-cluster-token nor peer certificates to tell a member from a stranger: run \
+        "it leads, but has neither a secret --initial-cluster-token nor peer certificates that tell a member from a stranger: run \
          `quorate ctl member allow {0}`, or use `quorate ctl member add`"
     )]
     NoSecret(String),
@@ -67,8 +67,7 @@ struct Admitter {
     peers: Transport,
     /// Only a member that runs with `auto` itself adds a newcomer that no operator has allowed.
     is_auto: bool,
-    /// Whether every newcomer has shown a certificate or a secret.
-    has_proof: bool,
+    requires_certificate: bool,
     learners_max: u32,
     /// Held while a member is added.
     adding: Mutex<()>,
@@ -76,12 +75,11 @@ struct Admitter {
 
 /// The peer port's service for members without data.
 pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport) -> JoinHandler {
-    let has_proof = peers.config().trust.token.admits() || config.peers.requires_certificate();
     let admitter = Arc::new(Admitter {
         handle,
         peers,
         is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
-        has_proof,
+        requires_certificate: config.peers.requires_certificate(),
         learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),
         adding: Mutex::new(()),
     });
@@ -157,7 +155,7 @@ impl Admitter {
         }
 
         match self.handle.reader().cluster().admissions().of(&joiner.name) {
-            admission if admission.admits(self.is_auto && self.has_proof) => {
+            admission if admission.admits(self.is_auto && self.has_proof()) => {
                 self.ensure_vote_not_reassigned(&joiner, &membership)?
             }
             Admission::Removed => return Err(AdmissionError::Removed(joiner.name)),
@@ -194,6 +192,14 @@ impl Admitter {
             return Err(AdmissionError::VoteReassigned);
         }
         Ok(())
+    }
+
+    /// Returns whether every newcomer has shown a secret or a member's certificate. With a shared CA, a chosen token has let
+    /// a client's certificate pass.
+    fn has_proof(&self) -> bool {
+        let trust = &self.peers.config().trust;
+        let may_be_client = trust.token.is_secret() && trust.exposure() == Some(Exposure::SharedCa);
+        trust.token.admits() || self.requires_certificate && !may_be_client
     }
 
     fn ensure_leads(&self) -> Result<(), AdmissionError> {

@@ -482,7 +482,13 @@ mod tests {
         let restored = begun(parent(), TimelineStart { parent_term: 6, ..TimelineStart::default() });
         assert_eq!(
             restored.timeline,
-            Some(Timeline { parent: 7, parted_revision: 30, first_term: 5, ..Timeline::default() })
+            Some(Timeline {
+                parent: 7,
+                parted_revision: 30,
+                first_term: 5,
+                came_from_etcd: Some(false),
+                ..Timeline::default()
+            })
         );
         let series = restored.backup.unwrap().series.unwrap();
         assert_eq!(

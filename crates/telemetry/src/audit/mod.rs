@@ -141,23 +141,36 @@ impl AuditLog {
 
     /// Records a change if the rules select it. The future returns whether its line is on disk, or was not needed.
     pub fn record_durably<'a>(&'a self, event: &Event<'_>) -> impl Future<Output = bool> + use<'a> {
-        let line = self.settings.rules.record(event).then(|| self.append(&event.fields(), true));
+        let fields = self.settings.rules.record(event).then(|| event.fields());
+        let appended = fields.as_ref().and_then(|fields| self.append(fields, true));
         async move {
-            let Some(appended) = line else { return true };
-            let Some(sequence) = appended else { return false };
-
-            let mut written = self.written.subscribe();
-            let settled = written.wait_for(|written| *written >= sequence || self.is_failing.load(Relaxed));
-            let is_late = tokio::time::timeout(STORE_TIMEOUT, settled).await.is_err();
-
-            // The lock keeps the writer from ending a failure before it is noted.
-            let _buffer = self.buffer.lock();
-            let is_stored = *self.written.borrow() >= sequence;
-            if is_late && !is_stored {
-                self.set_failing(Some(&"its disk does not answer"));
+            let Some(fields) = fields else { return true };
+            let is_stored = self.is_stored(appended).await;
+            if !is_stored {
+                // The line may never reach the file, and some changes are acknowledged all the same.
+                tracing::warn!(
+                    call = format!("{{{}}}", String::from_utf8_lossy(&fields[1..])),
+                    "made a change that the audit log lacks"
+                );
             }
             is_stored
         }
+    }
+
+    /// Waits until the line with this sequence number is on disk, or the log fails.
+    async fn is_stored(&self, sequence: Option<u64>) -> bool {
+        let Some(sequence) = sequence else { return false };
+        let mut written = self.written.subscribe();
+        let settled = written.wait_for(|written| *written >= sequence || self.is_failing.load(Relaxed));
+        let is_late = tokio::time::timeout(STORE_TIMEOUT, settled).await.is_err();
+
+        // The lock keeps the writer from ending a failure before it is noted.
+        let _buffer = self.buffer.lock();
+        let is_stored = *self.written.borrow() >= sequence;
+        if is_late && !is_stored {
+            self.set_failing(Some(&"its disk does not answer"));
+        }
+        is_stored
     }
 
     /// Records a call if the rules select it.
