@@ -31,6 +31,26 @@ func keptCAs(t *testing.T, i *installation) {
 	}
 }
 
+// A Secret that the operator has created again lacks the chart's annotations, but Helm still counts it as part of the release.
+func recreatedCertificates(t *testing.T, i *installation) {
+	i.chart = releasedChart(t, lastCommit)
+	i.set("stopped=true,tls.enabled=true")
+
+	// The first upgrade follows a revision that generates the Secrets, and the second one a revision that names them.
+	i.chart = chart
+	for _, content := range []string{"first", "second"} {
+		for _, name := range []string{release + "-tls", release + "-peer-tls"} {
+			i.delete("secrets/" + name)
+			i.secret(name, object{"ca.crt": content, "tls.crt": content, "tls.key": content})
+		}
+		before := i.certificates()
+		i.set("tls.secretName=quorate-tls,peerTls.secretName=quorate-peer-tls")
+		if !reflect.DeepEqual(i.certificates(), before) {
+			t.Errorf("the %s upgrade has changed the certificates", content)
+		}
+	}
+}
+
 // A tool that only renders the chart installs CAs, but never replaces them.
 func renderedCAs(t *testing.T, i *installation) {
 	apply := func(chart, settings string) (string, error) {

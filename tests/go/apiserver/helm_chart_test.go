@@ -31,6 +31,7 @@ func TestTheChart(t *testing.T) {
 		"Unnamed": unnamedMembers, "Regrown": regrown, "Allowed": allowedNames,
 		"Kept": keptCAs, "Rendered": renderedCAs, "Reset": resetValues,
 		"Generated": generatedPasswords, "Open": openRelease, "Own": ownPasswords,
+		"Changed": changedPasswords, "Doubtful": doubtfulPasswords, "Recreated": recreatedCertificates,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.

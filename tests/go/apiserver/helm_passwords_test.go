@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -76,7 +77,13 @@ func (i *installation) follow(notes string) string {
 	return string(said)
 }
 
-// as is the command line of a user with a generated password.
+// setPassword changes one key of the generated Secret, as the manual does.
+func (i *installation) setPassword(user, password string) {
+	i.t.Helper()
+	Must(i.t, i.k.ask("PATCH", i.path("secrets/"+generatedSecret), object{"stringData": object{user: password}}, nil))
+}
+
+// as is the command line of a user of the generated Secret.
 func (i *installation) as(user string) string {
 	return "quorate ctl --user " + user + ":" + i.data("secrets", generatedSecret)[user] + " "
 }
@@ -124,6 +131,7 @@ func generatedPasswords(t *testing.T, i *installation) {
 		t.Errorf("the peer port without a certificate: %v", err)
 	}
 
+	i.setPassword("web", "page")
 	i.reset("replicas=2,auth.users.web.readwrite={web/}")
 	i.await(i.as("web")+"put web/a 1", "OK")
 	if said, err := i.runHelm("test", release); err != nil {
@@ -208,6 +216,66 @@ func ownPasswords(t *testing.T, i *installation) {
 	i.expectPasswords("")
 	i.set("auth.enabled=true")
 	i.expectPasswords("passwords")
+}
+
+// Helm leaves the generated Secret alone, whatever the operator has done to it.
+func changedPasswords(t *testing.T, i *installation) {
+	const values = withoutProcesses + ",stopped=true,auth.users.app.read={app/}"
+	const web = "auth.users.web.read={web/}"
+	i.set(values)
+	wanted := i.data("secrets", generatedSecret)
+	if len(wanted["root"]) != 32 || len(wanted["app"]) != 32 || wanted["root"] == wanted["app"] {
+		t.Fatalf("the generated passwords: %v", wanted)
+	}
+	expectKept := func(step string) {
+		t.Helper()
+		if found := i.data("secrets", generatedSecret); !reflect.DeepEqual(found, wanted) {
+			t.Fatalf("%s leaves %v instead of %v", step, found, wanted)
+		}
+	}
+
+	wanted["root"] = "recreated"
+	i.delete("secrets/" + generatedSecret)
+	i.secret(generatedSecret, object{"root": "recreated", "app": wanted["app"]})
+	i.set(values, "--history-max=0")
+	expectKept("an upgrade")
+	i.refuses("has no password for web", "--reuse-values", "--set="+web)
+
+	wanted["root"], wanted["web"] = "patched", "page"
+	i.setPassword("root", "patched")
+	i.setPassword("web", "page")
+	i.set(web+",auth.secretName="+generatedSecret, "--history-max=0")
+	expectKept("an upgrade that names the Secret")
+
+	if said, err := i.runHelm("rollback", release, "1"); err != nil {
+		t.Fatalf("%v: %s", err, said)
+	}
+	expectKept("a rollback")
+	i.uninstall()
+	expectKept("an uninstallation")
+}
+
+// An open release does not ignore a Secret, and a password in the data is never generated again.
+func doubtfulPasswords(t *testing.T, i *installation) {
+	const stopped = withoutProcesses + ",stopped=true"
+	i.chart = releasedChart(t, lastCommit)
+	i.set(withoutProcesses + ",replicas=1")
+	i.until("the claim", func() error { return i.k.ask("GET", i.path("persistentvolumeclaims/data-"+podName(0)), nil, nil) })
+	i.chart = chart
+	i.refuses("auth.secretName has no effect", "--set="+stopped+",auth.secretName=passwords")
+
+	i.chart = releasedChart(t, lastCommit)
+	i.set("stopped=true," + withUsers)
+	i.uninstall()
+	i.chart = chart
+	i.refuses("cannot find its Secret", "--set="+stopped+",auth.enabled=true")
+
+	// The passwords stay in the data while the release runs without them.
+	i.secret(generatedSecret, object{"root": "secret"})
+	i.set(stopped + ",auth.enabled=true")
+	i.set(withoutUsers)
+	i.delete("secrets/" + generatedSecret)
+	i.refuses("cannot find its Secret", "--reuse-values", "--set=auth.enabled=true")
 }
 
 func TestARenderingMustSayWhetherItHasPasswords(t *testing.T) {

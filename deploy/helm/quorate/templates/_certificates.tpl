@@ -45,18 +45,30 @@ data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
 {{/*
-Keeps a Secret of the chart in the release although the values do not use it. A CA cannot be made again, and a rollback may need it.
-An operator has taken the Secret over if it has the resource policy `keep` without the chart's own annotation. Takes root and name.
+The Secrets that stay in the release although the values do not ask the chart to generate them. Helm would delete them, but a CA cannot
+be made again, and a rollback may need it. A Secret that the operator has created again lacks the chart's annotations, so only the
+record shows that it is in the release. An operator has taken a Secret over if it has the resource policy `keep` without the chart's
+own annotation.
 */}}
-{{- define "quorate.unusedCertificate" -}}
-{{- $secret := lookup "v1" "Secret" .root.Release.Namespace .name }}
-{{- $annotations := dig "metadata" "annotations" dict $secret }}
-{{- $isOurs := and (eq .root.Release.Name (get $annotations "meta.helm.sh/release-name")) (eq "quorate" (dig "metadata" "labels" "app.kubernetes.io/name" "" $secret)) }}
-{{- $isTakenOver := and (eq "keep" (get $annotations "helm.sh/resource-policy")) (not (hasKey $annotations "quorate/generated")) }}
-{{- if and $isOurs $secret.data (not $isTakenOver) }}
----
-{{ include "quorate.certificate" . }}
+{{- define "quorate.keptCertificates" -}}
+{{- $applied := include "quorate.applied" . | fromJson }}
+{{- $kept := list }}
+{{- range $suffix, $setting := dict "tls" "tls" "peer-tls" "peerTls" }}
+  {{- $name := printf "%s-%s" (include "quorate.name" $) $suffix }}
+  {{- $values := get $.Values $setting }}
+  {{- $isPeer := eq $setting "peerTls" }}
+  {{- $isGenerated := and (or $isPeer $values.enabled) (not $values.secretName) }}
+  {{- $before := $applied.settings }}
+  {{- $wasGenerated := and $before (or $isPeer (get $before "tls.enabled")) (not (get $before (print $setting ".secretName"))) }}
+
+  {{- $secret := lookup "v1" "Secret" $.Release.Namespace $name }}
+  {{- $annotations := dig "metadata" "annotations" dict $secret }}
+  {{- $isMarked := and (eq $.Release.Name (get $annotations "meta.helm.sh/release-name")) (eq "quorate" (dig "metadata" "labels" "app.kubernetes.io/name" "" $secret)) }}
+  {{- $isOurs := or $isMarked $wasGenerated (has $name ($applied.keptCertificates | default list)) }}
+  {{- $isTakenOver := and (eq "keep" (get $annotations "helm.sh/resource-policy")) (not (hasKey $annotations "quorate/generated")) }}
+  {{- if and $isOurs $secret.data (not $isGenerated) (not $isTakenOver) }}{{ $kept = append $kept $name }}{{ end }}
 {{- end }}
+{{- toJson $kept }}
 {{- end }}
 
 {{/* The bytes of a certificate in a Secret. They hold its names as plain text. */}}

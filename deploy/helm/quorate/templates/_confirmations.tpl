@@ -5,10 +5,10 @@ operator has typed from one that Helm has reused or reset, so the guard asks the
 
 {{/*
 The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings, its removeMembers and
-restartWithoutSpare, and the members that it was removing and allowing. Its `before` has the settings that --reuse-values takes if that
-revision fails. They are null if chart 0.4.0 has applied them. This template adds hasFailed, which is true if Helm does not reuse the
-revision's values. It also adds mayHaveLeftJob, which is true if a revision has failed that may have been removing members, even if a
-rollback came next. That is unknown for a later revision, which has failed before it could write its record.
+restartWithoutSpare, its keptCertificates, and the members that it was removing and allowing. Its `before` has the settings that
+--reuse-values takes if that revision fails. They are null if chart 0.4.0 has applied them. This template adds hasFailed, which is true
+if Helm does not reuse the revision's values. It also adds mayHaveLeftJob, which is true if a revision has failed that may have been
+removing members, even if a rollback came next. That is unknown for a later revision, which has failed before it could write its record.
 */}}
 {{- define "quorate.applied" -}}
 {{- $name := include "quorate.name" . }}
@@ -39,6 +39,7 @@ rollback came next. That is unknown for a later revision, which has failed befor
 {{- $_ := set $record "removeMembers" (include "quorate.namedForRemoval" . | fromJsonArray) }}
 {{- $_ = set $record "removing" (include "quorate.removing" . | fromJsonArray) }}
 {{- $_ = set $record "allowing" (include "quorate.allowing" . | fromJsonArray) }}
+{{- $_ = set $record "keptCertificates" (include "quorate.keptCertificates" . | fromJsonArray) }}
 {{- $_ = set $record "restartWithoutSpare" (or .Values.restartWithoutSpare (and $applied.hasFailed $applied.restartWithoutSpare) false) }}
 {{- $_ = set $record "before" $applied.settings }}
 {{- if $applied.hasFailed }}{{ $_ = set $record "before" $applied.before }}{{ end }}

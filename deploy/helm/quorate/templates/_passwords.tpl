@@ -41,34 +41,40 @@ What the release had before this upgrade, or what an earlier release has left in
   {{- end }}
   {{- $before := include "quorate.authBefore" . | fromJson }}
   {{- if and $isUnset (eq $before.state "unknown") }}
-  {{- fail "The volumes of an earlier release exist, and their clients may have no passwords. Set auth.enabled=false to run without authentication, or auth.enabled=true to require it. If the data has a root password, also name its Secret in auth.secretName" }}
+  {{- fail "The volumes of an earlier release exist, and their clients may have no passwords. Set auth.enabled=false to run without authentication, or auth.enabled=true to require it. With true, also set auth.secretName to a Secret whose key root holds the data's root password, or a new one if the data has none" }}
   {{- end }}
 
   {{- if or $auth.enabled (ne $before.state "off") }}
-    {{- $name := $auth.secretName | default $before.secretName | toString }}
+    {{- $name := $auth.secretName | default $before.secretName | default (include "quorate.generatedPasswords" .) | toString }}
     {{- /* A new password would not be the one in the data. */}}
-    {{- $mustExist := or (eq $before.state "on") (not (has $name (list "" (include "quorate.generatedPasswords" .)))) }}
-    {{- if and $mustExist (not $auth.secretName) (not (and $name (lookup "v1" "Secret" .Release.Namespace $name))) }}
-    {{- fail (printf "The release has had a root password, but the chart cannot find its Secret %s. Set auth.secretName to a Secret whose key root holds that password" (quote $name)) }}
+    {{- $mayHavePassword := or $before.secretName (has $before.state (list "on" "unknown")) }}
+    {{- if and $mayHavePassword (not $auth.secretName) (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
+    {{- fail (printf "The data may have a root password, but the chart cannot find its Secret %q. Create that Secret, or name another one in auth.secretName. Its key root must hold that password, or a new one if the data has none" $name) }}
     {{- end }}
-    {{- $name | default (include "quorate.generatedPasswords" .) }}
+    {{- $name }}
+  {{- else if $auth.secretName }}
+  {{- fail "auth.secretName has no effect, because the release runs without authentication. Set auth.enabled=true to require passwords, or auth.enabled=false to stay open" }}
   {{- end }}
 {{- end }}
 {{- end }}
 
-{{/* The chart's own Secret, if the release uses it. Each user gets a password once. */}}
+{{/*
+Generates the Secret if it does not exist, and otherwise checks that it has all users. The Secret is a hook, because Helm does not
+count hooks as part of a release. So no upgrade, rollback or uninstallation changes or deletes it. A Secret that the values name
+is not checked, because a parent chart may fill it in the same upgrade.
+*/}}
 {{- define "quorate.passwordSecret" -}}
-{{- $name := include "quorate.generatedPasswords" . }}
-{{- if eq $name (include "quorate.passwords" .) }}
+{{- $name := include "quorate.passwords" . }}
+{{- if and $name (not .Values.auth.secretName) }}
 {{- $present := lookup "v1" "Secret" .Release.Namespace $name }}
-{{- /* The operator's own Secret may have this name. */}}
-{{- if or (dig "metadata" "annotations" "quorate/generated" "" $present) (not (or $present .Values.auth.secretName)) }}
-{{- $data := $present.data | default dict }}
+{{- $missing := list }}
 {{- range $user, $rights := merge (dict "root" dict) (.Values.auth.users | default dict) }}
-  {{- if not (or (hasKey $data $user) (get ($rights | default dict) "password-file")) }}
-    {{- $_ := set $data $user (randAlphaNum 32 | b64enc) }}
+  {{- if not (or (hasKey ($present.data | default dict) $user) (get ($rights | default dict) "password-file")) }}
+    {{- $missing = append $missing $user }}
   {{- end }}
 {{- end }}
+
+{{- if not $present }}
 ---
 apiVersion: v1
 kind: Secret
@@ -76,10 +82,17 @@ metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
-    # The volumes and the backup outlive the release, and their users have these passwords.
-    helm.sh/resource-policy: keep
-    quorate/generated: "true"
-data: {{- toYaml $data | nindent 2 }}
+    helm.sh/hook: pre-install,pre-upgrade
+    # The default policy would first delete a Secret that someone has created in the meantime.
+    helm.sh/hook-delete-policy: hook-failed
+data:
+  {{- range $missing }}
+  {{ quote . }}: {{ randAlphaNum 32 | b64enc | quote }}
+  {{- end }}
+{{- else if $missing }}
+  {{- $keys := dict }}
+  {{- range $missing }}{{ $_ := set $keys . "PASSWORD" }}{{ end }}
+  {{- fail (printf "The Secret %s has no password for %s. Choose one, and run: kubectl patch secret -n %s %s -p '%s'" $name (join ", " $missing) .Release.Namespace $name (dict "stringData" $keys | toJson)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -67,8 +67,6 @@ data:
 {{- if not .Values.peerTls.secretName }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-peer-tls" $name) "hosts" $members) }}
-{{- else }}
-{{- include "quorate.unusedCertificate" (dict "root" . "name" (printf "%s-peer-tls" $name)) }}
 {{- end }}
 {{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
 {{- $hosts := append $members "localhost" }}
@@ -79,6 +77,8 @@ data:
 {{- end }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts "renewal" .Values.tls.renewal) }}
-{{- else }}
-{{- include "quorate.unusedCertificate" (dict "root" . "name" (printf "%s-tls" $name)) }}
+{{- end }}
+{{- range include "quorate.keptCertificates" . | fromJsonArray }}
+---
+{{ include "quorate.certificate" (dict "root" $ "name" .) }}
 {{- end }}
