@@ -228,7 +228,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "quorate-sticky-nospace", Kind::Bool, "false", Support::Served, "Whether the NOSPACE alarm stays until an operator disarms it, as in etcd."),
     flag(Section::Features, "quorate-audit-log", Kind::Text, "", Support::Served, "Audit log file, with a line of JSON for each write, administrative call, login and refusal at this member; empty: no audit log."),
     flag(Section::Features, "quorate-audit-rules", Kind::Text, "", Support::Served, "File with rules that change which calls the audit log records."),
-    flag(Section::Features, "quorate-audit-on-full", Kind::Choice(&["drop", "refuse"]), "refuse", Support::Served, "With refuse, a write is acknowledged only when its audit line is on disk; while that fails, administrative changes go to the ordinary log. With drop, no call waits, and lines can be lost."),
+    flag(Section::Features, "quorate-audit-on-full", Kind::Choice(&["drop", "refuse"]), "refuse", Support::Served, "With refuse, a write is acknowledged only when its audit line is on disk. With drop, no call waits, and lines can be lost."),
     flag(Section::Features, "quorate-audit-max-megabytes", Kind::Uint, "100", Support::Served, "Size at which the audit log is rotated; 0: never."),
     flag(Section::Features, "quorate-audit-max-files", Kind::Uint, "10", Support::Served, "Number of rotated audit logs to keep; 0: all."),
     flag(Section::Features, "quorate-dns-listen", Kind::Text, "", Support::Served, "HOST:PORT of the DNS server for service discovery, over UDP and TCP and without authentication; empty: off."),
