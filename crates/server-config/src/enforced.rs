@@ -54,8 +54,10 @@ fn are_equal(flag: &Flag, one: &str, other: &str) -> bool {
     if flag.kind == Kind::Bool { parse_bool(one) == parse_bool(other) } else { one == other }
 }
 
+/// The numbers in the sections about security only tune a protection that is there anyway.
 fn protects(flag: &Flag) -> bool {
-    matches!(flag.section, Section::Security | Section::Auth) || OTHER_PROTECTIONS.contains(&flag.name)
+    matches!(flag.section, Section::Security | Section::Auth) && flag.kind != Kind::Uint
+        || OTHER_PROTECTIONS.contains(&flag.name)
 }
 
 /// Checks that the listeners apply the TLS flags.

@@ -46,7 +46,7 @@ func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {
 	s.prints("Nothing to write.\n", "config", "apply", "app", "before.yaml", "--prune")
 
 	s.write("app.yaml", "same: 010\ndb:\n  host: new\n  tls: no\n")
-	s.run(1, `change  "app/db/host": "old" -> "new"`, "config", "diff", "app", "app.yaml")
+	s.run(1, `change  "app/db/host": "old" -> "new"`, "config", "diff", "app", "app.yaml", "--show-values")
 	printed := s.output("config", "apply", "app", "app.yaml", "--prune")
 	if !strings.Contains(printed, "Changed 3 keys in revision 3.") {
 		t.Fatal(printed)
@@ -100,7 +100,7 @@ func TestPruneSparesWhatASourceCannotSpeakFor(t *testing.T) {
 	s.awaitCount("app/", 3)
 
 	s.write("tree/db/host", "\ufeffdb1\r\n")
-	s.run(1, `"\ufeffdb1\r\n"`, "config", "diff", "app", "tree")
+	s.run(1, `"\ufeffdb1\r\n"`, "config", "diff", "app", "tree", "--show-values")
 	s.run(0, "", "config", "apply", "app", "tree", "--prune", "--trim")
 	s.prints("app/.env\nkept\napp/db/host\ndb1\napp/leader\nme\n", "get", "app/", "--prefix")
 

@@ -58,8 +58,8 @@ func TestACheckOfTheConfigurationVerifiesCertificates(t *testing.T) {
 		{"name not allowed", "set_peer 'allowed-cn: [m2]'", peer},
 		{"separate client certificate", `cp peer.key out.key; sign out peer-ca clientAuth; sign peer peer-ca serverAuth
 			set_peer 'client-cert-file: out.crt'; set_peer 'client-key-file: out.key'`, ""},
-		{"no CA file", "sed -i /peer-ca.crt/d quorate.yaml", ""},
-		{"no CA file, another host", "sed -i /peer-ca.crt/d quorate.yaml; cp ../m2/peer.* .", peer},
+		{"no CA file", "sed -i /peer-ca.crt/,+1d quorate.yaml", ""},
+		{"no CA file, another host", "sed -i /peer-ca.crt/,+1d quorate.yaml; cp ../m2/peer.* .", peer},
 		{"one of two URLs", "sed -i 's|^initial-advertise-peer-urls: |&https://127.0.0.1:1,https://a.test:1,|; /^initial-cluster:/d' quorate.yaml", ""},
 		{"client port, another host", "cp ../m2/server.* .", client + ".*not 127.0.0.2"},
 		{"client port, a CA of its own", "sign server peer-ca serverAuth", ""},

@@ -15,7 +15,7 @@ use quorate_net::tls::{ListenerKind, Protocol, TlsAcceptor, TlsDialer, TlsSettin
 use quorate_server_config::Config;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::SystemTime;
 use tokio::net::UnixStream;
 
@@ -90,16 +90,12 @@ fn rejected_certificates(config: &Config) -> anyhow::Result<Vec<String>> {
 
 /// Performs a TLS handshake of this member with itself over a socket pair, as if it were dialed at `host`.
 async fn handshake(settings: &TlsSettings, host: &str) -> anyhow::Result<()> {
-    // The system's CAs depend on the service's environment. Without a CA file, each side therefore trusts the other's
-    // certificate itself, and still verifies its dates, usage and names. The source address is unknown as well.
-    let trusting = |certificate: Option<&PathBuf>| TlsSettings {
-        trusted_ca_file: settings.trusted_ca_file.as_ref().or(certificate).cloned(),
-        skip_client_san_verification: true,
-        ..settings.clone()
-    };
-    let outgoing = settings.client_cert_file.as_ref().or(settings.cert_file.as_ref());
-    let acceptor = TlsAcceptor::new(ListenerKind::Peer, &trusting(outgoing.filter(|_| settings.client_cert_auth)))?;
-    let dialer = TlsDialer::new(&trusting(settings.cert_file.as_ref()), Protocol::Http1)?;
+    // The system's CAs depend on the service's environment. Without a CA file, the caller therefore trusts the certificate itself,
+    // and still verifies its dates, usage and names. The source address is unknown as well.
+    let accepting = TlsSettings { skip_client_san_verification: true, ..settings.clone() };
+    let trusted_ca_file = settings.trusted_ca_file.as_ref().or(settings.cert_file.as_ref()).cloned();
+    let acceptor = TlsAcceptor::new(ListenerKind::Peer, &accepting)?;
+    let dialer = TlsDialer::new(&TlsSettings { trusted_ca_file, ..accepting }, Protocol::Http1)?;
 
     let (near, far) = UnixStream::pair()?;
     let (dialed, accepted) =
