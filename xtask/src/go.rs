@@ -55,7 +55,7 @@ const SLOW_TESTS: [(&str, &[&str]); 2] = [
 /// The suite that runs Kubernetes under a real kubelet, with the images of a release. It needs the machine for itself.
 pub(crate) const KUBELET: &str = "kubelet";
 
-/// The suites that run earlier releases.
+/// The suites that run the last release.
 pub(crate) const UPGRADING: [&str; 6] = ["backup", "cluster", "faults", KUBELET, "migration", "tls"];
 
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
@@ -126,10 +126,8 @@ pub(crate) fn suite(name: &str) -> Command {
             ("PEER_UTL", bin.join("etcdutl-peer")),
             (shipped::PACKAGES, shipped::packages()),
         ]);
-    for release in releases::tested() {
-        if release.program().exists() && std::env::var_os(release.variable).is_none() {
-            command.env(release.variable, release.program());
-        }
+    if releases::program().exists() && std::env::var_os(releases::VARIABLE).is_none() {
+        command.env(releases::VARIABLE, releases::program());
     }
     command
 }

@@ -154,10 +154,9 @@ fn packages() -> Command {
     command.arg("-c").current_dir(root());
 
     if is_release_check() {
-        let last = &releases::tested()[0];
-        let program = std::env::var_os(last.variable).map_or_else(|| last.program(), Into::into);
+        let program = std::env::var_os(releases::VARIABLE).map_or_else(releases::program, Into::into);
         command.arg(r#"packaging/check-release && packaging/check && packaging/check-deploy "$0" "$1""#);
-        command.arg(last.commit).arg(program).env(shipped::PACKAGES, shipped::packages());
+        command.arg(releases::COMMIT).arg(program).env(shipped::PACKAGES, shipped::packages());
     } else {
         command.arg(r#"packaging/build "$0" && packaging/check"#).arg(crates::program()).env_remove(shipped::PACKAGES);
         // Nobody downloads these packages, and the usual compression takes minutes.

@@ -34,18 +34,13 @@ func sealedBytes(t *testing.T, s *Server) (bytes int64) {
 	return bytes
 }
 
-func TestAFolderOfAnEarlierReleaseIsCompressedAndStaysWhole(t *testing.T) {
-	t.Parallel()
-	OnEachEarlier(t, folderIsCompressed)
-}
-
-func folderIsCompressed(t *testing.T, earlier string) {
+func TestAFolderOfTheLastReleaseIsCompressedAndStaysWhole(t *testing.T) {
 	p := newPlace(t)
-	s := Single(t, earlier)
+	s := Single(t, LastRelease(t))
 	var values []string
-	fillSegment := func(lines int) {
-		for range 350_000 / lines {
-			values = append(values, text(len(values), lines))
+	fillSegment := func() {
+		for range 350 {
+			values = append(values, text(len(values), 1_000))
 			PutKey(t, s, fmt.Sprintf("key/%03d", len(values)-1), values[len(values)-1])
 		}
 	}
@@ -66,22 +61,13 @@ func folderIsCompressed(t *testing.T, earlier string) {
 		return reply.Hash
 	}
 
-	// Releases up to 0.6.0 compress long values too, in several frames each. Short values then seal the last of them.
-	if _, metrics := Page(t, s.ClientURL+"/metrics"); strings.Contains(metrics, pending) {
-		if earlier != os.Getenv(string(LastRelease)) {
-			fillSegment(10_000)
-		}
-		fillSegment(1_000)
-		awaitCompression()
-	} else {
-		fillSegment(1_000)
-	}
+	fillSegment()
+	awaitCompression()
 	before := hash()
 
-	// The upgrade compresses the full segment if the earlier release has not, and the further puts fill another one.
 	s.Install(Programs(t).Server)
 	restart(s)
-	fillSegment(1_000)
+	fillSegment()
 	awaitCompression()
 
 	s.CloseConn()

@@ -124,7 +124,7 @@ func TestAMemberWithTheMountTakesTheUploadOver(t *testing.T) {
 
 func TestADirectoryOfTheLastReleaseIsKnownDuringAndAfterAnUpgrade(t *testing.T) {
 	v := newVolume(t)
-	c := StartClusterOf(t, Earlier(t, LastRelease), 3, v.attach)
+	c := StartClusterOf(t, LastRelease(t), 3, v.attach)
 	first := c.Members[0]
 	v.expect(v.ctl(first, "backup", "start", v.point), 0, "running since")
 	for _, s := range c.Members {

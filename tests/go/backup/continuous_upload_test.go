@@ -36,15 +36,10 @@ func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
 	p.expect(p.value("--at", time.Now().Add(time.Hour).Format(time.RFC3339)), 1, "the backup leads only to")
 }
 
-func TestABackupOfAnEarlierReleaseGoesOn(t *testing.T) {
-	t.Parallel()
-	OnEachEarlier(t, backupGoesOn)
-}
-
-func backupGoesOn(t *testing.T, earlier string) {
+func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
 	p := newPlace(t)
 	key := keyFile(t, "a")
-	s := Single(t, earlier, "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
+	s := Single(t, LastRelease(t), "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
 	PutKey(t, s, "k", "older")
 	p.await(s, 0, "Everything is uploaded.")
 	old := p.write(s, "old")

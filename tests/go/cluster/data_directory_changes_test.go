@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -337,5 +338,15 @@ func TestAMemberOutlastsALackOfFileDescriptors(t *testing.T) {
 	s.AwaitReady()
 	if found, err := Client(t, s).Get(within(t), "short"); err != nil || found.Count != 1 || string(found.Kvs[0].Value) != "new" {
 		t.Errorf("after a restart: %v, %v", found, err)
+	}
+}
+
+func stopCleanly(t *testing.T, s *Server) { stopWithCode(t, s, 0) }
+
+func stopWithCode(t *testing.T, s *Server, wanted int) {
+	s.CloseConn()
+	s.Signal(syscall.SIGTERM)
+	if code := s.AwaitExit(ReadyLimit); code != wanted {
+		t.Fatalf("exit code %d", code)
 	}
 }

@@ -45,7 +45,7 @@ func TestGRPCProxyServesEverything(t *testing.T) {
 	t.Parallel()
 	etcd := func(t *testing.T) string { return Programs(t).Peer }
 	quorate := func(t *testing.T) string { return Programs(t).Server }
-	lastRelease := func(t *testing.T) string { return Earlier(t, LastRelease) }
+	lastRelease := func(t *testing.T) string { return LastRelease(t) }
 	for _, of := range []struct {
 		name          string
 		proxy, member func(*testing.T) string

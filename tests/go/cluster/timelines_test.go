@@ -76,17 +76,10 @@ func TestOnlyItsIDLetsACopyStopAnIdleClusterAndThatCanBeUndone(t *testing.T) {
 	a.recovers("has replaced that cluster already", "--yes", "--undo", "--fence="+id)
 }
 
-// A member of release 0.4.0 knows no claim, but its uploader answers the knock.
-func TestACopyDoesNotStopAClusterOfAnEarlierRelease(t *testing.T) {
-	for _, release := range []Release{LastRelease, Release04} {
-		t.Run(string(release), func(t *testing.T) { copyBeside(t, Earlier(t, release)) })
-	}
-}
-
-func copyBeside(t *testing.T, earlier string) {
+func TestACopyDoesNotStopAClusterOfTheLastRelease(t *testing.T) {
 	flags := []string{"--initial-cluster-token=recovery", "--quorate-backup-to=" + t.TempDir()}
 	a := newAutomatic(t, 1, flags...)
-	a.Members[0].Install(earlier)
+	a.Members[0].Install(LastRelease(t))
 	a.found()
 	a.put(a.Members[0], "key/1")
 	awaitBackup(t, a.Members[0])

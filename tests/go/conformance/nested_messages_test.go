@@ -57,7 +57,8 @@ func TestMessagesInEachOther(t *testing.T) {
 		defer connection.Close()
 		Must(t, connection.SetDeadline(time.Now().Add(ReadyLimit)))
 		fmt.Fprintf(connection, "POST /quorate/stream HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: quorate-peer/1\r\n"+
-			"x-cluster-id: %x\r\nx-member-id: %x\r\nx-to: %x\r\nx-peer-urls: %s\r\nx-quorate-level: 99\r\nContent-Length: 0\r\n\r\n",
+			"x-cluster-id: %x\r\nx-member-id: %x\r\nx-to: %x\r\nx-peer-urls: %s\r\nx-quorate-level: 99\r\n"+
+			"x-quorate-version: 99.0.0\r\nContent-Length: 0\r\n\r\n",
 			own.Header.ClusterId, leading.Header.MemberId, own.Header.MemberId, leader.PeerURL)
 		frame := binary.BigEndian.AppendUint32(nil, uint32(len(payload)))
 		frame = binary.BigEndian.AppendUint32(frame, crc32.Checksum(payload, crc32.MakeTable(crc32.Castagnoli)))

@@ -37,7 +37,7 @@ var events = []event{
 // clients see is judged.
 func TestDrill(t *testing.T) {
 	t.Parallel()
-	old := Earlier(t, LastRelease)
+	old := LastRelease(t)
 	seed, length := Setting(t, "DRILL_SEED", 3), time.Duration(Setting(t, "DRILL_SECONDS", 0))*time.Second
 	t.Logf("DRILL_SEED=%d", seed)
 	a := startApplications(newSite(t, old, uint64(seed)))

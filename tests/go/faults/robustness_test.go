@@ -40,7 +40,7 @@ func trials() []trial {
 	present := func(t *testing.T) string { return Programs(t).Server }
 	all := []trial{
 		{nemesis{name: "Snapshot", flags: []string{"--snapshot-count=10", "--snapshot-catchup-entries=5"}}, present, snapshotUnderWatchers},
-		{nemesis{name: "Upgrade", ours: true}, func(t *testing.T) string { return Earlier(t, LastRelease) }, changeEachMember},
+		{nemesis{name: "Upgrade", ours: true}, func(t *testing.T) string { return LastRelease(t) }, changeEachMember},
 		{nemesis{name: "Takeover", ours: true}, func(t *testing.T) string { return Programs(t).Peer }, changeEachMember},
 	}
 	for _, n := range nemeses {

@@ -10,93 +10,17 @@ import (
 	. "quorate/tests/harness"
 )
 
-// TestRollingUpgrade upgrades three members one after the other, under traffic, with every member as the leader at every step.
-// Half-way each command of a higher feature level is refused or takes its old way, and a member can go back.
+// The feature levels of the last release and of this one.
+const lastLevel, newestLevel = "5", "6"
+
+// TestRollingUpgrade upgrades three members under traffic, with a backup that runs. Half-way, each member leads once.
+// The first member also goes back once. A restore replays the log of both releases.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	old, present := Earlier(t, Release02), Programs(t).Server
+	old, present, place := LastRelease(t), Programs(t).Server, t.TempDir()
 	f := newField(t, old, 1, nemesis{})
-	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
-	f.traffic.goesOn("the start", enough)
 	first, last := f.Members[0], f.Members[2]
-	install := func(s *Server, binary string) {
-		s.Install(binary)
-		f.restart(s)
-	}
-
-	install(first, present)
-	install(first, old)
-	for _, s := range f.Members {
-		install(s, present)
-		for _, leader := range f.Members {
-			client := connect(t, f.observer, f.Leader())
-			if status, err := leader.Status(); err == nil {
-				client.MoveLeader(limited(t), status.Header.MemberId)
-			}
-			client.Close()
-			f.traffic.goesOn("an upgrade", 5*enough)
-			if s != last {
-				f.triesNewCommandsEarly(first, last)
-			}
-		}
-	}
-
-	f.awaitLevel(newestLevel, f.Members...)
-	if text, err := f.control(first, "backup", "start", t.TempDir()); err != nil {
-		t.Errorf("a backup does not start after the upgrade: %v: %s", err, text)
-	}
-	f.control(first, "backup", "stop")
-	f.endsV2Key(first)
-	seen := f.traffic.settle(connect(t, f.observer, f.Members...))
-	f.Equal()
-	for _, problem := range check(seen) {
-		t.Error(problem)
-	}
-
-	last.Kill()
-	last.Install(old)
-	f.Start(last)
-	if code := last.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(last.LogText(), "use a matching release") {
-		t.Errorf("the earlier release ends with %d on a folder of the upgraded cluster", code)
-	}
-}
-
-// newestLevel is the feature level of this release.
-const newestLevel = "6"
-
-func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
-	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, LastRelease), "5")
-}
-
-func TestRollingUpgradeFromRelease06(t *testing.T) {
-	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, Release06), "5")
-}
-
-func TestRollingUpgradeFromRelease05(t *testing.T) {
-	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, Release05), "5")
-}
-
-func TestRollingUpgradeFromLevel4(t *testing.T) {
-	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, Release04), "4")
-}
-
-// The history gets its id at the end of this upgrade.
-func TestRollingUpgradeFromLevel3(t *testing.T) {
-	t.Parallel()
-	upgradeWithABackup(t, Earlier(t, Release03), "3")
-}
-
-// upgradeWithABackup upgrades three members of a feature level under traffic, with a backup that runs. The first member also goes back
-// once. A restore replays the log of both releases.
-func upgradeWithABackup(t *testing.T, old, level string) {
-	present, place := Programs(t).Server, t.TempDir()
-	f := newField(t, old, 1, nemesis{})
-	first := f.Members[0]
-	f.awaitLevel(level, f.Members...)
+	f.awaitLevel(lastLevel, f.Members...)
 	if text, err := f.control(first, "backup", "start", place); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
@@ -106,10 +30,17 @@ func upgradeWithABackup(t *testing.T, old, level string) {
 
 	for step, binary := range []string{present, old, present, present, present} {
 		s := f.Members[max(0, step-2)]
-		f.awaitLevel(level, s)
+		f.awaitLevel(lastLevel, s)
 		s.Install(binary)
 		f.restart(s)
 		f.traffic.goesOn("an upgrade", 5*enough)
+		if s == f.Members[1] {
+			f.leadsInTurn()
+			text, err := f.control(first, "member", "allow", "nobody")
+			if err == nil || !strings.Contains(text, "0.8") {
+				t.Errorf("a new command in the middle of an upgrade: %v: %s", err, text)
+			}
+		}
 	}
 	f.awaitLevel(newestLevel, f.Members...)
 	for _, problem := range check(f.traffic.settle(connect(t, f.observer, f.Members...))) {
@@ -123,47 +54,26 @@ func upgradeWithABackup(t *testing.T, old, level string) {
 	if text, err := verify.CombinedOutput(); err != nil || !strings.Contains(string(text), "The backup is whole") {
 		t.Errorf("%v: %s", err, text)
 	}
-}
 
-// TestAnEarlierReleaseCannotJoin adds a member of an earlier release to a cluster whose level has risen.
-func TestAnEarlierReleaseCannotJoin(t *testing.T) {
-	t.Parallel()
-	old := Earlier(t, Release02)
-	first := Single(t, Programs(t).Server)
-	(&field{t: t}).awaitLevel(newestLevel, first)
-	guest := NewServer(t, old, "guest")
-	_, err := Client(t, first).MemberAddAsLearner(limited(t), []string{guest.PeerURL})
-	Must(t, err)
-
-	guest.Start(first.Name+"="+first.PeerURL+",guest="+guest.PeerURL, "existing")
-	for _, s := range []*Server{guest, first} {
-		Eventually(t, ReadyLimit, "the reason in the log of "+s.Name, func() error {
-			if !strings.Contains(s.LogText(), "too old for the feature level of its cluster") {
-				return Wanted("it is not there")
-			}
-			return nil
-		})
+	last.Kill()
+	last.Install(old)
+	f.Start(last)
+	if code := last.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(last.LogText(), "use a matching release") {
+		t.Errorf("the last release ends with %d on a folder of the upgraded cluster", code)
 	}
 }
 
-// triesNewCommandsEarly asks an upgraded member while another one is not upgraded. The traffic tries the renewals.
-func (f *field) triesNewCommandsEarly(upgraded, behind *Server) {
-	f.t.Helper()
-	f.awaitLevel("0", upgraded)
-	text, err := f.control(upgraded, "backup", "start", f.t.TempDir())
-	if err == nil || !strings.Contains(text, "all members must run Quorate 0.3 or later") || !strings.Contains(text, behind.Name) {
-		f.t.Errorf("a backup in the middle of an upgrade: %v: %s", err, text)
+// leadsInTurn makes each member the leader under traffic.
+func (f *field) leadsInTurn() {
+	for _, leader := range f.Members {
+		client := connect(f.t, f.observer, f.Leader())
+		if status, err := leader.Status(); err == nil {
+			client.MoveLeader(limited(f.t), status.Header.MemberId)
+		}
+		client.Close()
+		f.traffic.goesOn("a change of leader", 5*enough)
+		f.endsV2Key(f.Members[0])
 	}
-
-	client := connect(f.t, f.observer, upgraded)
-	granted, err := client.Grant(limited(f.t), 60)
-	Must(f.t, err)
-	if left, err := client.TimeToLive(limited(f.t), granted.ID); err != nil || left.TTL < 30 {
-		f.t.Errorf("the time of a lease in the middle of an upgrade: %v, %v", left, err)
-	}
-	_, err = client.Revoke(limited(f.t), granted.ID)
-	Must(f.t, err)
-	f.endsV2Key(upgraded)
 }
 
 func (f *field) endsV2Key(s *Server) {

@@ -30,22 +30,21 @@ import (
 
 const (
 	// sizeRecord keeps a file's length in the archive: the zeros at its end are left out.
-	sizeRecord   = "QUORATE.size"
-	fixtures     = "testdata/upgrade"
-	folderSuffix = ".tar.gz"
-	backupSuffix = ".db.gz"
+	sizeRecord = "QUORATE.size"
+	fixtures   = "testdata/upgrade"
+	// So many long values fill a segment, which every release from 0.3.0 on compresses.
+	longValues   = 300
 	oldLease     = clientv3.LeaseID(7)
 	oldLifeS     = 1_000_000_000
 	oldCompacted = 40
 )
 
-// TestUpgrade starts the present binary on the data folders of earlier versions, and restores their backups, all in
-// testdata/upgrade: it finds everything, and goes on. UPGRADE_RECORD=NAME writes such a folder and a backup with the binary that
-// QUORATE_BIN names.
+// TestUpgrade opens what earlier releases have stored in testdata/upgrade: it finds everything, and goes on.
+// UPGRADE_RECORD=VERSION first adds the recordings of the program that LAST_RELEASE names.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
-	if name := os.Getenv("UPGRADE_RECORD"); name != "" {
-		record(t, filepath.Join(fixtures, name))
+	if version := os.Getenv("UPGRADE_RECORD"); version != "" {
+		record(t, LastRelease(t), filepath.Join(fixtures, version))
 	}
 	if !OursIsQuorate(t) {
 		t.Skip("the folders are ours")
@@ -56,21 +55,71 @@ func TestUpgrade(t *testing.T) {
 	}
 	for _, archive := range archives {
 		t.Run(strings.TrimSuffix(filepath.Base(archive), ".gz"), func(t *testing.T) {
-			s := NewServer(t, Programs(t).Server, "old")
-			if strings.HasSuffix(archive, folderSuffix) {
-				unpack(t, archive, s.DataDir)
-			} else {
-				restore(t, archive, s)
-			}
+			c := openOld(t, archive)
 			for _, start := range []string{"first", "second"} {
-				s.Start("", "new")
-				s.AwaitReady()
-				holdsOld(t, s, start)
-				s.Kill()
-				s.CloseConn()
+				for _, s := range c.Members {
+					s.Start("", "new")
+				}
+				c.AwaitReady()
+				(&field{t: t}).awaitLevel(newestLevel, c.Members...)
+				holdsOld(t, c.Members[0], start)
+				if strings.HasSuffix(archive, ".long.tar.gz") {
+					holdsLong(t, c.Members[0])
+				}
+				c.Equal()
+				for _, s := range c.Members {
+					s.Kill()
+					s.CloseConn()
+				}
 			}
 		})
 	}
+}
+
+// openOld returns members of the present binary that have the data of an archive.
+func openOld(t *testing.T, archive string) *Cluster {
+	if strings.HasSuffix(archive, ".cluster.tar.gz") {
+		c := socketCluster(t, Programs(t).Server)
+		unpack(t, archive, filepath.Dir(c.Members[0].DataDir))
+		return c
+	}
+
+	s, source := NewServer(t, Programs(t).Server, "old"), filepath.Join(t.TempDir(), "source")
+	switch {
+	case strings.HasSuffix(archive, ".db.gz"):
+		content, err := io.ReadAll(unzipped(t, archive))
+		Must(t, err)
+		Must(t, os.WriteFile(source, content, 0o600))
+		restore(t, s, "etcdutl", "snapshot", "restore", source)
+	case strings.HasSuffix(archive, ".backup.tar.gz"):
+		unpack(t, archive, source)
+		restore(t, s, "quorate", "backup", "restore", source, "--bump-revision=0")
+		// Backups before 0.4.0 do not say whether their data came from etcd, where v2 is off by default.
+		s.AddFlags("--enable-v2=true")
+	default:
+		unpack(t, archive, s.DataDir)
+		// Release 0.3.0 writes this file beside larger stores.
+		keys := filepath.Join(s.DataDir, "member", "store", "00000001", "KEYS")
+		Must(t, os.WriteFile(keys, []byte("obsolete"), 0o600))
+		t.Cleanup(func() {
+			if _, err := os.Stat(keys); err == nil {
+				t.Error("KEYS still takes space")
+			}
+		})
+	}
+	return ClusterOf(t, s)
+}
+
+// socketCluster prepares three members whose peer URLs are relative Unix sockets, so that their recorded folders run anywhere.
+func socketCluster(t *testing.T, binary string, flags ...string) *Cluster {
+	sockets, data, c := t.TempDir(), t.TempDir(), ClusterOf(t)
+	for _, name := range []string{"m0", "m1", "m2"} {
+		s := NewServer(t, binary, name, "--initial-cluster=m0=unix://m0:1,m1=unix://m1:1,m2=unix://m2:1")
+		s.AddFlags(flags...)
+		s.PeerURL, s.WorkDir, s.DataDir = "unix://"+name+":1", sockets, filepath.Join(data, name)
+		c.Members = append(c.Members, s)
+	}
+	return c
 }
 
 func limited(t *testing.T) context.Context {
@@ -79,12 +128,76 @@ func limited(t *testing.T) context.Context {
 	return ctx
 }
 
-// record lets a member write something of every kind, and packs its folder as a kill leaves it: keys and the lease in a
-// checkpoint, the rest in the write-ahead log only. A backup has all of it.
-func record(t *testing.T, name string) {
-	s := NewServer(t, Programs(t).Server, "old", "--bcrypt-cost=4")
-	s.Start("", "new")
-	s.AwaitReady()
+// record writes a cluster's folders as a kill leaves them, a snapshot, a backup, and a folder with a compressed segment.
+func record(t *testing.T, binary, name string) {
+	place := t.TempDir()
+	c := socketCluster(t, binary, "--quorate-backup-to="+place)
+	writeOld(t, c)
+	saveSnapshot(t, c.Members[0], name+".db.gz")
+	// The backup is stopped, so that the recorded members do not write to its path.
+	for _, step := range [][2]string{{"status", "Everything is uploaded"}, {"stop", "stopped"}} {
+		Eventually(t, ReadyLimit, "backup "+step[0], func() error {
+			command := exec.Command(binary, "ctl", "--endpoints", c.Members[0].ClientURL, "backup", step[0])
+			command.Args[0] = "quorate"
+			if text, _ := command.CombinedOutput(); !strings.Contains(string(text), step[1]) {
+				return Wanted("%s", text)
+			}
+			return nil
+		})
+	}
+	for _, s := range c.Members {
+		s.Kill()
+	}
+	pack(t, filepath.Dir(c.Members[0].DataDir), name+".cluster.tar.gz")
+	pack(t, place, name+".backup.tar.gz")
+
+	s := NewServer(t, binary, "old")
+	writeOld(t, ClusterOf(t, s))
+	client := Client(t, s)
+	for number := range longValues {
+		_, err := client.Put(limited(t), fmt.Sprintf("long/%03d", number), longValue(number))
+		Must(t, err)
+	}
+	Eventually(t, ReadyLimit, "the compression", func() error {
+		segments, _ := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
+		if file, err := os.Stat(segments[0]); len(segments) < 2 || err != nil || file.Size() > 2<<20 {
+			return Wanted("%v", segments)
+		}
+		return nil
+	})
+	s.Kill()
+	pack(t, s.DataDir, name+".long.tar.gz")
+}
+
+// longValue is the longest at first: releases up to 0.6.0 compress such a value in several frames.
+func longValue(number int) string {
+	return strings.Repeat(string(rune('a'+number%26)), max(60_000, 300_000-50_000*number))
+}
+
+func holdsLong(t *testing.T, s *Server) {
+	t.Helper()
+	reply, err := Client(t, s).Get(limited(t), "long/", clientv3.WithPrefix())
+	if err != nil || len(reply.Kvs) != longValues {
+		t.Fatalf("the long values are not all there: %v", err)
+	}
+	for number, kv := range reply.Kvs {
+		if string(kv.Value) != longValue(number) {
+			t.Errorf("%s has changed", kv.Key)
+		}
+	}
+}
+
+// writeOld starts a cluster, and writes something of every kind: keys and the lease into a checkpoint, the rest into the
+// write-ahead log only.
+func writeOld(t *testing.T, c *Cluster) {
+	start := func() {
+		for _, s := range c.Members {
+			s.Start("", "new")
+		}
+		c.AwaitReady()
+	}
+	start()
+	s := c.Members[0]
 	client := Client(t, s)
 	ctx := limited(t)
 	do := func(operation clientv3.Op) {
@@ -106,10 +219,11 @@ func record(t *testing.T, name string) {
 	_, err = clientv3.RetryLeaseClient(client).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: int64(oldLease), TTL: oldLifeS})
 	Must(t, err)
 	do(clientv3.OpPut("leased", "v", clientv3.WithLease(oldLease)))
-	s.Signal(syscall.SIGTERM) // its last act is a checkpoint
-	s.AwaitExit(ReadyLimit)
-	s.Start("", "new")
-	s.AwaitReady()
+	for _, s := range c.Members {
+		s.Signal(syscall.SIGTERM) // its last act is a checkpoint
+		s.AwaitExit(ReadyLimit)
+	}
+	start()
 	for _, user := range []string{"root", "reader"} {
 		_, err = client.UserAdd(ctx, user, "password of "+user)
 		Must(t, err)
@@ -131,7 +245,10 @@ func record(t *testing.T, name string) {
 	if reply.StatusCode != http.StatusCreated {
 		t.Fatal(reply.Status)
 	}
-	backup, err := client.Snapshot(ctx)
+}
+
+func saveSnapshot(t *testing.T, s *Server, archive string) {
+	backup, err := Client(t, s).Snapshot(limited(t))
 	Must(t, err)
 	var out bytes.Buffer
 	zipped, err := gzip.NewWriterLevel(&out, gzip.BestCompression)
@@ -139,26 +256,21 @@ func record(t *testing.T, name string) {
 	_, err = io.Copy(zipped, backup)
 	Must(t, err)
 	Must(t, zipped.Close())
-	Must(t, os.WriteFile(name+backupSuffix, out.Bytes(), 0o644))
-	s.Kill()
-	pack(t, s.DataDir, name+folderSuffix)
+	Must(t, os.WriteFile(archive, out.Bytes(), 0o644))
 }
 
-// restore makes a member's folder of a backup.
-func restore(t *testing.T, archive string, s *Server) {
+// restore makes a member's folder with a command line of our program.
+func restore(t *testing.T, s *Server, line ...string) {
 	t.Helper()
-	content, err := io.ReadAll(unzipped(t, archive))
-	Must(t, err)
-	file := filepath.Join(t.TempDir(), "backup.db")
-	Must(t, os.WriteFile(file, content, 0o600))
-	command := exec.Command(Programs(t).Utility, "snapshot", "restore", file, "--data-dir", s.DataDir, "--name", s.Name,
+	command := exec.Command(Programs(t).Utility)
+	command.Args = append(line, "--data-dir", s.DataDir, "--name", s.Name,
 		"--initial-cluster", s.Name+"="+s.PeerURL, "--initial-advertise-peer-urls", s.PeerURL)
 	if text, err := command.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
 }
 
-// holdsOld asks for everything that record wrote, and writes something.
+// holdsOld asks for everything that writeOld wrote, and writes something.
 func holdsOld(t *testing.T, s *Server, start string) {
 	t.Helper()
 	ctx, client := limited(t), Client(t, s)

@@ -23,44 +23,19 @@ func Of36(t testing.TB, name string) string {
 	return filepath.Join(filepath.Dir(Of35(t, name)), name+"-3.6")
 }
 
-// Release is an earlier release of Quorate, as the variable that names its program.
-type Release string
-
-// CI has the last release, and the release check has all.
-const (
-	LastRelease Release = "LAST_RELEASE"
-	// Release06 is the last one that compares no data in a takeover.
-	Release06 Release = "RELEASE_0_6"
-	// Release05 is the first one with the feature level 5.
-	Release05 Release = "RELEASE_0_5"
-	// Release04 has the feature level 4.
-	Release04 Release = "RELEASE_0_4"
-	// Release03 has the feature level 3.
-	Release03 Release = "RELEASE_0_3"
-	// Release02 is the last one without feature levels.
-	Release02 Release = "RELEASE_0_2"
-)
-
-// Earlier returns the server of an earlier release. Without it the test is skipped, or fails in a run that must have it.
-func Earlier(t testing.TB, release Release) string {
+// LastRelease returns the server of Quorate's last release. Without it the test is skipped, or fails in a run that must have it.
+func LastRelease(t testing.TB) string {
 	t.Helper()
 	if !OursIsQuorate(t) {
 		t.Skip("etcd does not follow a release of Quorate")
 	}
-	path := os.Getenv(string(release))
+	path := os.Getenv("LAST_RELEASE")
 	if path != "" {
 		return path
 	}
-	if ByTier(release == LastRelease && os.Getenv("CI") != "", true) {
-		t.Fatalf("%s names no program, and this run must test that release", release)
+	if ByTier(os.Getenv("CI") != "", true) {
+		t.Fatal("LAST_RELEASE names no program, and this run must test that release")
 	}
-	t.Skipf("%s names no program", release)
+	t.Skip("LAST_RELEASE names no program")
 	return ""
-}
-
-// OnEachEarlier runs a test with the server of each earlier release.
-func OnEachEarlier(t *testing.T, test func(t *testing.T, earlier string)) {
-	for _, release := range []Release{LastRelease, Release06, Release05, Release04, Release03, Release02} {
-		t.Run(string(release), func(t *testing.T) { test(t, Earlier(t, release)) })
-	}
 }

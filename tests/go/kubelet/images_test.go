@@ -104,7 +104,7 @@ func (w *workstation) extend(base image, name, script string) image {
 
 // lastRelease has the program of the last release in an image of this one.
 func (w *workstation) lastRelease(current image, name string) image {
-	return w.extend(current, name, "install -D "+Earlier(w.t, LastRelease)+" usr/bin/quorate")
+	return w.extend(current, name, "install -D "+LastRelease(w.t)+" usr/bin/quorate")
 }
 
 func (w *workstation) busyboxImage(name string, settings map[string]any) image {

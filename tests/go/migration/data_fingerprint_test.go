@@ -123,13 +123,9 @@ func TestAnEmptyMemberTakesTheSeed(t *testing.T) {
 }
 
 // Each release restores and runs a member, and one member changes the release in between.
-func TestSeedsOfEarlierReleasesMix(t *testing.T) {
+func TestSeedsOfTheLastReleaseMix(t *testing.T) {
 	t.Parallel()
-	OnEachEarlier(t, seedsMix)
-}
-
-func seedsMix(t *testing.T, earlier string) {
-	t.Parallel()
+	earlier := LastRelease(t)
 	earlierTool := filepath.Join(t.TempDir(), "etcdutl")
 	Must(t, os.Symlink(earlier, earlierTool))
 	old := Single(t, Programs(t).Peer)

@@ -235,7 +235,7 @@ func TestMembersThatCannotCompareWaitAndTheRemedyWorks(t *testing.T) {
 
 func TestATakeoverBesideAWaitingMemberOfTheLastRelease(t *testing.T) {
 	t.Parallel()
-	earlier := Earlier(t, LastRelease)
+	earlier := LastRelease(t)
 	c := StartCluster(t, Programs(t).Peer, 3, quickElections...)
 	first, second := c.Followers()[0], c.Followers()[1]
 	c.Change(first, syscall.SIGKILL, earlier)

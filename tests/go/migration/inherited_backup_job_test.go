@@ -25,7 +25,7 @@ func TestACopyOfTheDataFileRestoresInEachClusterWithInheritedData(t *testing.T) 
 
 	t.Run("migrated by the last release", func(t *testing.T) {
 		Stop(s)
-		Stop(become(s, Earlier(t, LastRelease)))
+		Stop(become(s, LastRelease(t)))
 		Must(t, os.RemoveAll(kept(t, s.DataDir)))
 		awaitCopyWith(t, become(s, Programs(t).Server), "key")
 	})

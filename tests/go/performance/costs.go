@@ -86,7 +86,7 @@ func (r *run) count(s setting, isSlowed bool, tallies map[string]tally) {
 	})
 	kinds := r.kinds(s, c.Members)
 
-	// The first calls open connections and grow buffers, and meanwhile the cluster raises its feature level.
+	// The first calls open connections and grow buffers.
 	warm := lasting(seconds(2))
 	for done := false; !done; done = !warm(0) {
 		kinds[0].work(costKeys)
