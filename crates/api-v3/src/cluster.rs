@@ -9,7 +9,7 @@ use quorate_api_core::Authorized;
 use quorate_consensus::api::Refusal;
 use quorate_datadir::member_ids::added_member_id;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::{CallError, require_feature_level};
+use quorate_member::{CallError, require_newest_level};
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -23,7 +23,6 @@ use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::{MemberAllow, MemberAllowRequest, MemberAllowResponse, MemberChange};
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::error::Error;
-use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A peer counts as connected once its connection has lasted this long, as in etcd.
@@ -196,9 +195,8 @@ pub(super) async fn member_allow(call: &Authorized, request: MemberAllowRequest)
         return Err(Status::new(Code::InvalidArgument, limits));
     }
 
-    let operation = Operation::MemberAllow(MemberAllow { names });
-    require_feature_level(call.member(), call.peers(), FeatureLevel::of(&operation)).await?;
-    call.propose(operation).await?;
+    require_newest_level(call.member(), call.peers()).await?;
+    call.propose(Operation::MemberAllow(MemberAllow { names })).await?;
     Ok(framed(&MemberAllowResponse { header: header(call) }))
 }
 

@@ -20,12 +20,10 @@ use quorate_proto::etcdserverpb::{
     RangeRequest,
 };
 use quorate_proto::method::Method;
-use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::{CLOCK_LEASE, PAUSE_LEASE, QUEUE_LEASE, is_pause_lease};
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
@@ -208,10 +206,8 @@ async fn renew(request: &Arc<Request>, bytes: Bytes) -> Result<Bytes, Status> {
     // A missing lease does not fail the stream. Its response has a TTL of 0.
     let ttl_s = if handle.reader().leases().is_frozen(id) {
         None
-    } else if handle.reader().cluster().feature_level() >= FeatureLevel::V0_3 {
-        handle.renew_lease(id).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
-        renew_in_log(&call, id).await?
+        handle.renew_lease(id).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     };
     if ttl_s.is_some() {
         call.api().metrics.counts.leases_renewed.increment();
@@ -220,18 +216,6 @@ async fn renew(request: &Arc<Request>, bytes: Bytes) -> Result<Bytes, Status> {
 
     let header = Some(call.header(handle.reader().revision()));
     Ok(framed(&LeaseKeepAliveResponse { header, id, ttl: ttl_s.unwrap_or(0) }))
-}
-
-/// Renews a lease by proposing a command to the Raft log. This is used while the cluster may have members of release
-/// 0.2.0 or older, which learn of renewals in no other way. Returns the TTL in seconds, or `None` if the lease does not
-/// exist.
-async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status> {
-    match call.propose(Operation::LeaseRenew(LeaseRenew { id })).await.map(|applied| applied.body) {
-        Ok(ReplyBody::Lease { ttl_s, .. }) => Ok(Some(ttl_s)),
-        Ok(body) => Err(unexpected_reply(&body)),
-        Err(CallError::Store(Error::LeaseNotFound)) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }
 
 pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequest) -> Result<Bytes, Status> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_api_core::activity::Client;
 use quorate_go_compat::escape;
-use quorate_member::require_feature_level;
+use quorate_member::require_newest_level;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::activity_request::By;
@@ -16,7 +16,6 @@ use quorate_proto::quoratepb::{
     LimitResponse,
 };
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::{is_same_limit, permanent_amount};
 use std::net::IpAddr;
 
@@ -112,13 +111,11 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
 
     // Below level 6, a limit with an end would delete the permanent one.
     let mut current = call.reader().access().limits().into_iter().filter_map(|status| status.limit);
-    let suspends = current.any(|old| change.set.iter().any(|new| permanent_amount(&old, new).is_some()));
+    if current.any(|old| change.set.iter().any(|new| permanent_amount(&old, new).is_some())) {
+        require_newest_level(call.member(), call.peers()).await?;
+    }
 
-    // A cluster that has just started raises its feature level within moments.
-    let operation = Operation::LimitChange(Box::new(change));
-    let level = if suspends { FeatureLevel::V0_8 } else { FeatureLevel::of(&operation) };
-    require_feature_level(call.member(), call.peers(), level).await?;
-    let applied = call.propose(operation).await?;
+    let applied = call.propose(Operation::LimitChange(Box::new(change))).await?;
     match applied.body {
         ReplyBody::Limits(response) => {
             Ok(framed(&LimitResponse { header: Some(call.header(applied.revision)), ..*response }))

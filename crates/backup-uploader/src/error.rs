@@ -13,7 +13,7 @@ use tokio::task::JoinError;
 /// Why a request to start or stop the backup fails.
 #[derive(Debug, Error)]
 pub enum SeriesError {
-    /// The cluster cannot take the command, for example because its feature level is too low.
+    /// The cluster cannot take the command.
     #[error(transparent)]
     Call(#[from] CallError),
     /// Neither the request nor an earlier series names a destination.

@@ -10,13 +10,11 @@ use quorate_backup::key::{describe, id_of};
 use quorate_backup::storage::StorageError;
 use quorate_backup::{manifest, names};
 use quorate_backup_storage::{DestinationClient, Purpose, open};
-use quorate_member::CallError;
-use quorate_member::require_feature_level;
+use quorate_member::{CallError, until_level_settled};
 use quorate_net::ticker;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 use quorate_store::meta::backup::is_same_destination;
-use quorate_store::meta::feature_level::FeatureLevel;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,14 +41,8 @@ fn new_series_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-async fn require_level(backup: &BackupService) -> Result<(), CallError> {
-    let needed = FeatureLevel::of(&Operation::BackupSeries(Box::default()));
-    require_feature_level(&backup.handle, &backup.peers, needed).await
-}
-
 /// Returns the series for `ctl backup start`.
 pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
-    require_level(backup).await?;
     let state = backup.handle.reader().backup().state;
     let start = Start::new(state, request, &backup.settings.to, new_series_id(), backup.handle.unix_s())?;
     if let Some(series) = start.retention_change() {
@@ -106,7 +98,6 @@ async fn blocking<T: Send + 'static>(
 
 /// The series for `ctl backup stop`, once the changes so far are uploaded.
 pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
-    require_level(backup).await?;
     let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_TIMEOUT);
     let index = reader.boundary().index;
     let shortfall = loop {
@@ -177,11 +168,11 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
     let (last, url) = (current(backup), &backup.settings.to);
     let is_moving = !is_same_destination(url, &last.url);
     let is_due = backup.handle.is_leader() && *url != last.flag_url;
-    if !is_due || !is_moving && !backup.handle.reader().backup().supports_tokens {
+    if !is_due {
         return Ok(());
     }
+    until_level_settled(backup.handle.reader()).await;
 
-    require_level(backup).await?;
     let mut series = last.clone();
     if is_moving {
         series = successor(&last, url, new_series_id(), backup.handle.unix_s());

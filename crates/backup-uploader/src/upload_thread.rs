@@ -8,6 +8,7 @@ use quorate_backup::upload::{SeriesWorker, StopReason, TickInput, TickOutput};
 use quorate_backup_storage::{DestinationClient, Purpose};
 use quorate_consensus::wal::LogReader;
 use quorate_datadir::reading_disk::ReadingDisk;
+use quorate_member::is_level_settled;
 use quorate_proto::quoratepb::{BackupMark, BackupSeries};
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -90,8 +91,8 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
             (None, false) => {}
         }
 
-        // Nothing can be uploaded before there is a leader, and a cloned disk must leave its original's destination alone.
-        has_had_leader |= backup.handle.status().leader != 0;
+        // Nothing can be uploaded before there is a leader and a timeline id, and a cloned disk must leave its original's destination alone.
+        has_had_leader |= backup.handle.status().leader != 0 && is_level_settled(reader);
         if !has_had_leader {
             continue;
         }

@@ -68,7 +68,7 @@ impl Health {
         } else if !mark.problem.is_empty() {
             Some(format!("member {uploader} cannot upload: {}; the members keep the log and try again", mark.problem))
         } else {
-            apart.into_iter().next().map(|(_, text)| text).or_else(|| delay(view, series, mark, now_s, waiting_s))
+            apart.into_iter().next().map(|(_, text)| text).or_else(|| delay(series, mark, now_s, waiting_s))
         };
         Self { problem, warnings, waiting_s }
     }
@@ -81,13 +81,12 @@ fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
 }
 
 /// Describes what is overdue, although no member reports a failure.
-fn delay(view: &BackupView, series: &BackupSeries, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
+fn delay(series: &BackupSeries, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
     const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
     let checked_s = latest_past([mark.checked_unix_s, series.unix_s], now_s);
-    // An uploader of release 0.2.0 checks nothing.
-    if view.supports_tokens && now_s - checked_s > CHECKED_S_MAX {
+    if now_s - checked_s > CHECKED_S_MAX {
         Some(format!("no member has checked the storage since {}: {ADVICE}", format_time(checked_s)))
-    } else if mark.base_index == 0 || view.supports_tokens && mark.verified_base.is_none() {
+    } else if mark.base_index == 0 || mark.verified_base.is_none() {
         Some(NO_BASE.to_owned())
     } else {
         (waiting_s > WAITING_S_MAX).then(|| format!("the changes of the last {waiting_s} s are not uploaded: {ADVICE}"))
@@ -108,9 +107,7 @@ mod tests {
 
         let series = Some(BackupSeries { series_id: 5, ..BackupSeries::default() });
         let state = BackupState { series, mark: Some(mark), reports, preflight: None };
-        Health::of(&BackupView { state, supports_tokens: true, ..BackupView::default() }, 1_000, |id| {
-            Some(format!("m{id}"))
-        })
+        Health::of(&BackupView { state, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
     }
 
     fn report(unix_s: i64, sees_other_destination: bool) -> BackupReport {

@@ -11,7 +11,6 @@ use quorate_proto::quoratepb::{
 };
 use quorate_store::apply::outcome::LeaseChange;
 use quorate_store::error::Error;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::Membership;
 
 /// The settings of a node.
@@ -112,9 +111,6 @@ pub enum Input {
     },
     /// Local callers want to renew leases or to query their remaining time. The node answers with
     /// [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`].
-    ///
-    /// Renewing in this way needs [`FeatureLevel::V0_3`], which the cluster reaches after all members run release 0.3
-    /// or later. Until then, callers must send renewals through the log, with [`Input::Propose`].
     LeaseRequests(Vec<LeaseRequest>),
     /// A reading of the wall clock. The driver reports one about twice a second.
     TimeOfDay {
@@ -129,8 +125,6 @@ pub enum Input {
     /// The store has applied a command that carries this timestamp from the leader, in ns since 1970. Keys of etcd's v2
     /// API expire according to these timestamps, not according to each member's own wall clock.
     V2Time(i64),
-    /// The store has reached this feature level. The level says which commands and formats all members understand.
-    FeatureLevel(FeatureLevel),
     /// A message arrived from another member.
     Peer {
         /// The sender, as identified by its connection.

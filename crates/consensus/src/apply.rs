@@ -22,7 +22,6 @@ use crate::api::{CommittedEntry, Input, Payload, SnapshotPoint};
 use quorate_proto::quoratepb::RecordsReply;
 use quorate_store::apply::outcome::Outcome;
 use quorate_store::error::DiskError;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::store::Store;
 use quorate_store::store::record_repair::DamageReport;
 use std::collections::VecDeque;
@@ -339,9 +338,6 @@ impl<W> ApplyLoop<W> {
         if let Some((index, digest)) = outcome.digest_asked {
             self.notify_node(Input::DigestRequested { index, digest });
         }
-        if let Some(level) = outcome.feature_level {
-            self.notify_node(Input::FeatureLevel(level));
-        }
         if let Some(time_ns) = outcome.v2_time_ns {
             self.notify_node(Input::V2Time(time_ns));
         }
@@ -476,9 +472,6 @@ impl<W> ApplyLoop<W> {
         let position = self.store.position();
         let index = point.index;
         self.is_serving_damaged = false;
-        if position.feature_level > FeatureLevel::BASE {
-            self.notify_node(Input::FeatureLevel(position.feature_level));
-        }
         if let Some(time_ns) = position.v2_time_ns {
             self.notify_node(Input::V2Time(time_ns));
         }

@@ -129,7 +129,6 @@ impl Node {
                 effects: Vec::new(),
                 ticks: 0,
                 role: Role::default(),
-                feature_level: store.feature_level,
                 applied: store.applied_index,
                 is_store_quarantined: false,
             },
@@ -167,7 +166,6 @@ impl Node {
                 v2_deadline_ns,
             ),
             Input::V2Time(time_ns) => self.v2_clock.applied(now_ms, time_ns),
-            Input::FeatureLevel(level) => self.core.feature_level = self.core.feature_level.max(level),
             Input::Peer { from, message } => self.handle_peer_message(now_ms, from, message),
             Input::PeerLost { peer, refused } => {
                 self.leases.handle_peer_lost(&self.core, peer);

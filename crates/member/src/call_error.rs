@@ -4,7 +4,6 @@ use quorate_consensus::api::Refusal;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_store::error::Error as StoreError;
-use quorate_store::meta::feature_level::FeatureLevel;
 use thiserror::Error;
 
 /// The reason why a call failed. Each variant maps to a gRPC status, with etcd's text if etcd has the same error.
@@ -32,16 +31,6 @@ pub enum CallError {
          inaccessible"
     )]
     DisplacedMeanwhile,
-    /// The command is too new for the cluster's feature level, so a member with an older release might not understand
-    /// it. Nothing was changed.
-    #[error("quorate: {}{blockers}", needed.requirement())]
-    LevelTooLow {
-        /// The feature level that the command needs.
-        needed: FeatureLevel,
-        /// The end of the error message. It names the members that keep the cluster from raising its feature level,
-        /// with one clause for each member, such as `; m2 runs 0.2.0`. The text may be empty.
-        blockers: Box<str>,
-    },
 }
 
 impl From<CallError> for Status {
@@ -55,7 +44,6 @@ impl From<CallError> for Status {
             CallError::Refused(Refusal::LearnerNotReady) => LEARNER_NOT_READY,
             CallError::Refused(Refusal::MemberNotFound) => StoreError::MemberNotFound.into(),
             CallError::Displaced | CallError::DisplacedMeanwhile => Self::new(Code::Unavailable, error.to_string()),
-            CallError::LevelTooLow { .. } => Self::new(Code::FailedPrecondition, error.to_string()),
             CallError::TimedOut => Self::new(Code::Unavailable, "etcdserver: request timed out"),
         }
     }

@@ -1,105 +1,117 @@
-//! Raises the cluster's feature level when every member has published it, and explains why a level is not reached.
+//! Raises the cluster's feature level, and gives a new timeline its id. One command does both.
 //!
-//! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new
+//! Members publish their level whenever they connect, so a member that went back to the previous release is never taken for a new
 //! one. [`quorate_store::meta::feature_level`] defines the levels.
 
-use crate::call_error::CallError;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::FeatureLevelSet;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::reader::StoreReader;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-/// The levels that a leader proposes, highest first. A lower one would lack the timeline's id, which the same command sets.
-const RAISED_LEVELS: [FeatureLevel; 3] = [FeatureLevel::NEWEST, FeatureLevel::V0_5, FeatureLevel::V0_4];
-/// How often the members' levels are checked while the cluster's level is too low.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.
-const FIRST_START_WAIT: Duration = Duration::from_secs(5);
-/// How long a starting member makes its clients wait for a level that all members support, and how often it checks.
-const IMMINENT_WAIT: Duration = Duration::from_millis(500);
-const IMMINENT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How often the members' levels are checked while the cluster's level is not the newest.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The same while clients wait for the level.
+const SETTLING_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long the leader waits for a member that has never run. If it starts later with the previous release, it is refused.
+const FIRST_START_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns whether the cluster has the newest level and its timeline has an id.
-fn is_settled(handle: &MemberHandle) -> bool {
-    handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().timeline().id != 0
+/// Returns whether the timeline has its id, and the cluster has at least the previous release's level. No client is served before.
+pub fn is_level_settled(reader: &StoreReader) -> bool {
+    reader.cluster().feature_level() >= FeatureLevel::PREVIOUS && reader.cluster().timeline().id != 0
 }
 
-/// Runs until the cluster has the newest level. Meanwhile, it raises the level as far as the members allow. The same command
-/// gives a new timeline its id.
+/// Returns when the level is settled. Call it once there is a leader, which then needs only moments.
+pub async fn until_level_settled(reader: &StoreReader) {
+    while !is_level_settled(reader) {
+        sleep(SETTLING_POLL_INTERVAL).await;
+    }
+}
+
+/// Runs until the cluster has the newest level and the timeline has its id.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
-    let mut status = handle.subscribe_status();
-    let mut leaderless = Instant::now();
-    while !is_settled(&handle) {
-        if !handle.is_leader() {
-            let _ = status.changed().await;
-            leaderless = Instant::now();
+    let (reader, mut status) = (handle.reader(), handle.subscribe_status());
+    let mut since = Instant::now();
+    while !is_level_settled(reader) || reader.cluster().feature_level() < FeatureLevel::NEWEST {
+        if !is_in_charge(&handle, &peers) {
+            let _ = timeout(POLL_INTERVAL, status.changed()).await;
+            since = Instant::now();
             continue;
         }
 
-        let is_excused = |member: &Member| {
-            let has_run = !member.client_urls.is_empty() || peers.seen_members().contains(&member.id);
-            !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
-        };
-        let next_level = || {
-            let (current, has_id) =
-                (handle.reader().cluster().feature_level(), handle.reader().cluster().timeline().id != 0);
-            let is_understood = |&level: &FeatureLevel| {
-                level <= current || members_below(&handle, &peers, level).iter().all(is_excused)
-            };
-            RAISED_LEVELS.into_iter().find(is_understood).filter(|&level| level > current || !has_id)
-        };
-
         // The member table is known to be up to date only after a read barrier.
-        if next_level().is_some()
+        if next_level(&handle, &peers, since).is_some()
             && handle.read_barrier().await.is_ok()
-            && let Some(level) = next_level()
+            && let Some(FeatureLevel(level)) = next_level(&handle, &peers, since)
         {
-            let set =
-                Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, timeline: rand::random::<u64>().max(1) });
-            if handle.propose(None, set).await.is_ok() && level == FeatureLevel::NEWEST {
-                return;
-            }
+            let set = FeatureLevelSet { level, timeline: rand::random::<u64>().max(1) };
+            let _ = handle.propose(None, Operation::FeatureLevelSet(set)).await;
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the other members that are not known to understand a level.
-fn members_below(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
-    let mut members = handle.reader().cluster().members();
-    members.retain(|member| {
-        member.id != handle.identity().member_id && peers.release(member.id).is_none_or(|release| release.level < level)
+/// Returns whether this member is to propose the level. That is the leader's job, but a leader of the previous release leaves the
+/// level unsettled while a member is away. A follower steps in if it reaches a quorum, which the level then cannot lock out.
+fn is_in_charge(handle: &MemberHandle, peers: &Transport) -> bool {
+    let reaches_quorum = || {
+        let voters =
+            Vec::from_iter(handle.reader().cluster().members().into_iter().filter(|member| !member.is_learner));
+        2 * voters.iter().filter(|voter| level_of(voter, handle, peers).is_some()).count() > voters.len()
+    };
+    let has_previous_leader =
+        peers.release(handle.status().leader).is_some_and(|release| release.level < FeatureLevel::NEWEST);
+    handle.is_leader() || has_previous_leader && !is_level_settled(handle.reader()) && reaches_quorum()
+}
+
+/// Returns the level to propose now, if any. This member has been in charge since `since`.
+fn next_level(handle: &MemberHandle, peers: &Transport, since: Instant) -> Option<FeatureLevel> {
+    let cluster = handle.reader().cluster();
+    let blockers = blockers(handle, peers);
+    if cluster.feature_level() < FeatureLevel::NEWEST && !blockers.is_empty() {
+        return (!is_level_settled(handle.reader())).then_some(FeatureLevel::PREVIOUS);
+    }
+
+    let is_starting = |member: &Member| member.client_urls.is_empty() && level_of(member, handle, peers).is_none();
+    let is_early = cluster.feature_level() < FeatureLevel::NEWEST && since.elapsed() < FIRST_START_WAIT;
+    (!is_early || !cluster.members().iter().any(is_starting)).then_some(FeatureLevel::NEWEST)
+}
+
+/// Returns the level of a member's release, or `None` if the member is not connected.
+fn level_of(member: &Member, handle: &MemberHandle, peers: &Transport) -> Option<FeatureLevel> {
+    let is_own = member.id == handle.identity().member_id;
+    if is_own { Some(FeatureLevel::NEWEST) } else { peers.release(member.id).map(|release| release.level) }
+}
+
+/// Returns the members that keep the cluster from the newest level. An absent member does so only if it has served this timeline.
+fn blockers(handle: &MemberHandle, peers: &Transport) -> Vec<Member> {
+    let cluster = handle.reader().cluster();
+    let mut members = cluster.members();
+    members.retain(|member| match level_of(member, handle, peers) {
+        Some(level) => level < FeatureLevel::NEWEST,
+        None => cluster.timeline().id != 0 && !member.client_urls.is_empty(),
     });
     members
 }
 
-/// Returns when the cluster has a level. Waits for a leader that is about to raise it; the error names the members that keep it low.
-pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Result<(), CallError> {
+/// Returns when the cluster has the newest level. Waits for a leader that is about to raise it; the error names the members that
+/// keep it low.
+pub async fn require_newest_level(handle: &MemberHandle, peers: &Transport) -> Result<(), Status> {
     let deadline = Instant::now() + handle.call_timeout();
-    while handle.reader().cluster().feature_level() < level {
-        let below = members_below(handle, peers, level);
-        let is_blocked =
-            below.iter().any(|member| peers.release(member.id).is_some() || !member.client_urls.is_empty());
-        if is_blocked || Instant::now() >= deadline {
-            let blockers = below.iter().map(|member| describe(member, peers));
-            return Err(CallError::LevelTooLow { needed: level, blockers: blockers.collect() });
+    while handle.reader().cluster().feature_level() < FeatureLevel::NEWEST {
+        let reasons: String = blockers(handle, peers).iter().map(|member| describe(member, peers)).collect();
+        if !reasons.is_empty() || Instant::now() >= deadline {
+            let text = format!("quorate: {}{reasons}", FeatureLevel::NEWEST.requirement());
+            return Err(Status::new(Code::FailedPrecondition, text));
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Waits a moment for the newest level if all members are known to understand it, because the leader is then about to
-/// raise it. Without this wait, the first writes of a new cluster would have no author.
-pub async fn await_imminent(handle: &MemberHandle, peers: &Transport) {
-    let (level, started) = (FeatureLevel::NEWEST, Instant::now());
-    while !is_settled(handle) && members_below(handle, peers, level).is_empty() && started.elapsed() < IMMINENT_WAIT {
-        sleep(IMMINENT_POLL_INTERVAL).await;
-    }
 }
 
 fn describe(member: &Member, peers: &Transport) -> String {

@@ -24,7 +24,6 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
 use quorate_store::apply::outcome::Reply;
 use quorate_store::auth::cluster_caller;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::export::PointInTime;
@@ -387,19 +386,6 @@ impl MemberHandle {
     ) -> Result<PendingProposal<'_>, CallError> {
         let parts = &self.inner.parts;
         self.ensure_in_place()?;
-        let operation = command.operation.as_ref().expect("a member proposes only what it knows");
-        let needed = FeatureLevel::of(operation);
-        if needed > parts.reader.cluster().feature_level() {
-            return Err(CallError::LevelTooLow { needed, blockers: Box::default() });
-        }
-
-        // Below feature level 3, some members may run an older release that ignores `allowance` (the command's cost
-        // limit) and `author` (who made the write). Clear both fields. Otherwise only the newer members would enforce
-        // the limit and store the author, and the members' data would diverge.
-        if parts.reader.cluster().feature_level() < FeatureLevel::V0_3 {
-            command.allowance = None;
-            command.author.clear();
-        }
 
         let (id, answer) = parts.waiting.register_command(permit, self.deadline_ms())?;
         command.id = id;
@@ -504,8 +490,7 @@ impl MemberHandle {
         self.request_lease(id, false).await
     }
 
-    /// Renews a lease without writing a log entry. The cluster must be at [`FeatureLevel::V0_3`] or above. Returns the
-    /// lease's TTL in ms, or `None` if the lease does not exist.
+    /// Renews a lease without writing a log entry. Returns the lease's TTL in ms, or `None` if the lease does not exist.
     pub async fn renew_lease(&self, id: i64) -> Result<Option<u64>, CallError> {
         self.request_lease(id, true).await
     }

@@ -15,7 +15,7 @@ pub enum Request {
     Range(RangeRequest),
     /// How much of a lease's time remains.
     LeaseRemaining(i64),
-    /// A renewal or TTL query that bypasses the log, as both do from feature level 3 on.
+    /// A renewal or TTL query, which bypasses the log.
     LeaseAtLeader {
         /// The lease.
         id: i64,

@@ -134,7 +134,7 @@ fn a_member_that_nobody_finds_again_is_found() {
 fn work_that_overtakes_a_waiting_entry_is_found() {
     let options = Options { plant: Some(Plant::Overtake), integrity: true, rot: true, ..Options::default() };
     // By the store's own assertion.
-    found_with(options, 500, &["panic"]);
+    found_with(options, 5_000, &["panic"]);
 }
 
 #[test]

@@ -33,7 +33,6 @@ use crate::auth::{AuthAction, AuthError};
 use crate::error::Error;
 use crate::kv::range::KeyRange;
 use crate::meta::backup::{BackupView, Boundary};
-use crate::meta::feature_level::FeatureLevel;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::hash;
 use crate::mvcc::scan;
@@ -159,7 +158,6 @@ impl StoreReader {
         BackupView {
             state: state.backup.record().unwrap_or_default(),
             applied: state.boundary(),
-            supports_tokens: state.feature_level >= FeatureLevel::V0_3,
             timeline: state.timeline,
             fingerprint: state.fingerprint,
         }

@@ -33,18 +33,10 @@ func (a *automatic) start(members ...*Server) {
 	}
 }
 
-// found starts all members, and waits until the cluster has its feature level.
+// found starts all members, and waits until they serve.
 func (a *automatic) found() {
 	a.start(a.Members...)
 	a.AwaitReady()
-	for _, s := range a.Members {
-		Eventually(a.t, ReadyLimit, "the feature level", func() error {
-			if _, text := Page(a.t, s.ClientURL+"/metrics"); strings.Contains(text, "\nquorate_cluster_feature_level 0") {
-				return Wanted("%s has none", s.Name)
-			}
-			return nil
-		})
-	}
 }
 
 // wipe kills members and takes their folders.

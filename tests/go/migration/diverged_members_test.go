@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -245,6 +247,37 @@ func TestATakeoverBesideAWaitingMemberOfTheLastRelease(t *testing.T) {
 	changeTogether(t, c, second)
 	first.AwaitReady()
 	SameText(t, "the data", state(t, first), want)
+}
+
+// Both takeovers begin with the same data, so only the timeline's id tells their members apart.
+func TestAMemberOfAnAbandonedTakeoverCannotJoinTheNext(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Peer, 3, quickElections...)
+	abandoned, twice, third := c.Members[0], c.Members[1], c.Members[2]
+	PutKey(t, twice, "key", "of etcd")
+	c.Equal()
+	for _, s := range c.Members {
+		s.Kill()
+	}
+	saved := filepath.Join(filepath.Dir(twice.DataDir), "saved")
+	Must(t, exec.Command("cp", "-a", twice.DataDir, saved).Run())
+
+	nameAsLost(c, third)
+	changeTogether(t, c, abandoned, twice)
+	abandoned.AwaitReady()
+	PutKey(t, abandoned, "key", "abandoned")
+	abandoned.Kill()
+	twice.Kill()
+
+	twice.DataDir = saved
+	nameAsLost(c, abandoned)
+	changeTogether(t, c, twice, third)
+	third.AwaitReady()
+	PutKey(t, third, "key", "second")
+	c.Start(abandoned)
+	if !abandoned.Logs("history mismatch") || abandoned.Healthy() == nil {
+		t.Error("the member of the abandoned takeover has joined")
+	}
 }
 
 // Restarts of early releases of etcd 3.4 leave each member with another auth revision, and with other dead leases.

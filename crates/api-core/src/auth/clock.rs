@@ -1,7 +1,6 @@
 //! A reading of the clocks by which tokens expire. It is passed as an argument.
 
 use quorate_member::MemberHandle;
-use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::Instant;
 
 /// The time on each clock at one instant.
@@ -11,13 +10,12 @@ pub struct ClockReading {
     pub(crate) monotonic: Instant,
     /// The time of day that the members agree on, ms since 1970.
     pub(crate) wall_ms: u64,
-    /// The cluster's monotonic clock. `None`: members of older releases remain, which know only the time of day.
-    pub cluster: Option<ClusterTime>,
+    pub(crate) cluster: ClusterTime,
 }
 
 /// A reading of the cluster's monotonic clock.
-#[derive(Clone, Copy, Debug)]
-pub struct ClusterTime {
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClusterTime {
     /// Identifies the clock. A new clock starts whenever all members have restarted.
     pub(crate) origin_ms: u64,
     pub(crate) age_ms: u64,
@@ -28,10 +26,9 @@ impl ClockReading {
     pub fn now(handle: &MemberHandle) -> Self {
         let (monotonic, clock) = (Instant::now(), handle.cluster_clock());
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
-        let cluster = (handle.reader().cluster().feature_level() >= FeatureLevel::V0_3).then(|| {
-            let reading = clock.monotonic_reading(monotonic);
-            ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
-        });
+        let reading = clock.monotonic_reading(monotonic);
+        let cluster =
+            ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 };
         Self { monotonic, wall_ms: milliseconds(clock.now_ns(monotonic)), cluster }
     }
 }

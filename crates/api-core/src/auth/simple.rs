@@ -18,13 +18,11 @@ use std::time::Duration;
 /// Bytes of a token key.
 pub const KEY_BYTES: usize = 32;
 
-/// The first byte of what is sealed. Format 2 needs feature level 3, and has a [`ClusterTime`] behind the head.
-const FORMAT_1: u8 = 1;
-const FORMAT_2: u8 = 2;
+/// The first byte of what is sealed.
+const FORMAT: u8 = 2;
 
-/// Format, revision, time of issue (ms since 1970), a random number.
-const HEAD_BYTES: usize = 1 + 8 + 8 + 8;
-const CLUSTER_TIME_BYTES: usize = 8 + 8;
+/// Format, revision, time of issue (ms since 1970), a random number, and the two parts of a [`ClusterTime`].
+const HEAD_BYTES: usize = 1 + 5 * 8;
 
 /// Issues and checks simple tokens.
 #[derive(Debug)]
@@ -39,7 +37,7 @@ pub struct SimpleTokens {
 struct Body<'a> {
     revision: u64,
     issued_ms: u64,
-    cluster: Option<ClusterTime>,
+    cluster: ClusterTime,
     name: &'a str,
 }
 
@@ -47,9 +45,10 @@ impl Body<'_> {
     /// Returns the token's age by the cluster's monotonic clock, or by the time of day if all members have restarted since. Clocks
     /// differ a little, so a time of issue in the future counts like one that is as far in the past.
     fn age(&self, now: ClockReading) -> Duration {
-        Duration::from_millis(match (self.cluster, now.cluster) {
-            (Some(issued), Some(now)) if issued.origin_ms == now.origin_ms => now.age_ms.abs_diff(issued.age_ms),
-            _ => now.wall_ms.abs_diff(self.issued_ms),
+        Duration::from_millis(if self.cluster.origin_ms == now.cluster.origin_ms {
+            now.cluster.age_ms.abs_diff(self.cluster.age_ms)
+        } else {
+            now.wall_ms.abs_diff(self.issued_ms)
         })
     }
 }
@@ -62,15 +61,13 @@ impl SimpleTokens {
 
     /// A new token for a user whose password was checked at an auth revision.
     pub(crate) fn issue(&self, key: &Bytes, session: &Session, now: ClockReading) -> String {
-        let mut body = Vec::with_capacity(HEAD_BYTES + CLUSTER_TIME_BYTES + session.name.len());
-        body.push(if now.cluster.is_some() { FORMAT_2 } else { FORMAT_1 });
+        let mut body = Vec::with_capacity(HEAD_BYTES + session.name.len());
+        body.push(FORMAT);
         body.extend_from_slice(&session.revision.to_be_bytes());
         body.extend_from_slice(&now.wall_ms.to_be_bytes());
         body.extend_from_slice(&rand::rng().next_u64().to_be_bytes());
-        if let Some(ClusterTime { origin_ms, age_ms }) = now.cluster {
-            body.extend_from_slice(&origin_ms.to_be_bytes());
-            body.extend_from_slice(&age_ms.to_be_bytes());
-        }
+        body.extend_from_slice(&now.cluster.origin_ms.to_be_bytes());
+        body.extend_from_slice(&now.cluster.age_ms.to_be_bytes());
         body.extend_from_slice(session.name.as_bytes());
 
         let seal = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &body);
@@ -83,9 +80,8 @@ impl SimpleTokens {
     /// A member that starts without contact to the cluster checks tokens by its own wall clock. So the cache is cleared when the
     /// member gets the cluster's clock.
     fn follow_clock(&self, now: ClockReading) {
-        if let Some(ClusterTime { origin_ms, .. }) = now.cluster
-            && self.origin_ms.load(Ordering::Relaxed) != origin_ms
-            && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
+        let origin_ms = now.cluster.origin_ms;
+        if self.origin_ms.load(Ordering::Relaxed) != origin_ms && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
         {
             self.cache.clear();
         }
@@ -125,16 +121,12 @@ fn split(token: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 
 fn read(body: &[u8]) -> Option<Body<'_>> {
     let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
-    let (cluster, name_at) = match *body.first()? {
-        FORMAT_1 => (None, HEAD_BYTES),
-        FORMAT_2 => {
-            let time = ClusterTime { origin_ms: number(HEAD_BYTES)?, age_ms: number(HEAD_BYTES + 8)? };
-            (Some(time), HEAD_BYTES + CLUSTER_TIME_BYTES)
-        }
-        _ => return None,
-    };
+    if *body.first()? != FORMAT {
+        return None;
+    }
 
-    let name = std::str::from_utf8(body.get(name_at..)?).ok()?;
+    let cluster = ClusterTime { origin_ms: number(25)?, age_ms: number(33)? };
+    let name = std::str::from_utf8(body.get(HEAD_BYTES..)?).ok()?;
     Some(Body { revision: number(1)?, issued_ms: number(9)?, cluster, name })
 }
 
@@ -150,7 +142,7 @@ mod tests {
         move |seconds| ClockReading {
             monotonic: begin + Duration::from_secs(seconds),
             wall_ms: 1_000_000 + seconds * 1_000,
-            cluster: Some(ClusterTime { origin_ms: 7, age_ms: seconds * 1_000 }),
+            cluster: ClusterTime { origin_ms: 7, age_ms: seconds * 1_000 },
         }
     }
 
@@ -227,11 +219,9 @@ mod tests {
         assert!(is_good(at(0), ClockReading { wall_ms: 0, ..at(299) }));
         assert!(!is_good(at(0), ClockReading { wall_ms: at(0).wall_ms, ..at(300) }));
 
-        let restarted = Some(ClusterTime { origin_ms: 8, age_ms: 0 });
-        for issued in [at(0), ClockReading { cluster: None, ..at(0) }] {
-            assert!(is_good(issued, ClockReading { cluster: restarted, ..at(299) }));
-            assert!(!is_good(issued, ClockReading { cluster: restarted, ..at(300) }));
-        }
+        let restarted = ClusterTime { origin_ms: 8, age_ms: 0 };
+        assert!(is_good(at(0), ClockReading { cluster: restarted, ..at(299) }));
+        assert!(!is_good(at(0), ClockReading { cluster: restarted, ..at(300) }));
     }
 
     #[test]
@@ -241,7 +231,7 @@ mod tests {
         let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
         let restarted = SimpleTokens::new(TTL);
         let alone =
-            ClockReading { wall_ms: at(0).wall_ms, cluster: Some(ClusterTime { origin_ms: 8, age_ms: 0 }), ..at(900) };
+            ClockReading { wall_ms: at(0).wall_ms, cluster: ClusterTime { origin_ms: 8, age_ms: 0 }, ..at(900) };
         assert!(restarted.check(&key, token.as_bytes(), alone).is_some());
         assert_eq!(restarted.check(&key, token.as_bytes(), at(901)), None);
     }

@@ -119,13 +119,11 @@ impl Context<'_> {
         }
         Err(UploadError::OtherKey { own, needed: (!series.encrypted || series.key_id != 0).then_some(series.key_id) })
     }
+}
 
-    /// Returns the command that replaces the mark `current` with `mark`.
-    fn proposal(&self, current: &BackupMark, mark: BackupMark) -> Operation {
-        let (sequence, series) =
-            if self.view.supports_tokens { (current.sequence + 1, None) } else { (0, Some(self.series.clone())) };
-        Operation::BackupMark(Box::new(BackupMark { sequence, series, ..mark }))
-    }
+/// Returns the command that replaces the mark `current` with `mark`.
+fn proposal(current: &BackupMark, mark: BackupMark) -> Operation {
+    Operation::BackupMark(Box::new(BackupMark { sequence: current.sequence + 1, ..mark }))
 }
 
 enum Role {

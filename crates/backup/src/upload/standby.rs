@@ -1,6 +1,6 @@
 //! A member that does not upload. It checks that it could, reports if not, and takes over when the uploader fails.
 
-use super::{CHECK_INTERVAL_MS, Context, PROPOSAL_TIMEOUT_MS, UploadError, ownership, problem_text};
+use super::{CHECK_INTERVAL_MS, Context, PROPOSAL_TIMEOUT_MS, UploadError, ownership, problem_text, proposal};
 use crate::key::id_of;
 use crate::preflight;
 use quorate_proto::quoratepb::command::Operation;
@@ -60,14 +60,8 @@ impl Standby {
             true => Progress { uploader: mark.member, index: mark.index, listed_unix_s: mark.checked_unix_s },
             false => Progress { uploader: mark.member, ..Progress::default() },
         };
-        let is_idle = !context.view.supports_tokens
-            && context.view.is_covered_by(mark)
-            && mark.problem.is_empty()
-            && mark.member != 0;
-        let since_ms = self
-            .observed
-            .filter(|(observed, _)| *observed == progress && !is_idle)
-            .map_or(now_ms, |(_, since_ms)| since_ms);
+        let since_ms =
+            self.observed.filter(|(observed, _)| *observed == progress).map_or(now_ms, |(_, since_ms)| since_ms);
         self.observed = Some((progress, since_ms));
 
         // An idle cluster is checked once for each manifest.
@@ -84,7 +78,7 @@ impl Standby {
         let proposal = if self.should_take_over(context, mark, now_ms - since_ms) {
             let takeover =
                 BackupMark { member: context.member.id, location_hash: context.member.location_hash, ..mark.clone() };
-            Some(context.proposal(mark, takeover))
+            Some(proposal(mark, takeover))
         } else {
             self.report(context)
         };
@@ -159,7 +153,7 @@ impl Standby {
             }
             _ => false,
         };
-        if is_current || !context.view.supports_tokens {
+        if is_current {
             return None;
         }
 

@@ -7,7 +7,7 @@ use super::log::LogUpload;
 use super::ownership::{self, MOVED_WAIT_MS, TOKENS_MAX};
 use super::{
     BaseFailure, CHECK_INTERVAL_MS, Context, LocalMember, PROPOSAL_TIMEOUT_MS, StopReason, TickInput, TickOutput,
-    UploadError, problem_text,
+    UploadError, problem_text, proposal,
 };
 use crate::catalog::{self, RestorableRange, StoredSeries};
 use crate::chunk::ChunkError;
@@ -154,10 +154,7 @@ impl Uploader {
                 // The store accepts this only if no mark came since, so a member that is behind cannot end its own cluster's
                 // backup.
                 let taken_over = BackupMark { has_foreign_writer: true, ..mark.clone() };
-                return TickOutput {
-                    proposal: context.view.supports_tokens.then(|| context.proposal(mark, taken_over)),
-                    is_behind: false,
-                };
+                return TickOutput { proposal: Some(proposal(mark, taken_over)), is_behind: false };
             }
         };
         // The last problem stands until everything has worked again.
@@ -169,7 +166,7 @@ impl Uploader {
         self.progress.warning =
             warning.or_else(|| self.unreadable_objects().as_ref().map(problem_text)).unwrap_or_default();
 
-        TickOutput { proposal: self.next_mark(context, mark).map(|next| context.proposal(mark, next)), is_behind }
+        TickOutput { proposal: self.next_mark(context, mark).map(|next| proposal(mark, next)), is_behind }
     }
 
     /// Records the time that the clock has skipped, or will show a second time.
@@ -206,7 +203,7 @@ impl Uploader {
     fn next_mark(&mut self, context: &Context<'_>, mark: &BackupMark) -> Option<BackupMark> {
         // Only the log says which tokens the cluster knows.
         let BackupMark { sequence, mut tokens, mut token_count, .. } = mark.clone();
-        if let Some(token) = self.token.filter(|&token| token != 0 && !tokens.contains(&token)) {
+        if let Some(token) = self.token.filter(|token| !tokens.contains(token)) {
             tokens.drain(..tokens.len().saturating_sub(TOKENS_MAX - 1));
             tokens.push(token);
             token_count += 1;
@@ -312,7 +309,7 @@ impl Uploader {
             self.update_coverage(context);
         }
 
-        if let Some(token) = self.token.filter(|token| *token == 0 || mark.tokens.contains(token)) {
+        if let Some(token) = self.token.filter(|token| mark.tokens.contains(token)) {
             self.write_manifest(context, mark, token, false)?;
             self.token = None;
             if !self.owns_series {
@@ -369,9 +366,7 @@ impl Uploader {
             self.progress.covered_unix_s = context.input.unix_s;
         }
         if has_probe || self.is_manifest_due(context) {
-            self.token.get_or_insert_with(|| {
-                if context.view.supports_tokens { context.encoder.random.next_u64().max(1) } else { 0 }
-            });
+            self.token.get_or_insert_with(|| context.encoder.random.next_u64().max(1));
         }
         self.update_coverage(context);
         Ok(())

@@ -135,7 +135,7 @@ fn prepare_batch(core: &mut NodeCore, v2_clock: &V2Clock, now_ms: u64) -> (usize
     let mut changed_leases = Vec::new();
     for command in core.proposals.next_batch(core.config.entry_bytes_max) {
         let is_ready = match &mut command.operation {
-            Some(Operation::V2Change(change)) => v2_clock.stamp(now_ms, core.feature_level, change),
+            Some(Operation::V2Change(change)) => v2_clock.stamp(now_ms, change),
             Some(
                 Operation::LeaseGrant(LeaseGrantRequest { id, .. }) | Operation::LeaseRevoke(LeaseRevokeRequest { id }),
             ) => {

@@ -41,8 +41,7 @@ pub(super) struct LeaderTransfer {
 
 #[derive(Clone, Copy)]
 struct Follower {
-    /// The follower's applied index and health, as attached to its heartbeat reply. It is `None` if the follower runs
-    /// release 0.2.0 or older, which attaches no report.
+    /// The follower's applied index and health, as attached to its heartbeat reply.
     report: Option<MemberReport>,
     tick: u64,
 }
@@ -215,14 +214,9 @@ impl LeaderTransfer {
             self.probe = Some(Probe { index: core.raft.last_index(), tick: core.ticks, is_used: false });
         }
 
-        // Transfer leadership to a follower that has applied the probe entry. Followers on old releases do not report their
-        // applied index, so they qualify as soon as their log contains the probe.
+        // Transfer leadership to a follower that has applied the probe entry.
         let Some(probe) = self.probe.filter(|probe| !probe.is_used) else { return };
-        let has_applied = |id: u64| match self.followers.get(&id) {
-            Some(Follower { report: Some(report), .. }) => report.applied >= probe.index,
-            Some(Follower { report: None, .. }) => core.raft.matched(id) >= Some(probe.index),
-            None => false,
-        };
+        let has_applied = |id: u64| self.report_of(id).is_some_and(|report| report.applied >= probe.index);
         if let Some(to) = self.best_successor(core, has_applied) {
             self.probe = Some(Probe { is_used: true, ..probe });
             self.transfer_leader(core, to);

@@ -18,7 +18,6 @@ use quorate_proto::quoratepb::{
     LeaseUpdate, LeaseUpdateAck, MemberReport,
 };
 use quorate_store::apply::outcome::LeaseChange;
-use quorate_store::meta::feature_level::FeatureLevel;
 
 /// For how many election timeouts etcd may confirm renewals after a takeover. Its leader confirms them alone, and steps down
 /// within two timeouts of losing its quorum. The third allows for the ticks that a busy etcd misses.
@@ -69,15 +68,14 @@ impl Leases {
         }
     }
 
-    /// Returns whether the current leader has begun to renew leases. Always returns `true` if there are no leases, or
-    /// if renewals go through the log.
+    /// Returns whether the current leader has begun to renew leases. Always returns `true` if there are no leases.
     ///
     /// A new leader sends heartbeats at once, but renews leases only later. It must first apply the first entry of its
     /// term, and collect the lease deadlines from a quorum.
     pub(super) fn are_served(&self, core: &NodeCore) -> bool {
         let Self { leader, follower, clocks, .. } = self;
         let has_begun = leader.as_ref().map_or(follower.term() == core.role.term, LeaseLeader::is_serving);
-        has_begun || clocks.is_empty() || !renews_in_memory(core)
+        has_begun || clocks.is_empty()
     }
 
     /// Records that the cluster has a leader that can renew leases. If this member knew of no such leader for more than
@@ -102,22 +100,12 @@ impl Leases {
     }
 
     /// Queues the lease renewals and TTL queries of this member's clients, to be sent to the leader.
-    ///
-    /// Below feature level 3, this member answers TTL queries itself. At those levels every renewal is a log entry, so
-    /// every member knows all deadlines.
     pub(super) fn add_requests(&mut self, core: &mut NodeCore, now_ms: u64, requests: Vec<LeaseRequest>) {
-        let (mut replies, mut refused) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
         for request in requests {
-            let LeaseRequest { ticket, id, renews } = request;
-            if !renews && !renews_in_memory(core) {
-                replies.push(LeaseReply { ticket, remaining_ms: self.clocks.remaining_ms(now_ms, id) });
-            } else if !self.pending.add(now_ms, request, core.config.reads_max) {
-                refused.push(ticket);
+            if !self.pending.add(now_ms, request, core.config.reads_max) {
+                refused.push(request.ticket);
             }
-        }
-
-        if !replies.is_empty() {
-            core.effects.push(Effect::LeaseReplies(replies));
         }
         refuse_leases(core, refused, Refusal::TooManyRequests);
     }
@@ -178,7 +166,6 @@ impl Leases {
     /// deadlines.
     fn recover(&mut self, core: &NodeCore, now_ms: u64) {
         let is_current = core.is_store_current();
-        let is_needed = renews_in_memory(core);
         let Self { leader: Some(leader), clocks, leader_seen_ms, .. } = self else { return };
 
         // Clients cannot renew leases during a change of leader, so all leases are extended by the time that was lost. That
@@ -189,7 +176,7 @@ impl Leases {
         };
         if leader.awaits_recovery() && is_current {
             extend_for_downtime(clocks);
-            if !is_needed || clocks.is_empty() {
+            if clocks.is_empty() {
                 return leader.begin_serving(clocks);
             }
             leader.begin_recovery(core.config.id, core.raft.other_voters());
@@ -252,7 +239,7 @@ impl Leases {
     /// C, D and E, and none of them knows of the renewal.
     pub(super) fn are_replicated(&self, core: &NodeCore) -> bool {
         let is_quorum = is_quorum_with(&core.raft, core.config.id);
-        !renews_in_memory(core) || self.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
+        self.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
     }
 
     pub(super) fn handle_replies(&mut self, core: &mut NodeCore, LeaseReplies { process, mut replies }: LeaseReplies) {
@@ -371,12 +358,6 @@ impl Leases {
             self.pending.resend(u64::MAX);
         }
     }
-}
-
-/// Returns whether renewals bypass the log and are replicated in memory. Below feature level 3, some members may
-/// run an older release that does not know the messages for this, so every renewal is a log entry.
-fn renews_in_memory(core: &NodeCore) -> bool {
-    core.feature_level >= FeatureLevel::V0_3
 }
 
 fn refuse_leases(core: &mut NodeCore, tickets: Vec<u64>, reason: Refusal) {

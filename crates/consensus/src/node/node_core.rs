@@ -8,7 +8,6 @@ use prost::Message as _;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{Command, CommandBatch, ForwardRejected, PeerMessage};
-use quorate_store::meta::feature_level::FeatureLevel;
 
 /// The state that the parts of a node share. The node lends it to one part at a time.
 pub(super) struct NodeCore {
@@ -18,9 +17,6 @@ pub(super) struct NodeCore {
     pub(super) effects: Vec<Effect>,
     pub(super) ticks: u64,
     pub(super) role: Role,
-    /// The cluster's feature level, as last reported by the store. The node uses no command or message of a higher
-    /// level, because some members may run an older release that does not understand it.
-    pub(super) feature_level: FeatureLevel,
     /// Index of the last entry that the store has applied.
     pub(super) applied: u64,
     /// Whether the store cannot be trusted. A corrupt store must not be sent to other members. Only `Integrity` sets this.

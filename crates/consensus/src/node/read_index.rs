@@ -8,7 +8,6 @@ use crate::api::{Effect, Refusal};
 use crate::reads::{Attempt, Reads};
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_store::meta::feature_level::FeatureLevel;
 use std::collections::BTreeMap;
 
 /// The linearizable reads that wait on this member, and the read-index rounds for them.
@@ -110,7 +109,7 @@ impl ReadIndex {
 
         if !raft.committed_in_term() {
             self.reads_held.insert(from, message);
-        } else if core.feature_level >= FeatureLevel::V0_4 && raft.is_quorum([core.config.id, from].into_iter()) {
+        } else if raft.is_quorum([core.config.id, from].into_iter()) {
             let reply = raft.read_index_reply(message);
             core.send_kind(from, Kind::Raft(reply));
         } else {

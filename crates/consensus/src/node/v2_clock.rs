@@ -8,7 +8,6 @@
 use super::node_core::NodeCore;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
-use quorate_store::meta::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
 /// Maximum difference between the wall clock and the clock by which v2 keys expire, in nanoseconds. If the difference
@@ -66,12 +65,11 @@ impl V2Clock {
     }
 
     /// Replaces the timestamp of a v2 write with the current time on the leader's v2 clock. Shifts the write's deadline
-    /// by the same amount, so that the TTL stays the same. Does nothing below feature level 3, which has no v2 clock.
+    /// by the same amount, so that the TTL stays the same.
     ///
-    /// Returns whether the write may be proposed now. The result is `false` if the write needs the clock and
-    /// `start_as_leader` has not started it yet.
-    pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
-        let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
+    /// Returns whether the write may be proposed now. The result is `false` until `start_as_leader` has started the clock.
+    pub(super) fn stamp(&self, now_ms: u64, change: &mut V2Change) -> bool {
+        let Some(own) = self.own else { return false };
 
         let by_ns = own.at(now_ms).wrapping_sub(change.time_ns);
         change.time_ns = change.time_ns.wrapping_add(by_ns);
@@ -85,7 +83,7 @@ impl V2Clock {
     /// into the log, or from the wall clock if the log has none. Does nothing until the store has applied all entries
     /// of earlier terms, since they may hold a later time.
     pub(super) fn start_as_leader(&mut self, core: &mut NodeCore, now_ms: u64) {
-        if self.own.is_none() && core.feature_level >= FeatureLevel::V0_3 && core.is_store_current() {
+        if self.own.is_none() && core.is_store_current() {
             self.own = self.applied.or(self.time_of_day);
             self.follow_time_of_day(core, now_ms);
         }
@@ -118,15 +116,11 @@ impl V2Clock {
         self.time_of_day = Some(reading);
         self.follow_time_of_day(core, now_ms);
 
-        // Choose the clock against which to check the deadline. From feature level 3 on, the leader runs a separate
-        // clock for v2 keys. Below that level, deadlines are wall-clock times, so the leader uses its wall clock.
-        let has_clock = core.feature_level >= FeatureLevel::V0_3;
-        let clock = if has_clock { self.own } else { self.time_of_day };
-        let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };
+        let (Some(clock), Some(deadline_ns)) = (self.own, deadline_ns) else { return };
 
         let time_ns = clock.at(now_ms);
         let is_old = self.applied.is_none_or(|reading| now_ms >= reading.at_ms + READING_INTERVAL_MS);
-        let is_wanted = deadline_ns <= time_ns || (has_clock && is_old);
+        let is_wanted = deadline_ns <= time_ns || is_old;
         let expire = Operation::V2Expire(V2Expire { time_ns, term: core.role.term });
         if is_wanted && core.applied >= self.expiry_index && core.propose_own([expire]) {
             self.expiry_index = core.raft.last_index();

@@ -14,7 +14,6 @@ use quorate_proto::quoratepb::{
     Command, CommandBatch, ConfState, LeaseRecord, LeaseRenew, LogEntry, MemberChange, PeerMessage, RaftMessage,
 };
 use quorate_store::apply::outcome::LeaseChange;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::{Membership, decode_change};
 use quorate_store::store::Position;
 use std::collections::{BTreeMap, VecDeque};
@@ -254,8 +253,6 @@ pub(super) struct Machine {
     pub(super) reads_failed: Vec<u64>,
     pub(super) refused: Vec<(u64, Refusal)>,
     pub(super) lease_replies: BTreeMap<u64, Option<u64>>,
-    /// The feature level with which the member starts.
-    pub(super) level: FeatureLevel,
 }
 
 /// A message or a snapshot in transit.
@@ -318,7 +315,6 @@ impl Cluster {
             reads_failed: Vec::new(),
             refused: Vec::new(),
             lease_replies: BTreeMap::new(),
-            level: FeatureLevel::NEWEST,
         };
         self.members.insert(id, machine);
         self.start(id);
@@ -348,7 +344,6 @@ impl Cluster {
             leases: store.lease_records(),
             members: store.members.clone(),
             received_index: 0,
-            feature_level: member.level,
             v2_time_ns: store.v2_time_ns,
         };
         let recovered = Recovered {
@@ -374,15 +369,6 @@ impl Cluster {
         member.install = None;
         member.arrived = None;
         member.built = None;
-    }
-
-    /// Restarts all members with another feature level.
-    pub(super) fn restart_at(&mut self, level: FeatureLevel) {
-        for id in self.running() {
-            self.crash(id);
-            self.member(id).level = level;
-            self.start(id);
-        }
     }
 
     /// Passes an input to a member and collects the effects.

@@ -3,7 +3,6 @@
 use super::cluster::{Cluster, grant, put};
 use crate::api::Input;
 use quorate_proto::quoratepb::LeaseRequest;
-use quorate_store::meta::feature_level::FeatureLevel;
 
 /// The messages between members, their writes to the log, and their batches for the store.
 #[derive(Debug, PartialEq, Eq)]
@@ -82,14 +81,6 @@ fn a_member_that_is_no_quorum_with_the_leader_needs_a_round_of_heartbeats() {
     assert_eq!(read_messages(quiet(&[1, 2, 3, 4], &[]), 2, 1), 2 + 2 * 3);
     assert_eq!(read_messages(quiet(&[1, 2, 3, 4, 5], &[]), 2, 1), 2 + 2 * 4);
     assert_eq!(read_messages(quiet(&[1, 2, 3], &[4]), 4, 1), 2 + 2 * 3, "a learner");
-}
-
-#[test]
-fn a_followers_read_needs_a_round_of_heartbeats_below_feature_level_4() {
-    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
-    cluster.restart_at(FeatureLevel::V0_3);
-    cluster.elect(1);
-    assert_eq!(read_messages(cluster, 2, 1), 6);
 }
 
 /// The network delivers nothing here, as on a slow line.

@@ -6,7 +6,6 @@ use super::stalled_disks::{Part, settle_without, ticks_without};
 use crate::api::{Input, Refusal};
 use quorate_proto::quoratepb::LeaseRequest;
 use quorate_proto::quoratepb::member_change::Action;
-use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Number of leases. In tests, they do not fit into one message, so every transfer of deadlines takes several pages.
 const LEASES: i64 = 11;
@@ -273,19 +272,6 @@ fn voters_change_only_while_their_quorum_has_every_renewal() {
 
     fail_over(&mut cluster, 1, 4);
     assert!(remaining_ms(&mut cluster, 4, 1) >= 9_000);
-}
-
-/// Below the feature level for replicated renewals, a member computes the remaining TTL itself. Its leader may run
-/// release 0.2.0, which would never reply.
-#[test]
-fn below_feature_level_3_a_member_answers_ttl_queries_itself() {
-    let mut cluster = with_leases(&[1, 2, 3]);
-    cluster.crash(2);
-    cluster.member(2).level = FeatureLevel::BASE;
-    cluster.start(2);
-    ticks(&mut cluster, 18);
-    isolate(&mut cluster, &[2]);
-    assert_eq!(remaining_ms(&mut cluster, 2, 1), 8_000);
 }
 
 /// etcd may renew a lease for three election timeouts, so a lease of 2 s must last for 5 s, whichever member leads by then.

@@ -2,7 +2,6 @@
 
 use super::cluster::{Cluster, put};
 use crate::api::Input;
-use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Elects a leader among `majority`, which includes member 3 and then commits a write. Member 1 hears nothing, and still leads its old term.
 fn replace_leader_unnoticed(cluster: &mut Cluster, majority: &[u64]) {
@@ -65,9 +64,8 @@ fn a_follower_that_has_voted_since_drops_the_old_leaders_reply() {
 /// is older than a read that was queued before the duplicate, and must not confirm that read.
 #[test]
 fn a_copy_of_a_read_index_request_confirms_no_later_read() {
-    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
-    // At this level, a follower's read takes a round of heartbeats even with three voters.
-    cluster.restart_at(FeatureLevel::V0_3);
+    // A learner's read takes a round of heartbeats even with three voters.
+    let mut cluster = Cluster::new(&[1, 3, 4], &[2], |_| {});
     cluster.elect(1);
     cluster.input(2, Input::Read { ticket: 1 });
     let (_, _, request) = cluster.wire[0].clone();

@@ -14,7 +14,6 @@ use quorate_proto::quoratepb::{
     Command, CommandBatch, LeaseDeadline, LeaseRequest, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply,
     RecordsRequest,
 };
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::decode_change;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -87,10 +86,6 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
         // Example: members 1 2 3 learners 4 with waiting_max=3
         "members" => *cluster = new_cluster(&words[1..]),
         "add" => add_member(cluster, number(1)),
-        "level" => {
-            cluster.restart_at(FeatureLevel(number(1) as u32));
-            quiet = true;
-        }
         "elect" => {
             cluster.elect(number(1));
             quiet = true;

@@ -2,6 +2,7 @@
 
 use super::frame::{FrameError, FrameReader};
 use super::handlers::{Handlers, Services};
+use super::headers::{hex_header, text_header, timeline_of, timeline_text};
 use super::impairment::{IMPAIRMENT_HEADER, Impairment};
 use super::link::{Incoming, Link};
 use super::rejection::Rejection;
@@ -34,7 +35,6 @@ use quorate_proto::quoratepb::{TakeoverReport, TakeoverRunning, peer_message, ta
 use quorate_recovery_rules::fencing::{Certainty, FencingDecision, report_to_peer};
 use quorate_recovery_rules::start;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::timeline::TimelineId;
 use quorate_store::store::EMPTY_FINGERPRINT;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ async fn respond(request: Request<Body>, caller: &Caller, transport: &Transport,
     }
 
     let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
-    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let header = |name| text_header(request.headers(), name).unwrap_or_default();
     let sender = Sender {
         id: from,
         urls: header(URLS_HEADER),
@@ -177,8 +177,7 @@ fn route_request(request: Request<Body>, transport: &Transport, origin: Origin) 
             // The index is read first, so that the list is at least that new.
             let applied_index = reader.applied_index().to_string();
             let response = with_header(json(members_json(reader)), APPLIED_HEADER, &applied_index);
-            let TimelineId { id, index } = transport.timeline();
-            let response = with_header(response, TIMELINE_HEADER, &format!("{id:x}/{index:x}"));
+            let response = with_header(response, TIMELINE_HEADER, &timeline_text(transport.timeline()));
             with_header(response, SEEN_MEMBERS_HEADER, &heard.join(","))
         }
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster().version())),
@@ -235,7 +234,6 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         Err(rejection) => return reject(rejection, request.headers(), transport),
     };
     let process = process_of(request.headers());
-    let receipts = release_of(request.headers()).receipts();
     let has_header = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
     let deduplication = match purpose {
         Purpose::Messages | Purpose::Control | Purpose::Reverse => Deduplication::Nothing,
@@ -260,12 +258,12 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
                     Origin::Reverse { .. } => Incoming::Reverse,
                 };
                 let number = link.incoming_opened(incoming);
-                receive_messages(StreamReader::new(stream, receipts), frames, &link, &transport_of_task).await;
+                receive_messages(StreamReader::new(stream), frames, &link, &transport_of_task).await;
                 link.incoming_lost(number);
             }
             Purpose::Control => {
                 let _open = link.control_opened();
-                receive_messages(StreamReader::new(stream, receipts), frames, &link, &transport_of_task).await;
+                receive_messages(StreamReader::new(stream), frames, &link, &transport_of_task).await;
             }
             Purpose::Snapshot => {
                 snapshot::receive(stream, frames, &link, deduplication, transport_of_task.config()).await
@@ -297,31 +295,14 @@ fn log_refusal(message: &str, reason: &str, headers: &http::HeaderMap, transport
     }
 }
 
-fn hex_header(headers: &http::HeaderMap, name: &str) -> Option<u64> {
-    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
-}
-
-/// Returns the id of the sender's process, or 0 for an older release that sends none.
+/// Returns the id of the sender's process, or 0 if it names none.
 fn process_of(headers: &http::HeaderMap) -> u64 {
     hex_header(headers, PROCESS_HEADER).unwrap_or(0)
 }
 
-fn release_of(headers: &http::HeaderMap) -> Release {
-    Release::of(|name| headers.get(name).and_then(|value| value.to_str().ok()))
-}
-
-/// Returns the sender's timeline. Older releases send none, and get the default.
-pub fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
-    let read = |text: &str| {
-        let (id, index) = text.split_once('/')?;
-        Some(TimelineId { id: u64::from_str_radix(id, 16).ok()?, index: u64::from_str_radix(index, 16).ok()? })
-    };
-    headers.get(TIMELINE_HEADER).and_then(|value| read(value.to_str().ok()?)).unwrap_or_default()
-}
-
 /// Validates an upgrade request, and registers its sender with the transport. Returns the sender's member id.
 fn validate_upgrade(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, Rejection> {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let header = |name: &str| text_header(headers, name);
     let id = |name: &str| hex_header(headers, name);
     if header("upgrade") != Some(PROTOCOL) {
         return Err(Rejection::IncompatibleVersion);
@@ -358,9 +339,7 @@ fn validate_upgrade(headers: &http::HeaderMap, transport: &Transport, origin: Or
     if !fits_fingerprint {
         return Err(Rejection::FingerprintMismatch);
     }
-    if release_of(headers).level < transport.config().reader.cluster().feature_level() {
-        return Err(Rejection::ReleaseTooOld);
-    }
+    Release::of(headers).check(transport.config().reader.cluster().feature_level())?;
     if transport.is_duplicate_process(from, process_of(headers)) {
         return Err(Rejection::DuplicateProcess);
     }

@@ -1,5 +1,6 @@
 //! Connects to a peer, and asks it to upgrade the connection to the members' protocol.
 
+use super::headers::{text_header, timeline_text};
 use super::keyring::Keyring;
 use super::rejection::CLUSTER_MISMATCH;
 use super::{
@@ -7,6 +8,8 @@ use super::{
     PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SIGNATURE_HEADER, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DUPLICATE_PROCESS, REMOVED, SUPERSEDED, SUPERSEDED_UNCONFIRMED};
+use http::response::Parts;
+use http::{HeaderMap, Response, StatusCode};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::client::connect::{ConnectError, classify, host_name, open};
@@ -28,6 +31,8 @@ use tokio::time::timeout;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the response's head, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4096;
+/// Maximum number of headers in the response.
+const HEADERS_MAX: usize = 64;
 /// The error if a peer closes the connection right after the TLS handshake. A peer does that if the certificate fails the
 /// checks that follow the handshake: the revocation list, and the address from which the certificate comes.
 const CLOSED_AFTER_HANDSHAKE: &str = "the peer ended the connection as soon as hands were shaken; its log says why";
@@ -133,8 +138,8 @@ impl OwnUrls {
 #[derive(Debug)]
 pub(super) struct Upgraded {
     pub(super) stream: Stream,
-    /// The head of the response.
-    pub(super) head: String,
+    /// The headers of the response.
+    pub(super) headers: HeaderMap,
     /// The bytes after the head that were already read.
     pub(super) buffered: Vec<u8>,
 }
@@ -158,7 +163,7 @@ pub(super) async fn dial(
 
     // TLS has proven the host, and only the member `route.to` of this cluster upgrades the connection. A refusal may come from
     // another member that has taken over the address.
-    if header_in(&upgraded.head, KEY_HEADER).is_some_and(|key| keyring.learn(route.to, key)) {
+    if text_header(&upgraded.headers, KEY_HEADER).is_some_and(|key| keyring.learn(route.to, key)) {
         tokio::task::spawn_blocking(move || keyring.save());
     }
     Ok(upgraded)
@@ -174,12 +179,12 @@ pub(super) async fn upgrade(
 ) -> Result<Upgraded, DialError> {
     let host = address.map_or("localhost", host_name);
     let is_encrypted = address.is_some_and(Address::is_encrypted);
-    let TimelineId { id, index } = *route.timeline.lock();
+    let timeline = timeline_text(*route.timeline.lock());
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {FINGERPRINT_HEADER}: {:x}\r\n{TIMELINE_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{extra_headers}Content-Length: 0\r\n\r\n",
+         {FINGERPRINT_HEADER}: {:x}\r\n{TIMELINE_HEADER}: {timeline}\r\n{PROOF_HEADER}: {}\r\n{extra_headers}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
@@ -193,54 +198,53 @@ pub(super) async fn upgrade(
     let exchange = async {
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
-        let mut head = Vec::new();
-        let end = loop {
-            if let Some(end) = head.windows(4).position(|window| window == b"\r\n\r\n") {
-                break end;
-            }
-            if head.len() >= RESPONSE_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "an answer without end").into());
-            }
-            let mut chunk = [0; 512];
-            match stream.read(&mut chunk).await.map_err(classify)? {
-                0 if is_encrypted && head.is_empty() => {
-                    return Err(ConnectError::Handshake(CLOSED_AFTER_HANDSHAKE.to_owned()).into());
-                }
-                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                count => head.extend_from_slice(&chunk[..count]),
-            }
-        };
-        let text = String::from_utf8_lossy(&head[..end]);
-        if is_encrypted {
-            let certificate = header_in(&text, CERTIFICATE_HEADER).map(str::to_owned);
-            let urls = header_in(&text, LISTED_HEADER).into_iter().flat_map(|urls| urls.split(','));
-            route
-                .attestations
-                .lock()
-                .insert(route.to, Attestation { certificate, urls: urls.map(str::to_owned).collect() });
-        }
-
-        let status = text.lines().next().unwrap_or_default();
-        let rest = &head[end + 4..];
-        match status.strip_prefix("HTTP/1.1 ").and_then(|code| code.get(..3)) {
-            Some("101") => Ok((text.into_owned(), rest.to_vec())),
-            Some("410") => Err(DialError::Removed),
-            Some("423") => Err(DialError::Replaced(Certainty::Certain)),
-            Some("424") => Err(DialError::Replaced(Certainty::Unconfirmed)),
-            Some("409") => Err(DialError::DuplicateProcess),
-            _ => Err(DialError::Rejected {
-                status: status.to_owned(),
-                body: String::from_utf8_lossy(rest).trim().to_owned(),
-            }),
-        }
+        read_response(&mut stream, is_encrypted).await
     };
-    let (head, buffered) =
+    let response =
         timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    Ok(Upgraded { stream, head, buffered })
+    let (Parts { status, headers, .. }, buffered) = response.into_parts();
+
+    if is_encrypted {
+        let certificate = text_header(&headers, CERTIFICATE_HEADER).map(str::to_owned);
+        let urls = text_header(&headers, LISTED_HEADER).into_iter().flat_map(|urls| urls.split(','));
+        route
+            .attestations
+            .lock()
+            .insert(route.to, Attestation { certificate, urls: urls.map(str::to_owned).collect() });
+    }
+    match status {
+        StatusCode::SWITCHING_PROTOCOLS => Ok(Upgraded { stream, headers, buffered }),
+        StatusCode::GONE => Err(DialError::Removed),
+        StatusCode::LOCKED => Err(DialError::Replaced(Certainty::Certain)),
+        StatusCode::FAILED_DEPENDENCY => Err(DialError::Replaced(Certainty::Unconfirmed)),
+        StatusCode::CONFLICT => Err(DialError::DuplicateProcess),
+        _ => Err(DialError::Rejected {
+            status: format!("HTTP/1.1 {status}"),
+            body: String::from_utf8_lossy(&buffered).trim().to_owned(),
+        }),
+    }
 }
 
-/// Finds a header in the head of a response.
-pub(super) fn header_in<'a>(head: &'a str, wanted: &str) -> Option<&'a str> {
-    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+/// Reads the head of a response. The body holds the bytes that have arrived with it.
+async fn read_response(stream: &mut Stream, is_encrypted: bool) -> Result<Response<Vec<u8>>, DialError> {
+    let mut received = Vec::with_capacity(RESPONSE_BYTES_MAX);
+    while received.len() < RESPONSE_BYTES_MAX {
+        match stream.read_buf(&mut received).await.map_err(classify)? {
+            0 if is_encrypted && received.is_empty() => {
+                return Err(ConnectError::Handshake(CLOSED_AFTER_HANDSHAKE.to_owned()).into());
+            }
+            0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            _ => {}
+        }
+
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut head = httparse::Response::new(&mut headers);
+        if let httparse::Status::Complete(end) = head.parse(&received).map_err(io::Error::other)? {
+            let response = Response::builder().status(head.code.unwrap_or_default());
+            let response =
+                head.headers.iter().fold(response, |response, header| response.header(header.name, header.value));
+            return Ok(response.body(received[end..].to_vec()).map_err(io::Error::other)?);
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::InvalidData, "an answer without end").into())
 }

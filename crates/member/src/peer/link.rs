@@ -10,11 +10,12 @@
 
 use super::clock::{self, DriftChange, DriftMonitor, Reading};
 use super::config::PeerConfig;
-use super::dial::{DialError, Route, Upgraded, dial, header_in, upgrade};
+use super::dial::{DialError, Route, Upgraded, dial, upgrade};
+use super::headers::hex_header;
 use super::offers::{DIRECT_TIMEOUT, Offers};
 use super::queue::{Queued, QueuedKind};
-use super::release::{Release, TOO_OLD};
-use super::stream::{Receipts, StreamWriter};
+use super::release::Release;
+use super::stream::StreamWriter;
 use super::warning_limiter::WarningLimiter;
 use super::{CONTROL_PATH, PROCESS_HEADER, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, MonotonicReading};
@@ -50,7 +51,7 @@ const DUPLICATE_PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between probes until the peer has reported its clock.
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of probes at the short interval. Older releases never report their clock.
+/// Maximum number of probes at the short interval.
 const FIRST_PROBES_MAX: u64 = 20;
 
 /// How long a peer may be unreachable before the first warning is logged.
@@ -71,7 +72,7 @@ struct State {
     active_since: Option<Instant>,
     /// The release that the peer reported on the main connection.
     release: Option<Release>,
-    /// The peer's process that answered on the latest main connection. Releases up to 0.4.0 do not name it.
+    /// The peer's process that answered on the latest main connection.
     process: Option<u64>,
     /// When the last probe, probe reply or new connection arrived from the peer.
     last_seen: Option<Instant>,
@@ -521,24 +522,22 @@ impl Link {
         }
     }
 
-    /// Connects the main stream. Fails if the peer's release is too old for the cluster's feature level.
+    /// Connects the main stream. Fails if the peer's release is too old.
     async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
-        let Upgraded { stream, head, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
-        let release = Release::of_head(&head);
-        if release.level < config.reader.cluster().feature_level() {
+        let Upgraded { stream, headers, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
+        let release = Release::of(&headers);
+        if let Err(rejection) = release.check(config.reader.cluster().feature_level()) {
             let status = format!("the peer runs Quorate {}", release.version);
-            return Err(DialError::Rejected { status, body: TOO_OLD.to_owned() });
+            return Err(DialError::Rejected { status, body: rejection.to_string() });
         }
 
-        let process = header_in(&head, PROCESS_HEADER).and_then(|text| u64::from_str_radix(text, 16).ok());
-        self.state.lock().process = process;
+        self.state.lock().process = hex_header(&headers, PROCESS_HEADER);
         Ok((stream, release))
     }
 
     /// Sends messages over a main connection until it breaks. Meanwhile it keeps the control stream connected and probes
     /// the peer.
     async fn serve(&self, stream: Stream, release: Release, route: &Route, dialer: &TlsDialer) {
-        let receipts = release.receipts();
         {
             let mut state = self.state.lock();
             (state.was_connected, state.active_since, state.release) = (true, Some(Instant::now()), Some(release));
@@ -552,8 +551,8 @@ impl Link {
         self.connections.send_modify(|connections| connections.is_connected = true);
 
         let (error, unsent) = tokio::select! {
-            lost = self.main.pump(stream, receipts) => lost,
-            () = self.keep_control(route, dialer), if receipts == Receipts::Yes => unreachable!("it has no end"),
+            lost = self.main.pump(stream) => lost,
+            () = self.keep_control(route, dialer) => unreachable!("it has no end"),
             () = self.detect_exit() => unreachable!("it has no end"),
             () = self.measure() => unreachable!("it has no end"),
         };
@@ -578,7 +577,7 @@ impl Link {
             // Drop stale control messages. Their senders repeat them.
             drop(self.control.take_unsent());
             let error = match self.dial(CONTROL_PATH, "", route, dialer).await {
-                Ok(Upgraded { stream, .. }) => self.control.pump(stream, Receipts::Yes).await.0.to_string(),
+                Ok(Upgraded { stream, .. }) => self.control.pump(stream).await.0.to_string(),
                 Err(error) => error.to_string(),
             };
             tracing::debug!("remote-peer-id" = format!("{:x}", self.peer), error, "no control connection to a peer");

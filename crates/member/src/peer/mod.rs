@@ -13,6 +13,7 @@ mod frame;
 #[cfg(test)]
 mod fuzz;
 mod handlers;
+mod headers;
 mod impairment;
 mod keyring;
 mod link;
@@ -32,10 +33,10 @@ mod warning_limiter;
 #[cfg(test)]
 mod tests;
 
-pub use accept::timeline_of;
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
 pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
+pub use headers::timeline_of;
 pub use impairment::{Impairment, can_others_serve, impaired_peers};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;

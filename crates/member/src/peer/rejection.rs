@@ -1,6 +1,5 @@
 //! The reasons why a member rejects a peer's connection.
 
-use super::release::TOO_OLD;
 use crate::membership::{DUPLICATE_PROCESS, REMOVED, SUPERSEDED, SUPERSEDED_UNCONFIRMED};
 use http::StatusCode;
 use thiserror::Error;
@@ -50,8 +49,17 @@ pub(super) enum Rejection {
     )]
     FingerprintMismatch,
     /// The sender's release does not understand the cluster's feature level.
-    #[error("{TOO_OLD}")]
+    #[error(
+        "the member's release is too old for the feature level of its cluster: upgrade it to the release that the other \
+         members run"
+    )]
     ReleaseTooOld,
+    /// The sender's release is older than the previous one.
+    #[error(
+        "Quorate 0.8 does not talk to releases before 0.7: upgrade all members to 0.7.0 first, or stop them all and start \
+         them with 0.8"
+    )]
+    ReleaseSkipped,
     /// Another process is connected as the same member.
     #[error("{DUPLICATE_PROCESS}")]
     DuplicateProcess,
@@ -74,6 +82,7 @@ impl Rejection {
             | Self::MemberMismatch
             | Self::FingerprintMismatch
             | Self::ReleaseTooOld
+            | Self::ReleaseSkipped
             | Self::UnknownMember => StatusCode::PRECONDITION_FAILED,
         }
     }
@@ -89,6 +98,7 @@ impl Rejection {
             Self::IncompatibleVersion
             | Self::MemberMismatch
             | Self::ReleaseTooOld
+            | Self::ReleaseSkipped
             | Self::DuplicateProcess
             | Self::UnknownMember => "ignored streaming request",
         }

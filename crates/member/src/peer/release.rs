@@ -1,40 +1,59 @@
 //! The release that a peer names when a connection begins.
 
-use super::dial::header_in;
-use super::stream::Receipts;
+use super::headers::text_header;
+use super::rejection::Rejection;
 use super::{LEVEL_HEADER, VERSION_HEADER};
+use http::HeaderMap;
 use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Maximum number of characters that are kept of a peer's version.
 const VERSION_CHARS_MAX: usize = 32;
-
-/// Why a member below the cluster's feature level is refused. Its log shows this text.
-pub(super) const TOO_OLD: &str = "the member's release is too old for the feature level of its cluster: upgrade it to the release \
-                                  that the other members run";
+/// The major and minor version of the previous release. Its feature level does not identify it, because 0.5.0 has the same.
+const PREVIOUS: [u32; 2] = [0, 7];
 
 /// A peer's release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The highest feature level that it understands.
     pub level: FeatureLevel,
-    /// The version, for example "0.2.0". It is empty if the peer sends none.
+    /// The version, for example "0.7.0". It is empty if the peer sends none.
     pub version: String,
 }
 
 impl Release {
     /// Reads the headers of a request or a response.
-    pub(super) fn of<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let level = header(LEVEL_HEADER).and_then(|text| text.parse().ok()).map_or(FeatureLevel::BASE, FeatureLevel);
-        let version = header(VERSION_HEADER).unwrap_or_default().chars().filter(char::is_ascii_graphic);
-        Self { level, version: version.take(VERSION_CHARS_MAX).collect() }
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let level = text_header(headers, LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or_default();
+        let version = text_header(headers, VERSION_HEADER).unwrap_or_default().chars().filter(char::is_ascii_graphic);
+        Self { level: FeatureLevel(level), version: version.take(VERSION_CHARS_MAX).collect() }
     }
 
-    /// Reads the head of a response.
-    pub(super) fn of_head(head: &str) -> Self {
-        Self::of(|wanted| header_in(head, wanted))
+    /// Checks that this member may talk to a peer of this release, in a cluster at `cluster_level`.
+    pub(super) fn check(&self, cluster_level: FeatureLevel) -> Result<(), Rejection> {
+        if self.version.split('.').map_while(|number| number.parse::<u32>().ok()).lt(PREVIOUS) {
+            Err(Rejection::ReleaseSkipped)
+        } else if self.level < cluster_level {
+            Err(Rejection::ReleaseTooOld)
+        } else {
+            Ok(())
+        }
     }
+}
 
-    pub(super) fn receipts(&self) -> Receipts {
-        if self.level >= FeatureLevel::V0_3 { Receipts::Yes } else { Receipts::No }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_previous_release_and_later_ones_are_peers() {
+        let check = |version: &str, cluster| {
+            Release { level: FeatureLevel(5), version: version.to_owned() }.check(FeatureLevel(cluster))
+        };
+        for version in ["", "0", "0.2.0", "0.6.0", "0.6.9+local"] {
+            assert_eq!(check(version, 0), Err(Rejection::ReleaseSkipped), "{version}");
+        }
+        for version in ["0.7.0", "0.7.0+local", "0.10.0", "1.0.0"] {
+            assert_eq!((check(version, 5), check(version, 6)), (Ok(()), Err(Rejection::ReleaseTooOld)), "{version}");
+        }
     }
 }

@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Pause after a failed offer. It doubles up to `RETRY_PAUSE_MAX`, because older releases refuse every offer.
+/// Pause after a failed offer. It doubles up to `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long a connection may stay after its first request, unless that upgraded it.

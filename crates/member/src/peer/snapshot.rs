@@ -115,12 +115,10 @@ pub(super) async fn send(
 ) -> Result<u64, SnapshotError> {
     let line = |header: &str| format!("{header}: {RUNS_DIGEST}\r\n");
     let extra_headers: String = Deduplication::Segments.headers().iter().map(|header| line(header)).collect();
-    let Upgraded { mut stream, head, buffered } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
+    let Upgraded { mut stream, headers, buffered } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
     allow_pauses(&stream)?;
-    let deduplication = Deduplication::negotiate(|header| {
-        let expected = line(header);
-        head.lines().any(|answered| answered.eq_ignore_ascii_case(expected.trim_end()))
-    });
+    let deduplication =
+        Deduplication::negotiate(|header| headers.get(header).is_some_and(|digest| digest == RUNS_DIGEST));
     stream.write_all(&frame_message(message)).await?;
     if deduplication == Deduplication::Segments {
         stream.write_all(&frame(&offer(&built.checkpoint))).await?;

@@ -40,13 +40,6 @@ const QUIET_INTERVALS: u32 = 2;
 /// seconds.
 const DEAD_INTERVALS: u32 = 5;
 
-/// Whether the receiver writes receipts. Releases up to 0.2.0 neither write nor expect them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Receipts {
-    Yes,
-    No,
-}
-
 #[derive(Default)]
 struct State {
     queue: Queue,
@@ -107,7 +100,7 @@ impl StreamWriter {
 
     /// Writes queued messages to a connection until it breaks. Returns the error, and the messages that cannot have
     /// arrived.
-    pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> (io::Error, VecDeque<Queued>) {
+    pub(super) async fn pump(&self, stream: Stream) -> (io::Error, VecDeque<Queued>) {
         // The guard also closes the stream when this future is dropped.
         let _close = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
@@ -119,7 +112,7 @@ impl StreamWriter {
         self.state.lock().connection = Some(Connection { stream, task: Waker::noop().clone(), error: None });
         let error = tokio::select! {
             error = poll_fn(|cx| self.poll_pump(cx)) => error,
-            error = self.read_receipts(from, receipts) => error,
+            error = self.read_receipts(from) => error,
         };
 
         // Close first, so that no other thread writes after the queue was taken.
@@ -161,17 +154,17 @@ impl StreamWriter {
 
     /// Reads receipts, and returns when the connection ends or the receipts stop. It counts intervals instead of
     /// elapsed time, so that a pause of this process is not mistaken for a silent peer.
-    async fn read_receipts(&self, mut from: impl AsyncRead + Unpin, receipts: Receipts) -> io::Error {
+    async fn read_receipts(&self, mut from: impl AsyncRead + Unpin) -> io::Error {
         let mut silent_intervals = 0;
         let mut bytes = [0; 16];
         while silent_intervals <= DEAD_INTERVALS {
             tokio::select! {
                 read = from.read(&mut bytes) => match read {
-                    Ok(1..) if receipts == Receipts::Yes => silent_intervals = 0,
-                    Ok(_) => return io::ErrorKind::UnexpectedEof.into(),
+                    Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
+                    Ok(_) => silent_intervals = 0,
                     Err(error) => return error,
                 },
-                () = ticker::tick(RECEIPT_INTERVAL), if receipts == Receipts::Yes => silent_intervals += 1,
+                () = ticker::tick(RECEIPT_INTERVAL) => silent_intervals += 1,
             }
 
             // Provoke a receipt with an empty message. If the queue is full, its messages serve the same purpose.
@@ -186,13 +179,13 @@ impl StreamWriter {
 /// The receiving side of a stream. It writes periodic receipts while bytes arrive, even in the middle of a long frame.
 pub(super) struct StreamReader {
     stream: Stream,
-    /// When the next receipt is due, or `None` if the sender expects no receipts.
-    receipt_due: Option<Instant>,
+    /// When the next receipt is due.
+    receipt_due: Instant,
 }
 
 impl StreamReader {
-    pub(super) fn new(stream: Stream, receipts: Receipts) -> Self {
-        Self { stream, receipt_due: (receipts == Receipts::Yes).then(|| Instant::now() + RECEIPT_INTERVAL) }
+    pub(super) fn new(stream: Stream) -> Self {
+        Self { stream, receipt_due: Instant::now() + RECEIPT_INTERVAL }
     }
 }
 
@@ -202,8 +195,8 @@ impl AsyncRead for StreamReader {
         ready!(Pin::new(&mut *stream).poll_read(cx, buffer))?;
 
         let now = Instant::now();
-        if receipt_due.is_some_and(|due| due <= now) {
-            *receipt_due = Some(now + RECEIPT_INTERVAL);
+        if *receipt_due <= now {
+            *receipt_due = now + RECEIPT_INTERVAL;
             // A receipt that cannot be written is skipped. If that persists, the connection is unusable, and the sender
             // rightly replaces it.
             let _ = Pin::new(&mut *stream).poll_write(cx, &[RECEIPT]);
@@ -241,7 +234,7 @@ mod tests {
             from.read_exact(&mut [0; 100]).await.expect("read");
             tokio::io::AsyncWriteExt::shutdown(&mut from).await.expect("shut down");
         };
-        let ((_, unsent), ()) = tokio::join!(writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No), receiver);
+        let ((_, unsent), ()) = tokio::join!(writer.pump(Stream::Plain(Socket::Tcp(to))), receiver);
         assert!(matches!(unsent.front(), Some(rest) if rest.framed.len() > 10) && unsent.len() == 1);
     }
 
@@ -252,7 +245,7 @@ mod tests {
         let writer = StreamWriter::new(Arc::default());
         assert!(writer.push(forward(10)).is_ok() && writer.push(forward(1 << 20)).is_ok());
 
-        let (_, unsent) = writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await;
+        let (_, unsent) = writer.pump(Stream::Plain(Socket::Tcp(to))).await;
         assert_eq!(unsent.iter().map(|queued| queued.framed.len()).collect::<Vec<_>>(), [1 << 20]);
     }
 
@@ -265,7 +258,7 @@ mod tests {
             let writer = Arc::new(StreamWriter::new(Arc::default()));
             let pumping = tokio::spawn({
                 let writer = writer.clone();
-                async move { writer.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await }
+                async move { writer.pump(Stream::Plain(Socket::Tcp(to))).await }
             });
             let sending = std::thread::spawn({
                 let writer = writer.clone();

@@ -51,7 +51,7 @@ struct Peer {
 
 struct Receiving {
     task: Task,
-    /// Identifies the peer's process. It is 0 for older releases, which do not send it.
+    /// Identifies the peer's process.
     process: u64,
 }
 
@@ -151,7 +151,7 @@ impl Transport {
     }
 
     /// Returns whether a peer with this fingerprint may connect. The fingerprint 0 matches any fingerprint: a member that
-    /// joined empty has no fingerprint until its first snapshot, and older releases send none.
+    /// joined empty has no fingerprint until its first snapshot.
     pub(super) fn accepts_fingerprint(&self, fingerprint: u64) -> bool {
         self.inner.has_seen_restored_peer.fetch_or(fingerprint > EMPTY_FINGERPRINT, Relaxed);
         // Compare with the store's fingerprint, which may be newer than `Inner::fingerprint`.

@@ -2,8 +2,8 @@
 
 use super::users::AuthGate;
 use quorate_daemon::notify_ready;
-use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
+use quorate_member::{MemberHandle, is_level_settled, until_level_settled};
 use quorate_net::connection::Traffic;
 use quorate_net::listen::Listener;
 use quorate_net::tls::Security;
@@ -17,7 +17,6 @@ use tokio::sync::watch;
 
 /// Pause before something that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
 /// Election timeouts in which a leader is found if most members run.
 const LEADER_WAIT_ELECTIONS: u32 = 3;
 
@@ -49,10 +48,11 @@ impl Served {
     }
 }
 
-/// Whether the cluster has this member's name and addresses. Clients wait until then: a member list without addresses would
-/// leave them without endpoints, and their requests would fail because there is no leader yet.
+/// Whether the cluster has its feature level, and this member's name and addresses. Clients wait until then: a member list without
+/// addresses would leave them without endpoints, and their requests would fail because there is no leader yet.
 pub(super) fn is_published(reader: &StoreReader, member_id: u64) -> bool {
-    !reader.cluster().timeline().awaits_revision_bump
+    is_level_settled(reader)
+        && !reader.cluster().timeline().awaits_revision_bump
         && reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
 
@@ -158,7 +158,7 @@ pub(super) async fn become_ready(
             }
         }
     }
-    quorate_member::await_imminent_feature_level(&handle, &peers).await;
+    until_level_settled(handle.reader()).await;
     gate.open().await;
 
     // The send fails if the member has no client addresses.

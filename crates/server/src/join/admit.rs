@@ -163,7 +163,7 @@ impl Admitter {
             _ => return Err(AdmissionError::NotAuto(joiner.name)),
         }
 
-        let join_plan = membership.plan_join(&joiner, self.learners_max, cluster_level)?;
+        let join_plan = membership.plan_join(&joiner, self.learners_max)?;
         if let Some(id) = join_plan.predecessors.iter().find(|&&id| self.is_reachable(id)) {
             return Err(AdmissionError::PredecessorAlive(*id));
         }

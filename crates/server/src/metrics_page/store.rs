@@ -3,7 +3,6 @@
 use crate::state::ServerState;
 use quorate_api_v3::maintenance::shown_size;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::{StoreReader, StoreStats};
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use ring::digest::{SHA256, digest};
@@ -19,11 +18,8 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     out.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.").show(stats.txns);
     out.counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.").show(stats.ranges);
     out.counter("etcd_debugging_lease_granted_total", "The total number of granted leases.").show(stats.leases_granted);
-    out.gauge(
-        "quorate_cluster_feature_level",
-        "The feature level that all members understand; 0 while one runs 0.2.0 or older.",
-    )
-    .show(u64::from(server.handle.reader().cluster().feature_level().0));
+    out.gauge("quorate_cluster_feature_level", "The feature level that all members understand.")
+        .show(u64::from(server.handle.reader().cluster().feature_level().0));
     out.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.").show(stats.leases_revoked);
     out.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases.")
         .show(stats.leases_expired);
@@ -129,9 +125,8 @@ fn retired_names(out: &mut Exposition, stats: &StoreStats) {
 }
 
 /// The digest as a caller without a user may see it. Two plain digests in a row give away the checksum of the value in between.
-/// Older releases show the plain one, so it stays while they may be members.
 fn shown_digest(reader: &StoreReader, plain: u64) -> u64 {
-    if !reader.access().auth_enabled() || reader.cluster().feature_level() < FeatureLevel::V0_3 {
+    if !reader.access().auth_enabled() {
         return plain;
     }
     let hashed = digest(&SHA256, &plain.to_be_bytes());

@@ -94,6 +94,7 @@ impl World {
         if self.options.admin {
             self.calls[call].caller = self.login(self.calls[call].client, member);
         }
+        // Below level 3, a member of the previous release still renews through the log.
         let renews_in_memory = self.process(member).reader.cluster().feature_level() >= FeatureLevel::V0_3;
         match self.calls[call].request.clone() {
             Request::Command(Operation::LeaseRenew(renew)) if renews_in_memory => {

@@ -61,7 +61,7 @@ impl World {
         let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
         let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
         let reader = &self.process(leader).reader;
-        let Ok(step) = reader.cluster().membership().plan_join(&joiner, 1, reader.cluster().feature_level()) else {
+        let Ok(step) = reader.cluster().membership().plan_join(&joiner, 1) else {
             return;
         };
         if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].is_permanently_down) {

@@ -101,8 +101,6 @@ pub struct BackupView {
     pub state: BackupState,
     /// The last entry that is applied as a whole.
     pub applied: Boundary,
-    /// Whether the cluster has feature level 3, from which on all members store `BackupMark::sequence` and `BackupMark::tokens`.
-    pub supports_tokens: bool,
     /// The cluster's timeline.
     pub timeline: Timeline,
     /// The fingerprint of the data that the cluster began with.
@@ -152,7 +150,7 @@ impl BackupTracker {
 
     /// Accepts a member's mark, unless it belongs to another series or is behind the known one.
     pub(crate) fn apply_mark(&mut self, mark: &BackupMark) {
-        // During a rolling upgrade, a member with an older release may have skipped the series' command.
+        // In old logs, marks repeat the series, because release 0.1.0 skipped its command.
         if self.0.series.is_none() {
             self.0.series.clone_from(&mark.series);
         }

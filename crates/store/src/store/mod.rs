@@ -14,7 +14,6 @@ mod open;
 pub mod record_repair;
 pub mod salvage;
 
-use crate::meta::feature_level::FeatureLevel;
 use crate::meta::members::Membership;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::state::Core;
@@ -74,8 +73,6 @@ pub struct Position {
     /// Tells whether the last applied entry reached the store only through another member's snapshot. If so, this field
     /// equals `applied_index`, and this member's Raft log may lack that entry. Otherwise the field is 0.
     pub received_index: u64,
-    /// The cluster's feature level, which every member supports.
-    pub feature_level: FeatureLevel,
     /// The clock of the v2 tree as of its latest command, in ns since 1970; `None` if the clock was never set.
     pub v2_time_ns: Option<i64>,
 }
@@ -122,7 +119,6 @@ impl Store {
             leases: state.leases.records(),
             members: state.members.clone(),
             received_index: self.received_index_at(state.applied_index),
-            feature_level: state.feature_level,
             v2_time_ns: (state.v2.time_ns != 0).then_some(state.v2.time_ns),
         }
     }

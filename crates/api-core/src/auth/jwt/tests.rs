@@ -20,7 +20,7 @@ const ED25519_PUBLIC: &[u8] = file!("ed25519.pub.pem");
 const SECRET: &[u8] = b"a secret of some length";
 
 fn at(wall_ms: u64) -> ClockReading {
-    ClockReading { monotonic: Instant::now(), wall_ms, cluster: None }
+    ClockReading { monotonic: Instant::now(), wall_ms, cluster: Default::default() }
 }
 
 fn session() -> Session {
@@ -96,12 +96,13 @@ fn a_token_ends_at_its_time() {
     }
     let tokens = tokens("HS256", b"", SECRET);
     let begin = Instant::now();
-    let token =
-        tokens.issue(&session(), ClockReading { monotonic: begin, wall_ms: 5_000, cluster: None }).expect("a token");
+    let token = tokens
+        .issue(&session(), ClockReading { monotonic: begin, wall_ms: 5_000, cluster: Default::default() })
+        .expect("a token");
     let later = |seconds: u64| ClockReading {
         monotonic: begin + Duration::from_secs(seconds),
         wall_ms: 5_000 + seconds * 1_000,
-        cluster: None,
+        cluster: Default::default(),
     };
     assert!(tokens.check(token.as_bytes(), later(59)).is_some());
     assert_eq!(tokens.check(token.as_bytes(), later(60)), None, "also one that is remembered");

@@ -1,7 +1,7 @@
 //! Tests reverse connections, which an unreachable member opens for its peers to use.
 
 use super::*;
-use crate::peer::{PROTOCOL, REVERSE_PATH};
+use crate::peer::{CONTROL_PATH, PROTOCOL, REVERSE_PATH, VERSION_HEADER};
 
 /// Nobody listens there.
 const NOWHERE: &str = "http://127.0.0.1:1";
@@ -66,14 +66,21 @@ fn a_reverse_connection_needs_a_certificate_where_members_show_one() {
     });
 }
 
-/// Takes a connection and answers its upgrade; gives the request's head, too.
+/// Takes a connection that is no control connection, and answers its upgrade; gives the request's head, too.
 async fn accept_upgrade(listener: &TcpListener) -> (TcpStream, String) {
-    let (mut stream, _) = listener.accept().await.expect("a connection");
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(stream.read_u8().await.expect("a head"));
-    }
-    let answer = format!("HTTP/1.1 101 Switching Protocols\r\nUpgrade: {PROTOCOL}\r\nConnection: Upgrade\r\n\r\n");
+    let (mut stream, head) = loop {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.expect("a head"));
+        }
+        if !head.starts_with(format!("POST {CONTROL_PATH} ").as_bytes()) {
+            break (stream, head);
+        }
+    };
+    let answer = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: {PROTOCOL}\r\nConnection: Upgrade\r\n{VERSION_HEADER}: 0.7.0\r\n\r\n"
+    );
     stream.write_all(answer.as_bytes()).await.expect("write");
     (stream, String::from_utf8(head).expect("text"))
 }
@@ -96,7 +103,8 @@ fn a_reverse_connection_is_for_one_member_only() {
             assert_eq!(reverse.read_u8().await.expect("its word that it is ready"), 1);
             let request = format!(
                 "POST {STREAM_PATH} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
-                 x-cluster-id: {cluster:x}\r\nx-member-id: {from:x}\r\nx-to: {to:x}\r\nContent-Length: 0\r\n\r\n"
+                 x-cluster-id: {cluster:x}\r\nx-member-id: {from:x}\r\nx-to: {to:x}\r\n{VERSION_HEADER}: 0.7.0\r\n\
+                 Content-Length: 0\r\n\r\n"
             );
             reverse.write_all(request.as_bytes()).await.expect("write");
             let mut answer = [0; 12];

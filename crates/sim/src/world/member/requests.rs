@@ -12,7 +12,6 @@ use quorate_proto::quoratepb::{Command, LeaseReply, LeaseRequest, RaftMessage, c
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::lease::Leases;
 use quorate_store::storage::persist::Received;
 
@@ -81,9 +80,7 @@ impl World {
         let ticket = process.next_ticket;
         process.next_ticket += 1;
         process.lease_requests.insert(ticket, call);
-        if process.reader.cluster().feature_level() >= FeatureLevel::V0_3 {
-            self.calls[call].request = Request::LeaseAtLeader { id, renews };
-        }
+        self.calls[call].request = Request::LeaseAtLeader { id, renews };
 
         if renews && self.options.plant == Some(Plant::RenewLocally) {
             self.planted += 1;

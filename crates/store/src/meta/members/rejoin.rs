@@ -4,7 +4,6 @@
 //! server and the simulator both use [`Membership::plan_join`].
 
 use super::{Membership, is_plain_learner, share_url};
-use crate::meta::feature_level::FeatureLevel;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::member_change::Action;
@@ -41,7 +40,7 @@ fn is_predecessor_of(member: &Member, joiner: &Member) -> bool {
 
 impl Membership {
     /// Plans the changes for a joining member, which has a new id, a name and peer URLs. It may ask to be a replica.
-    pub fn plan_join(&self, joiner: &Member, learners_max: u32, level: FeatureLevel) -> Result<JoinPlan, JoinConflict> {
+    pub fn plan_join(&self, joiner: &Member, learners_max: u32) -> Result<JoinPlan, JoinConflict> {
         let is_predecessor = |member: &&Member| is_predecessor_of(member, joiner);
         if let Some(other) = self.iter().find(|member| !is_predecessor(member) && share_url(member, joiner)) {
             return Err(JoinConflict::UrlTaken(other.id));
@@ -82,10 +81,7 @@ impl Membership {
 
         match voters[..] {
             [] => {}
-            [voter] if level >= FeatureLevel::V0_3 => (addition.replaces, addition.rejoins) = (voter.id, true),
-            // Earlier releases let no two members have one URL, and the level cannot rise while the voter is away.
-            [voter] if share_url(voter, joiner) => changes.push(removal(voter)),
-            [voter] => addition.replaces = voter.id,
+            [voter] => (addition.replaces, addition.rejoins) = (voter.id, true),
             [one, other, ..] => return Err(JoinConflict::Ambiguous(one.id, other.id)),
         }
         changes.push(addition);
@@ -147,8 +143,8 @@ mod tests {
     }
 
     /// Each change as its action, its member, the voter that it replaces, and whether it rejoins.
-    fn changes(membership: &Membership, joiner: &Member, level: FeatureLevel) -> Vec<(Action, u64, u64, bool)> {
-        let changes = membership.plan_join(joiner, 1, level).unwrap().changes;
+    fn changes(membership: &Membership, joiner: &Member) -> Vec<(Action, u64, u64, bool)> {
+        let changes = membership.plan_join(joiner, 1).unwrap().changes;
         changes
             .iter()
             .map(|change| (change.action(), change.member.as_ref().unwrap().id, change.replaces, change.rejoins))
@@ -157,36 +153,25 @@ mod tests {
 
     #[test]
     fn a_known_name_replaces_its_voter_and_a_new_one_is_added() {
-        let newest = FeatureLevel::NEWEST;
-        assert_eq!(changes(&three(), &member(9, "b", "B"), newest), [(Action::Add, 9, 2, true)]);
-        assert_eq!(changes(&three(), &member(9, "b", "X"), newest), [(Action::Add, 9, 2, true)]);
-        assert_eq!(changes(&three(), &member(9, "x", "X"), newest), [(Action::Add, 9, 0, false)]);
-        assert_eq!(three().plan_join(&member(9, "x", "B"), 1, newest), Err(JoinConflict::UrlTaken(2)));
-        assert_eq!(three().plan_join(&member(9, "a", "B"), 1, newest), Err(JoinConflict::UrlTaken(2)));
+        assert_eq!(changes(&three(), &member(9, "b", "B")), [(Action::Add, 9, 2, true)]);
+        assert_eq!(changes(&three(), &member(9, "b", "X")), [(Action::Add, 9, 2, true)]);
+        assert_eq!(changes(&three(), &member(9, "x", "X")), [(Action::Add, 9, 0, false)]);
+        assert_eq!(three().plan_join(&member(9, "x", "B"), 1), Err(JoinConflict::UrlTaken(2)));
+        assert_eq!(three().plan_join(&member(9, "a", "B"), 1), Err(JoinConflict::UrlTaken(2)));
     }
 
     #[test]
     fn a_lasting_learner_keeps_no_voter_from_coming_back() {
         let mut membership = three();
         membership.members.insert(4, Member { is_learner: true, ..member(4, "d", "D") });
-        let addition = membership.plan_join(&member(9, "b", "B"), 1, FeatureLevel::NEWEST).unwrap().changes.remove(0);
+        let addition = membership.plan_join(&member(9, "b", "B"), 1).unwrap().changes.remove(0);
         assert_eq!(membership.check(&addition), Ok(()));
-    }
-
-    #[test]
-    fn below_the_level_a_voter_with_the_same_url_goes_first() {
-        let base = FeatureLevel::BASE;
-        assert_eq!(
-            changes(&three(), &member(9, "b", "B"), base),
-            [(Action::Remove, 2, 0, false), (Action::Add, 9, 0, false)]
-        );
-        assert_eq!(changes(&three(), &member(9, "b", "X"), base), [(Action::Add, 9, 2, false)]);
     }
 
     #[test]
     fn a_second_attempt_removes_the_learner_of_the_first_also_after_a_restart() {
         let mut membership = three();
-        let first = membership.plan_join(&member(8, "b", "B"), 1, FeatureLevel::NEWEST).unwrap().changes.remove(0);
+        let first = membership.plan_join(&member(8, "b", "B"), 1).unwrap().changes.remove(0);
         assert_eq!(
             membership.check(&MemberChange { rejoins: false, ..first.clone() }),
             Err(crate::error::Error::PeerUrlExists)
@@ -199,7 +184,7 @@ mod tests {
         let membership = Membership::load(&checkpoint);
         assert!(membership.is_rejoining(8));
         assert_eq!(
-            changes(&membership, &member(9, "b", "B"), FeatureLevel::NEWEST),
+            changes(&membership, &member(9, "b", "B")),
             [(Action::Remove, 8, 0, false), (Action::Add, 9, 2, true)]
         );
     }
@@ -208,7 +193,7 @@ mod tests {
     fn a_replica_needs_no_learner_slot_takes_no_vote_and_stays_a_replica() {
         let replica = |id, name, url| Member { is_learner: true, is_replica: true, ..member(id, name, url) };
         let addition = |membership: &Membership, joiner: Member| {
-            membership.plan_join(&joiner, 1, FeatureLevel::NEWEST).map(|mut step| step.changes.pop().unwrap())
+            membership.plan_join(&joiner, 1).map(|mut step| step.changes.pop().unwrap())
         };
         let mut membership = three();
         membership.members.insert(4, replica(4, "r", "R"));
@@ -227,7 +212,7 @@ mod tests {
     #[test]
     fn a_learner_that_an_operator_keeps_stays_one() {
         let membership = Membership::new([member(1, "a", "A"), Member { is_learner: true, ..member(2, "b", "B") }]);
-        let step = membership.plan_join(&member(9, "b", "B"), 1, FeatureLevel::NEWEST).unwrap();
+        let step = membership.plan_join(&member(9, "b", "B"), 1).unwrap();
         assert_eq!((step.predecessors, step.changes[1].auto_promote), (vec![2], false));
     }
 }

@@ -20,7 +20,7 @@ const CURRENT_KIND: Kind = Kind { magic: *b"QCUR", version: 1 };
 const CHECKPOINT: &str = "CHECKPOINT";
 /// A second copy of the checkpoint, in case the disk loses the first.
 const CHECKPOINT_COPY: &str = "CHECKPOINT.copy";
-/// Version 2 has the same body. It keeps releases that do not know feature levels from opening a store that has one.
+/// Version 1 has the same body, and is only read.
 const CHECKPOINT_KIND: Kind = Kind { magic: *b"QCKP", version: 2 };
 const FIRST_GENERATION: u64 = 1;
 
@@ -52,10 +52,8 @@ fn generation_of(name: &str) -> Option<u64> {
 /// returns.
 pub(crate) fn replace_checkpoint(disk: &dyn Disk, directory: &str, checkpoint: &Checkpoint) -> Result<(), DiskError> {
     let body = checkpoint.encode_to_vec();
-    let has_level = FeatureLevel(checkpoint.feature_level) > FeatureLevel::BASE;
-    let kind = if has_level { CHECKPOINT_KIND } else { Kind { version: 1, ..CHECKPOINT_KIND } };
-    framed::replace(disk, directory, CHECKPOINT, kind, &body)?;
-    framed::replace(disk, directory, CHECKPOINT_COPY, kind, &body)
+    framed::replace(disk, directory, CHECKPOINT, CHECKPOINT_KIND, &body)?;
+    framed::replace(disk, directory, CHECKPOINT_COPY, CHECKPOINT_KIND, &body)
 }
 
 /// Reads the checkpoint from one of its two files.
