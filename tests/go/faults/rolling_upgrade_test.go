@@ -4,7 +4,9 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
@@ -36,10 +38,7 @@ func TestRollingUpgrade(t *testing.T) {
 		f.traffic.goesOn("an upgrade", 5*enough)
 		if s == f.Members[1] {
 			f.leadsInTurn()
-			text, err := f.control(first, "member", "allow", "nobody")
-			if err == nil || !strings.Contains(text, "0.8") {
-				t.Errorf("a new command in the middle of an upgrade: %v: %s", err, text)
-			}
+			f.refusesNewCommands(first, last)
 		}
 	}
 	f.awaitLevel(newestLevel, f.Members...)
@@ -60,6 +59,45 @@ func TestRollingUpgrade(t *testing.T) {
 	f.Start(last)
 	if code := last.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(last.LogText(), "use a matching release") {
 		t.Errorf("the last release ends with %d on a folder of the upgraded cluster", code)
+	}
+}
+
+// The last release keeps the level of old data for as long as a member is away, and this release serves no client at that level.
+func TestRollingUpgradeFromALowLevel(t *testing.T) {
+	t.Parallel()
+	f := &field{t: t}
+	c := socketCluster(t, LastRelease(t))
+	upgraded, leader, away := c.Members[0], c.Members[1], c.Members[2]
+	unpack(t, filepath.Join(fixtures, "0.2.0.cluster.tar.gz"), filepath.Dir(leader.DataDir))
+	c.Start(upgraded)
+	c.Start(leader)
+	leader.AwaitReady()
+	if c.Leader() != leader {
+		upgraded, leader = leader, upgraded
+	}
+	f.awaitLevel("0", leader)
+
+	upgraded.AddFlags("--election-timeout=20000")
+	c.Change(upgraded, syscall.SIGKILL, Programs(t).Server)
+	upgraded.AwaitReady()
+	f.awaitLevel(lastLevel, upgraded, leader)
+	c.Start(away)
+	c.AwaitReady()
+	holdsOld(t, upgraded, "first")
+	c.Equal()
+}
+
+// refusesNewCommands asks an upgraded member while another one is not upgraded.
+func (f *field) refusesNewCommands(upgraded, behind *Server) {
+	if text, _ := f.control(upgraded, "member", "allow", "nobody"); !strings.Contains(text, "Nothing was changed") {
+		f.t.Errorf("a name is allowed in the middle of an upgrade: %s", text)
+	}
+	if text, err := f.control(upgraded, "limit", "set", "prefix:limited/", "--keys=10"); err != nil {
+		f.t.Errorf("a limit in the middle of an upgrade: %v: %s", err, text)
+	}
+	text, _ := f.control(upgraded, "limit", "set", "prefix:limited/", "--keys=5", "--for=1h")
+	if !strings.Contains(text, "all members must run Quorate 0.8 or later; "+behind.Name+" runs 0.7.0") {
+		f.t.Errorf("a limit is suspended in the middle of an upgrade: %s", text)
 	}
 }
 
