@@ -94,8 +94,6 @@ func openOld(t *testing.T, archive string) *Cluster {
 	case strings.HasSuffix(archive, ".backup.tar.gz"):
 		unpack(t, archive, source)
 		restore(t, s, "quorate", "backup", "restore", source, "--bump-revision=0")
-		// Backups before 0.4.0 do not say whether their data came from etcd, where v2 is off by default.
-		s.AddFlags("--enable-v2=true")
 	default:
 		unpack(t, archive, s.DataDir)
 		// Release 0.3.0 writes this file beside larger stores.
@@ -262,6 +260,8 @@ func saveSnapshot(t *testing.T, s *Server, archive string) {
 // restore makes a member's folder with a command line of our program.
 func restore(t *testing.T, s *Server, line ...string) {
 	t.Helper()
+	// Snapshots and old backups do not say whether their data came from etcd, where v2 is off by default.
+	s.AddFlags("--enable-v2=true")
 	command := exec.Command(Programs(t).Utility)
 	command.Args = append(line, "--data-dir", s.DataDir, "--name", s.Name,
 		"--initial-cluster", s.Name+"="+s.PeerURL, "--initial-advertise-peer-urls", s.PeerURL)
