@@ -17,12 +17,14 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 39] = [
+const EDGES: [(&str, &[&str]); 40] = [
     ("quorate-platform", &[]),
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &["quorate-platform"]),
     // Asking name servers: both who starts a member and who talks to one may have to.
     ("quorate-dns", &["quorate-platform"]),
+    // The server and two tools read YAML, and must agree on what a file says.
+    ("quorate-yaml", &["quorate-go-compat"]),
     ("quorate-etcd-releases", &[]),
     ("quorate-profile", &["quorate-platform"]),
     ("quorate-proto", &[]),
@@ -154,6 +156,7 @@ const EDGES: [(&str, &[&str]); 39] = [
         &[
             "quorate-etcd-releases",
             "quorate-go-compat",
+            "quorate-yaml",
             "quorate-net",
             "quorate-telemetry",
             "quorate-proto",
@@ -229,6 +232,7 @@ const EDGES: [(&str, &[&str]); 39] = [
             "quorate-server-config",
             "quorate-cli-utl",
             "quorate-go-compat",
+            "quorate-yaml",
             "quorate-proto",
             "quorate-store",
             "quorate-backup",
@@ -265,6 +269,7 @@ const EDGES: [(&str, &[&str]); 39] = [
         "quorate-cli-deploy",
         &[
             "quorate-go-compat",
+            "quorate-yaml",
             "quorate-backup",
             "quorate-dns",
             "quorate-net",

@@ -2,9 +2,8 @@
 //!
 //! Keys are compared as the server compares them: case does not matter, and an empty value counts as not given.
 
-use anyhow::ensure;
-use quorate_go_compat::user_file;
-use serde_yaml_ng::{Mapping, Value};
+use quorate_yaml::Dialect;
+use serde_json::Value;
 
 /// One top-level key.
 #[derive(Clone)]
@@ -29,18 +28,14 @@ pub(crate) struct Document {
 impl Entry {
     pub(crate) fn new(key: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
-        let lines = match &value {
-            Value::Null => format!("{key}:\n"),
-            value => serde_yaml_ng::to_string(&Mapping::from_iter([(key.into(), value.clone())])).expect("plain data"),
-        };
-        Self { key: key.to_owned(), value, above: String::new(), lines }
+        Self { key: key.to_owned(), lines: quorate_yaml::write(key, &value), value, above: String::new() }
     }
 
     /// Returns `None` unless the lines are one key that can be read without the rest of its file.
     fn read(above: String, lines: String) -> Option<Self> {
-        let map: Mapping = serde_yaml_ng::from_str(&lines).ok().filter(|_| !lines.starts_with('{'))?;
-        let [(key, value)] = <[_; 1]>::try_from(Vec::from_iter(map)).ok()?;
-        Some(Self { key: key.as_str()?.to_ascii_lowercase(), value, above, lines })
+        let whole = Document::read_whole(&lines).ok().filter(|_| !lines.starts_with(['{', '<']))?;
+        let [entry] = <[_; 1]>::try_from(whole.entries).ok()?;
+        Some(Self { above, lines, ..entry })
     }
 
     fn is_given(&self) -> bool {
@@ -49,28 +44,34 @@ impl Entry {
 }
 
 impl Document {
-    pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
-        user_file::check_yaml_size(text)?;
+    pub(crate) fn read(text: &str) -> Result<Self, quorate_yaml::Error> {
+        let whole = Self::read_whole(text)?;
 
-        let document = match Self::split(text) {
-            Some(document) => document,
-            None => {
-                // JSON and aliases cannot be taken apart by lines, so such a file is written out in the plain form.
-                let map: Mapping = serde_yaml_ng::from_str(text)?;
-                let entry = |(key, value): (Value, Value)| Some(Entry::new(&key.as_str()?.to_ascii_lowercase(), value));
-                let entries = map.into_iter().map(entry).collect::<Option<_>>();
-                Self { entries: entries.ok_or_else(|| anyhow::anyhow!("a key is not a string"))?, ..Self::default() }
-            }
-        };
-        ensure!(!document.has("<<"), "it has a merge key: write the keys of `<<` out");
+        // JSON, aliases and merge keys cannot be taken apart by lines, so such a file is written out in the plain form.
+        let is_same = |split: &Self| split.values().eq(whole.values());
+        Ok(match Self::split(text).filter(is_same) {
+            Some(split) => Self { repeated: whole.repeated, ..split },
+            None => whole,
+        })
+    }
+
+    /// Reads the values as the server does, without their comments and their spelling.
+    fn read_whole(text: &str) -> Result<Self, quorate_yaml::Error> {
+        let file = quorate_yaml::read(text, Dialect::Etcd)?;
+        file.ensure_is_alone()?;
+
+        let name = |key: &[u8]| String::from_utf8_lossy(key).to_ascii_lowercase();
+        let repeated = file.repeats.iter().map(|repeat| name(&repeat.key)).collect();
+        let mut document = Self { repeated, ..Self::default() };
+        for (key, node) in file.entries()? {
+            let key = name(key);
+            document.repeated.extend(document.has(&key).then(|| key.clone()));
+            document.set(Entry::new(&key, node.value()));
+        }
         Ok(document)
     }
 
     fn split(text: &str) -> Option<Self> {
-        // A comment must end where the parser ends it, or it would swallow the keys after it.
-        if text.contains(['\u{85}', '\u{2028}', '\u{2029}']) {
-            return None;
-        }
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
         let (mut blocks, mut comments) = (Vec::<(String, String)>::new(), String::new());
@@ -89,11 +90,13 @@ impl Document {
 
         let mut document = Self::default();
         for (above, lines) in blocks {
-            let entry = Entry::read(above, lines)?;
-            document.repeated.extend(document.has(&entry.key).then(|| entry.key.clone()));
-            document.set(entry);
+            document.set(Entry::read(above, lines)?);
         }
         Some(Self { end: comments, ..document })
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.entries.iter().map(|entry| (entry.key.as_str(), &entry.value))
     }
 
     /// Returns the file with its comments.
@@ -180,6 +183,8 @@ mod tests {
             "{\"a\": 1, \"b\": 1}",
             "{\n  \"a\": 1,\n  \"b\": 1\n}\n",
             "a: &one 1\nb: *one\n",
+            "x: &x {a: 1, b: 2}\n<<: *x\nb: 1\n",
+            "b: 2\n<<: {a: 1, b: 1}\n",
             "  a: 1\n  b: 1\n",
             "# head\ra: 1\r# more\rb: 1\r",
             "# head\u{85}a: 1\n# more\u{2028}b: 1\n",
@@ -187,16 +192,20 @@ mod tests {
             let copy = Document::read(&Document::read(text).unwrap().bare_text()).unwrap();
             assert_eq!([copy.get("a"), copy.get("b")], [Some(&Value::from(1)); 2], "{text}");
         }
-        for text in ["a: [1", "a: 1\n---\nb: 1", "a: &a {b: 1}\n<<: *a", "words"] {
-            assert!(Document::read(text).is_err(), "{text}");
-        }
     }
 
     #[test]
-    fn nesting_and_the_number_of_values_are_bounded() {
-        for text in [format!("a: {}", "[".repeat(5_000)), format!("a: [{}]", "1,".repeat(300_000))] {
-            let refusal = Document::read(&text).err().expect("it is too large").to_string();
-            assert!(refusal.starts_with("the file has more than"), "{refusal}");
+    fn a_refusal_names_its_line_and_its_cause() {
+        for (text, expected) in [
+            ("```yaml\nname: a\n```\n", "line 1: a fence of Markdown"),
+            ("name: a\ntls:\n\tx: 1\n", "line 3: it is indented with a tab"),
+            ("name: a\ndata-dir:\u{a0}d\n", "line 2: it has a no-break space"),
+            ("name: a\ntls:\n\u{a0}\u{a0}x: 1\n", "line 3: it has a no-break space"),
+            ("a: 1\n---\nb: 1", "line 3: a second document"),
+            ("# head\nwords", "line 2: expected keys and values"),
+        ] {
+            let refusal = Document::read(text).err().expect(text).to_string();
+            assert!(refusal.starts_with(expected), "{text:?}: {refusal}");
         }
     }
 }

@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(update_initial_cluster(&mut shared, &[first.entry(), second.entry()]), ["gone=http://g:1"]);
 
         let text = second.own_settings().merged_over(&shared).bare_text();
-        let settings: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text).unwrap();
+        let settings = quorate_yaml::read(&text, quorate_yaml::Dialect::Etcd).unwrap().root.unwrap().value();
         assert_eq!(settings["name"], "2");
         assert_eq!(settings["listen-peer-urls"], "https://0.0.0.0:2380");
         assert_eq!(settings["initial-cluster"], "no=https://[fd00::1]:2380,2=https://m2.example.com:2380");

@@ -11,7 +11,7 @@ use super::member::{Member, MemberEntry, ensure_distinct, update_initial_cluster
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
 use ring::digest::{SHA256, digest};
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 pub(crate) const SHARED_FILE: &str = "cluster.yaml";
 /// The subdirectory of a member has this file if `quorate adopt` has written it.

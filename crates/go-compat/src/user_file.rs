@@ -10,28 +10,6 @@ use std::path::Path;
 /// The most bytes of a file.
 pub const BYTES_MAX: usize = 64 << 20;
 
-/// The memory that each value of a YAML file counts beside its text.
-pub const YAML_VALUE_BYTES: usize = 256;
-/// The most opening brackets and braces in a YAML file. The parser's time for each token grows with their nesting.
-const YAML_BRACKETS_MAX: usize = 4096;
-
-/// A YAML file has too many values, or may nest them too deeply.
-#[derive(Debug, PartialEq, Eq)]
-pub struct YamlTooLarge {
-    /// The offset of the first character beyond the bound.
-    pub offset: usize,
-    most: usize,
-    marks: &'static str,
-}
-
-impl fmt::Display for YamlTooLarge {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "the file has more than {} {}", self.most, self.marks)
-    }
-}
-
-impl std::error::Error for YamlTooLarge {}
-
 /// The bytes of a file are no text.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NotText {
@@ -92,22 +70,6 @@ pub fn text(bytes: &[u8]) -> Result<String, NotText> {
         return Err(NotText { line: text.split('\n').count() });
     }
     Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
-
-/// Bounds the nesting and the number of values of a YAML file, since the parser loads the whole document before it returns any.
-///
-/// # Errors
-/// The text has too many of the characters that begin a value.
-pub fn check_yaml_size(text: &str) -> Result<(), YamlTooLarge> {
-    for (characters, most, marks) in [
-        (&['[', '{'][..], YAML_BRACKETS_MAX, "opening brackets and braces"),
-        (&[',', ':', '-', '?'][..], BYTES_MAX / YAML_VALUE_BYTES, "commas, colons, dashes and question marks"),
-    ] {
-        if let Some((offset, _)) = text.match_indices(characters).nth(most) {
-            return Err(YamlTooLarge { offset, most, marks });
-        }
-    }
-    Ok(())
 }
 
 /// Returns a PEM file in UTF-8, without the byte order marks that would hide blocks from a parser. A bundle that was joined from

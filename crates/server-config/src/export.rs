@@ -5,16 +5,16 @@ use super::flag_values::Note;
 use super::parse::{FileReader, given_values};
 use super::table::{Kind, find_setting};
 use quorate_go_compat::{parse_bool, parse_int, parse_nanoseconds, parse_uint};
-use serde_yaml_ng::{Mapping, Value};
+use serde_json::{Map, Value};
 
 /// Returns the keys of that file under their current names, and notes about the settings that are left out.
 pub fn export(
     arguments: &[String],
     environment: &[(String, String)],
     read: FileReader<'_>,
-) -> Result<(Mapping, Vec<Note>), String> {
+) -> Result<(Map<String, Value>, Vec<Note>), String> {
     let (values, mut notes) = given_values(arguments, environment, read)?;
-    let mut keys = Mapping::new();
+    let mut keys = Map::new();
     for (name, text) in values {
         let flag = find_setting(name).expect("a setting of the table");
         if text.is_empty() {
@@ -25,7 +25,7 @@ pub fn export(
         }
 
         let mut path = nested_key(name).unwrap_or(name).split('.');
-        let top = keys.entry(path.next().unwrap_or(name).into()).or_insert(Value::Null);
+        let top = keys.entry(path.next().unwrap_or(name)).or_insert(Value::Null);
         *path.fold(top, |section, key| &mut section[key]) = match flag.kind {
             Kind::Bool => parse_bool(&text)?.into(),
             Kind::Int => parse_int(&text, 0)?.into(),
@@ -58,7 +58,9 @@ mod tests {
             let flags = ["--advertise-client-urls=http://127.0.0.1:1".to_owned(), format!("--{}={text}", flag.name)];
             let (keys, _) = export(&flags, &[], &|_| unreachable!()).unwrap();
 
-            let read = |_: &str| Ok(serde_yaml_ng::to_string(&keys).unwrap().into_bytes());
+            let read = |_: &str| {
+                Ok(keys.iter().flat_map(|(key, value)| quorate_yaml::write(key, value).into_bytes()).collect())
+            };
             let values = |words: &[String]| given_values(words, &[], &read).unwrap().0;
             assert_eq!(values(&["--config-file=a".to_owned()]), values(&flags));
         }

@@ -6,7 +6,10 @@ use super::flag_values::Note;
 use super::retired::{self, RetiredSetting};
 use super::table::{Flag, Kind, Section, find, find_setting};
 use super::value::check;
-use super::yaml::{self, FileError, Node, Value};
+use quorate_go_compat::user_file;
+use quorate_yaml::{Content, Dialect, Error as FileError, Node};
+use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Keys of the maps within the map, and the flags that they stand for.
 const NESTED: &[(&str, &str)] = &[
@@ -96,8 +99,7 @@ pub(crate) fn read(
     retired: &mut Vec<RetiredSetting>,
     notes: &mut Vec<Note>,
 ) -> Result<Vec<(&'static Flag, String)>, String> {
-    let found = read_settings(bytes, retired, notes)
-        .map_err(|FileError { line, reason }| format!("configuration file: line {line}: {reason}"))?;
+    let found = read_settings(bytes, retired, notes).map_err(|error| format!("configuration file: {error}"))?;
     Ok(found.into_iter().map(|setting| (setting.flag, setting.text)).collect())
 }
 
@@ -106,30 +108,34 @@ fn read_settings(
     retired: &mut Vec<RetiredSetting>,
     notes: &mut Vec<Note>,
 ) -> Result<Vec<Setting>, FileError> {
-    let document = yaml::read(bytes)?;
-    notes.extend(document.repeats.into_iter().map(|repeat| repeated(repeat.key, repeat.earlier_line, repeat.line)));
-
-    let mut found = Vec::new();
-    match &document.root.value {
-        Value::Null => {}
-        Value::Map(map) => {
-            let mut current = Vec::new();
-            for (key, node) in map {
-                match retired_setting(key, node) {
-                    Some(setting) => retired.push(setting),
-                    None => current.push((key, node)),
-                }
-            }
-            read_map("", &current, &mut found, notes)?;
-        }
-        _ => return Err(FileError::new(document.root.line, "expected keys and values")),
+    let text = user_file::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
+    let document = quorate_yaml::read(&text, Dialect::Etcd)?;
+    for repeat in &document.repeats {
+        notes.push(repeated(String::from_utf8_lossy(&repeat.key).into_owned(), repeat.earlier_line, repeat.line));
     }
+    if let Some(line) = document.rest_line {
+        let text = "a second document begins in the configuration file. As in etcd, it is ignored";
+        notes.push(Note::warning(text, format!("line {line}")));
+    }
+
+    let (mut found, mut current) = (Vec::new(), BTreeMap::new());
+    for (key, node) in by_key(document.entries()?) {
+        match retired_setting(&key, &node.value()) {
+            Some(setting) => retired.push(setting),
+            None => drop(current.insert(key, node)),
+        }
+    }
+    read_map("", current, &mut found, notes)?;
 
     for Setting { flag, text, key_path, line } in &found {
         check(flag, text).map_err(|reason| FileError::new(*line, format!("{key_path}: {reason}")))?;
     }
     notes.extend(misplaced_tls_keys(&found));
     Ok(found)
+}
+
+fn by_key(entries: &[(impl AsRef<[u8]>, Node)]) -> BTreeMap<String, &Node> {
+    entries.iter().map(|(key, node)| (String::from_utf8_lossy(key.as_ref()).into_owned(), node)).collect()
 }
 
 /// Warns of TLS keys beside their section. Such a file was probably written for etcd, where they have no effect.
@@ -147,14 +153,14 @@ fn misplaced_tls_keys(found: &[Setting]) -> impl Iterator<Item = Note> {
 }
 
 /// Returns the setting of a top-level key, if its name or its value is retired.
-fn retired_setting(key: &str, node: &Node) -> Option<RetiredSetting> {
+fn retired_setting(key: &str, value: &Value) -> Option<RetiredSetting> {
     let name = key.to_ascii_lowercase();
     let flag = Flag { name: "", kind: retired::kind_of(&name)?, ..*find("name")? };
-    match text_of(&flag, &node.value) {
+    match text_of(&flag, value) {
         Ok(Some(text)) => RetiredSetting::of(&name, &text, key.to_owned()),
         _ if find(&name).is_some() => None,
         Ok(None) => Some(RetiredSetting::empty(key.to_owned())),
-        Err(_) => RetiredSetting::of(&name, node.text().unwrap_or_default(), key.to_owned()),
+        Err(_) => RetiredSetting::of(&name, value.as_str().unwrap_or_default(), key.to_owned()),
     }
 }
 
@@ -168,11 +174,11 @@ fn repeated(key: String, ignored_line: usize, line: usize) -> Note {
 /// Reads the map at `path`, which is empty for the top level and otherwise ends with a dot.
 fn read_map(
     path: &str,
-    map: &[(&String, &Node)],
+    map: BTreeMap<String, &Node>,
     found: &mut Vec<Setting>,
     notes: &mut Vec<Note>,
 ) -> Result<(), FileError> {
-    for &(key, node) in map {
+    for (key, node) in map {
         let key_path = format!("{path}{key}");
         let wrong = |reason: &str| FileError::new(node.line, format!("{key_path}: {reason}"));
         let section = format!("{}.", key_path.to_ascii_lowercase());
@@ -184,19 +190,15 @@ fn read_map(
 
         if let Some(name) = name {
             let flag = find_setting(name).expect("a setting of the table");
-            if let Some(text) = text_of(flag, &node.value).map_err(|kind| wrong(&format!("expected {kind}")))? {
+            if let Some(text) = text_of(flag, &node.value()).map_err(|kind| wrong(&format!("expected {kind}")))? {
                 add(found, Setting { flag, text, key_path: key_path.to_ascii_lowercase(), line: node.line }, notes)?;
             }
         } else if NESTED.iter().any(|(name, _)| name.starts_with(&section)) {
-            match &node.value {
-                Value::Null => {}
-                Value::Map(inner) => read_map(&section, &Vec::from_iter(inner), found, notes)?,
+            match &node.content {
+                Content::Map(inner) => read_map(&section, by_key(inner), found, notes)?,
+                _ if node.value().is_null() => {}
                 _ => return Err(wrong("expected keys and values")),
             }
-        } else if node.is_garbled {
-            let reason =
-                format!("the key {key:?} has //, /* or a quote, and may hide a setting. Begin a comment with #");
-            return Err(FileError::new(node.line, reason));
         } else if SECURITY_SECTIONS.contains(&path) {
             let known: Vec<&str> = NESTED.iter().filter_map(|(name, _)| name.strip_prefix(path)).collect();
             return Err(wrong(&format!(
@@ -213,7 +215,7 @@ fn read_map(
 }
 
 fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Result<(), FileError> {
-    // Of keys that differ only in case, etcd takes the last in the order of their bytes, which is the order of a `Map`.
+    // Of keys that differ only in case, etcd takes the last in the order of their bytes, in which they are read.
     if let Some(index) = found.iter().position(|known| known.key_path == setting.key_path) {
         let ignored = found.remove(index);
         notes.push(repeated(ignored.key_path, ignored.line, setting.line));
@@ -245,29 +247,29 @@ fn text_of(flag: &Flag, value: &Value) -> Result<Option<String>, &'static str> {
             Some(number) if value.is_f64() && number.fract() == 0.0 => format!("{number:.0}"),
             _ => value.to_string(),
         },
-        Value::Text(text) if text.is_empty() => return Ok(None),
-        Value::Text(_) if flag.kind == Kind::Duration => return Err("whole nanoseconds, not a text"),
-        Value::Text(text) if flag.kind == Kind::Bool => {
+        Value::String(text) if text.is_empty() => return Ok(None),
+        Value::String(_) if flag.kind == Kind::Duration => return Err("whole nanoseconds, not a text"),
+        Value::String(text) if flag.kind == Kind::Bool => {
             parse_yaml_bool(text).map_or_else(|| text.clone(), |on| on.to_string())
         }
-        Value::Text(text) => text.clone(),
-        Value::List(items) if items.is_empty() => return Ok(None),
-        Value::List(items) => {
-            let texts: Vec<&str> = items.iter().map(Node::text).collect::<Option<_>>().ok_or("a list of texts")?;
+        Value::String(text) => text.clone(),
+        Value::Array(items) if items.is_empty() => return Ok(None),
+        Value::Array(items) => {
+            let texts: Vec<&str> = items.iter().map(Value::as_str).collect::<Option<_>>().ok_or("a list of texts")?;
             // The list is joined with commas, so an item with a comma would become several names.
             if flag.section == Section::Security && texts.iter().any(|text| text.contains(',')) {
                 return Err("a list of texts without commas");
             }
             texts.join(",")
         }
-        Value::Map(gates) if flag.name == "feature-gates" => {
-            let pairs = gates.iter().map(|(gate, node)| match node.value {
+        Value::Object(gates) if flag.name == "feature-gates" => {
+            let pairs = gates.iter().map(|(gate, value)| match value {
                 Value::Bool(on) => Ok(format!("{gate}={on}")),
                 _ => Err("names with true or false"),
             });
             pairs.collect::<Result<Vec<_>, _>>()?.join(",")
         }
-        Value::Map(_) => return Err("a single value"),
+        Value::Object(_) => return Err("a single value"),
     }))
 }
 
@@ -317,6 +319,24 @@ mod tests {
     }
 
     #[test]
+    fn a_second_document_is_not_ignored_in_silence() {
+        let mut notes = Vec::new();
+        assert_eq!(settings("---\nname: a\n---\n", &mut notes), "name=a");
+        assert_eq!(settings("name: a\n---\nname: b", &mut notes), "name=a");
+        assert_eq!(Vec::from_iter(notes.iter().map(|note| &note.subject)), ["line 3"]);
+    }
+
+    #[test]
+    fn utf_16_is_read_in_both_orders() {
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = "\u{feff}name: b\u{fc}ro\r\n".encode_utf16().flat_map(unit).collect();
+            let read = |bytes| read(bytes, &mut Vec::new(), &mut Vec::new()).map(|found| found[0].1.clone());
+            assert_eq!(read(&bytes).unwrap(), "b\u{fc}ro");
+            assert!(read(&bytes[..bytes.len() - 1]).unwrap_err().contains("neither UTF-8"));
+        }
+    }
+
+    #[test]
     fn a_comment_of_json5_hides_no_setting() {
         for comment in ["// moved\n", "/* moved */\n", "/* moved */ "] {
             for setting in [r#""data-dir": "d""#, r#""data-dir":"d""#, "data-dir: d"] {
@@ -331,10 +351,9 @@ mod tests {
         for (text, expected) in [
             ("name: \"a\"# first", "name=a"),
             ("log-outputs: [\n\tstderr\n]# c", "log-outputs=stderr"),
-            ("log-outputs: [-]", "log-outputs=-"),
+            ("name: \"a !!binary b\"", "name=a !!binary b"),
             (r#"{"//": "a note", "// \"b\"": "is old", "name": "a"}"#, "name=a"),
-            ("{\n// \"name\": \"old\",\n\"name\": \"a\",\n// end\n}", "name=a"),
-            ("/* name: old */\nBob's note: hi\nname: a", "name=a"),
+            ("Bob's note: hi\nname: a", "name=a"),
             ("// name: old\nname: a\nx-notes: {http://a: it's}", "name=a"),
         ] {
             assert_eq!(settings(text, &mut Vec::new()), expected, "{text}");
@@ -349,11 +368,11 @@ mod tests {
             ("name: a\nlog-outputs:\n- [b]", "line 2: log-outputs: expected a list of texts"),
             ("peer-transport-security:\n  cert-file: c\n  ca: d", "line 3: peer-transport-security.ca: unknown key"),
             ("name: a\ndata-dir\n\n# more\nwal-dir: w", "line 2: "),
-            ("name: a\ndata-dir: {{ dir }}", "line 2: data-dir: invalid type: map, expected a text as key"),
+            ("name: a\ndata-dir: {{ dir }}", "line 2: a key must be a text"),
             ("name: \u{fc}\rdata-dir: d\r'snapshot-count': abc", "line 3: snapshot-count: parse error"),
-            ("name: a\n# it\u{92}s", "line 2: control characters"),
-            ("{\"name\": \"//a\",\n\n// moved\n\"data-dir\":\"d\"}", "line 3: the key"),
-            ("name: a\ndata-dir: !!binary YQ==", "line 2: the tag"),
+            ("name: a\n# it\u{92}s", "line 2: it has the control character"),
+            ("{\"name\": \"//a\",\n\n// moved\n\"data-dir\":\"d\"}", "line 3: YAML has no comments with //"),
+            ("# head\n- name: a", "line 2: expected keys and values"),
             ("name: a\ndata-dir: !env DIR", "line 2: the tag"),
         ] {
             let error = read(text.as_bytes(), &mut Vec::new(), &mut Vec::new()).map(drop).expect_err(text);

@@ -26,7 +26,6 @@ mod security;
 mod table;
 pub mod users_file;
 mod value;
-mod yaml;
 
 #[cfg(test)]
 mod etcd_flags;

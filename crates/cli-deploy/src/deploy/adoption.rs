@@ -2,6 +2,7 @@
 
 use super::unit;
 use crate::directory::Directory;
+use crate::document::Document;
 use crate::sources::ADOPTION_FILE;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -33,12 +34,18 @@ pub(super) struct Adoption {
 impl Adoption {
     pub(super) fn read(directory: &Directory, subdirectory: &str) -> anyhow::Result<Option<Self>> {
         let file = format!("{subdirectory}/{ADOPTION_FILE}");
-        let parse = |text: String| serde_yaml_ng::from_str(&text).with_context(|| directory.show(&file));
+        let parse = |text: String| Self::parse(&text).with_context(|| directory.show(&file));
         directory.read_if_present(&file)?.map(parse).transpose()
     }
 
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+        Ok(serde_json::from_value(Document::read(text)?.values().map(|(key, value)| (key, value.clone())).collect())?)
+    }
+
     pub(super) fn text(&self) -> String {
-        let keys = serde_yaml_ng::to_string(self).expect("plain data");
+        let record = serde_json::to_value(self).expect("plain data");
+        let entries = record.as_object().into_iter().flatten();
+        let keys: String = entries.map(|(key, value)| quorate_yaml::write(key, value)).collect();
         format!(
             "# `quorate adopt` found the member like this. Keep this file, and change only `host`, which is for ssh.\n{keys}"
         )

@@ -1,7 +1,7 @@
 //! The paths that a member's configuration names.
 
 use crate::document::{Document, Entry};
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 /// The other keys with one path end in `-file` or `-dir`.
 const PATH_KEYS: [&str; 5] = ["quorate-audit-log", "quorate-audit-rules", "cert", "key", "cacert"];
@@ -37,12 +37,12 @@ pub(super) fn replace(config: &mut Document, change: &mut dyn FnMut(&str) -> Str
 
 fn replace_in(key: &str, value: &mut Value, change: &mut dyn FnMut(&str) -> String) {
     match value {
-        Value::Mapping(section) => {
+        Value::Object(section) => {
             for (key, value) in section {
-                replace_in(key.as_str().unwrap_or_default(), value, change);
+                replace_in(key, value, change);
             }
         }
-        Value::Sequence(items) => items.iter_mut().for_each(|item| replace_in(key, item, change)),
+        Value::Array(items) => items.iter_mut().for_each(|item| replace_in(key, item, change)),
         Value::String(text) if key.ends_with("-file") || key.ends_with("-dir") || PATH_KEYS.contains(&key) => {
             *text = change(text);
         }

@@ -145,7 +145,7 @@ fn read_settings(
 
     let mut config = Document::default();
     for (key, value) in keys {
-        config.set(Entry::new(key.as_str().unwrap_or_default(), value));
+        config.set(Entry::new(&key, value));
     }
     let data_dir = format!("{}.etcd", config.string("name").unwrap_or("default"));
     for (key, default) in

@@ -5,7 +5,7 @@ use super::target::{Remote, Target, is_certificate};
 use super::unit;
 use crate::document::Document;
 use crate::sources::{CONFIG_FILE, distinct};
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 /// A longer value is left out, so that each setting takes one line.
 const VALUE_CHARS_MAX: usize = 40;

@@ -139,7 +139,7 @@ mod tests {
     fn an_adopted_member_keeps_its_user_and_its_low_ports() {
         let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, restart: [], \
                       fingerprint: f, found-checksum: c, configuration: c}";
-        let text = adoption_drop_in(&serde_yaml_ng::from_str(record).unwrap());
+        let text = adoption_drop_in(&Adoption::parse(record).unwrap());
         assert!(
             text.contains(
                 "User=u\nGroup=g\nSupplementaryGroups=a b\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbient"

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate_go_compat::quote;
+use quorate_yaml::{Content, Error as ParseError, Node, from_base64};
 
-use super::tree::{Content, Fields, Node, ParseError, from_base64};
+use super::flat::Fields;
 use crate::action::config::{ConfigEntries, warn};
 
 /// Keys that begin with `prefix` keep their place. If none does, all go below it, as with `consul kv import -prefix`.
@@ -24,7 +25,8 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<ConfigEntries, Par
                 "a list at the top must be the output of `consul kv export`, with key and value; give other lists a name",
             ));
         };
-        let bytes = if matches!(value.content, Content::Null) { Bytes::new() } else { from_base64(text, value.line)? };
+        // The text "null" in quotes is valid base64.
+        let bytes = if value.value().is_null() { Bytes::new() } else { from_base64(text, value.line)? };
 
         match field("flags") {
             Some((flags, _)) if flags != "0" => {
@@ -51,7 +53,7 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<ConfigEntries, Par
             ));
         }
 
-        fields.add(key.slice_ref(below.unwrap_or(key)), Node::new(line, Content::Scalar(bytes))?)?;
+        fields.add(below.unwrap_or(key), line, bytes)?;
     }
     Ok(fields.into_settings())
 }

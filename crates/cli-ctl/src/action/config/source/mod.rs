@@ -5,22 +5,20 @@
 
 mod consul;
 mod directory;
-mod json;
-mod mistakes;
+mod flat;
 #[cfg(test)]
 mod tests;
-mod tree;
-mod yaml;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{escape, io_text, quote, user_file, word};
+use quorate_yaml::{Content, Dialect, Error as ParseError, Node};
+use serde::de::IgnoredAny;
 
 use super::ConfigEntries;
 use crate::action::pages;
-use tree::{Content, ParseError};
 
 /// The content of a source.
 #[derive(Default)]
@@ -45,8 +43,7 @@ impl Source {
             let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
             let settings = parse(&bytes, &extension, if strip.is_some() { b"" } else { prefix });
             Self {
-                settings: settings
-                    .map_err(|ParseError { line, reason }| format!("{}, line {line}: {reason}", display_path(&path)))?,
+                settings: settings.map_err(|error| format!("{}, {error}", display_path(&path)))?,
                 skipped: Vec::new(),
             }
         };
@@ -77,33 +74,24 @@ impl Source {
 
 /// Fails if a text is not JSON, repeats a name in an object, or exceeds the bounds of a source.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
-    json::read(text).map(drop).map_err(|ParseError { line, reason }| format!("line {line}: {reason}"))
+    read_json(text).map(drop).map_err(|error| error.to_string())
 }
 
-/// Reads a file with one parser: JSON's if its `extension` says so or it begins as JSON, else YAML's. A second attempt
-/// with YAML would turn the mistakes of a JSON file into settings.
+/// Reads a file as JSON if its `extension` says so or it begins as JSON, and else as YAML. A second attempt with YAML would turn the
+/// mistakes of a JSON file into settings.
 fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<ConfigEntries, ParseError> {
     let text =
         user_file::text(bytes).map_err(|error| ParseError::new(error.line, format!("{error}; save it as UTF-8")))?;
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-
-    // UTF-16 without a byte order mark, and many binary files, are valid UTF-8.
-    let is_control = |letter: char| letter < ' ' && letter != '\t';
-    if let Some(index) = text.lines().position(|line| line.contains(is_control)) {
-        return Err(ParseError::new(index + 1, "it has a control character; save the file as UTF-8"));
-    }
 
     let empty = || ParseError::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
-    let root = if (extension == "json" || begins_as_json(&text)) && !text.trim().is_empty() {
-        json::read(&text)?
-    } else {
-        yaml::read(&text, matches!(extension, "json5" | "jsonc"))?.ok_or_else(empty)?
-    };
+    let is_json = matches!(extension, "json" | "json5" | "jsonc") || begins_as_json(&text);
+    let root = if is_json && !text.trim().is_empty() { read_json(&text)? } else { read_yaml(&text)? };
+    let root = root.ok_or_else(empty)?;
 
     let settings = match &root.content {
-        Content::Map(fields) => tree::flatten(fields, !prefix.is_empty())?,
+        Content::Map(fields) => flat::flatten(fields, !prefix.is_empty())?,
         Content::List(entries) => consul::read(entries, prefix)?,
-        Content::Scalar(_) | Content::Null => {
+        Content::Plain(_) | Content::Text(_) => {
             return Err(ParseError::new(
                 root.line,
                 "the file holds a single string, but needs entries like `name: value`",
@@ -115,13 +103,38 @@ fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<ConfigEntries, 
     if has_only_directory_keys { Err(empty()) } else { Ok(settings) }
 }
 
-/// Returns whether a text begins with brackets or braces and then a quote, or has a comment of JSON5 before its first
-/// name.
+fn read_yaml(text: &str) -> Result<Option<Node>, ParseError> {
+    let document = quorate_yaml::read(text, Dialect::Standard)?;
+    document.ensure_is_alone()?;
+    match document.repeats.first() {
+        Some(repeat) => Err(flat::set_twice(&repeat.key, [repeat.earlier_line, repeat.line])),
+        None => Ok(document.root),
+    }
+}
+
+/// Checks the syntax of JSON, and then reads it as the YAML that it also is, which keeps its lines and the spelling of its numbers.
+fn read_json(text: &str) -> Result<Option<Node>, ParseError> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    serde_json::from_str::<IgnoredAny>(&text).map_err(|error| {
+        let hint = ". JSON needs texts in double quotes, and has no comments, no fences of Markdown and no comma before } or ]";
+        ParseError::new(error.line(), format!("{error}{}", if error.is_syntax() { hint } else { "" }))
+    })?;
+
+    // A string of JSON may hold these characters as they are, but YAML needs escapes for them.
+    let mut escaped = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' | '\u{fffe}' | '\u{ffff}' => escaped += &format!("\\u{:04x}", u32::from(letter)),
+            _ => escaped.push(letter),
+        }
+    }
+    read_yaml(&escaped)
+}
+
+/// Returns whether a text begins with brackets or braces and then a quote.
 fn begins_as_json(text: &str) -> bool {
     let rest = text.trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, '{' | '['));
-    let is_name = rest.split_whitespace().next().is_some_and(|word| word.ends_with(':'));
-    let has_comment = (rest.starts_with("//") || rest.starts_with("/*")) && !is_name && text.contains('{');
-    has_comment || rest.starts_with('"') && !text.trim_start().starts_with('"')
+    rest.starts_with('"') && !text.trim_start().starts_with('"')
 }
 
 fn read_error_text(path: &Path, error: &io::Error) -> String {

@@ -32,11 +32,12 @@ fn a_file_gives_the_same_settings_however_it_was_saved() {
             "web/env/a=1 web/test/0=CMD web/test/1=b",
         ),
         ("{host: 'db1', url: http://a/b, port: 5432,}\n", "host=db1 port=5432 url=http://a/b"),
-        ("\"a\": [/*, //cdn] # paths\nb: &b\nc: *b\nd: x // y\n", "a/0=/* a/1=//cdn b= c= d=x // y"),
+        ("\"a\": ['/*', '//cdn'] # paths\nb: &b\nc: *b\nd: x // y\n", "a/0=/* a/1=//cdn b= c= d=x // y"),
         ("---\n{glob: /var/log/*.log, re: '\\d+', db:host: x}\n", r"db:host=x glob=/var/log/*.log re=\\d+"),
-        ("{\n  a: text/*,\n  b: //cdn/x,\n  c: [/*/logs, .a // 1]\n}\n", "a=text/* b=//cdn/x c/0=/*/logs c/1=.a // 1"),
-        ("# it\u{92}s \u{7f}\na: x\u{7f}\n", r"a=x\x7f"),
+        ("{\n  a: text/*,\n  b: '//cdn/x'\n}\n", "a=text/* b=//cdn/x"),
+        ("{\"a\"\n:\"x\u{7f}\",\"<<\":\t{\"b\":-1}}\n", r"<</b=-1 a=x\x7f"),
         ("a: \"one\n  b: two\"\nc:\n- 'x\n  - y'\n", "a=one b: two c/0=x - y"),
+        ("a:\n- 'x\n y'\n", "a/0=x y"),
     ] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         for saved in [text, text.trim_end(), &windows, &text.replace('\n', "\r")] {
@@ -56,25 +57,29 @@ fn a_bad_file_is_refused_with_its_line() {
         ("a: {}", "1: the file is empty"),
         ("[]", "1: the file is empty"),
         (r#"[{"key":"app/","flags":0,"value":""}]"#, "1: the file is empty"),
-        ("{\n// the host\n\"host\": 1}", "2: key must be a string"),
-        ("{\n  // the database\n  host: \"db1\",\n}", "2: key must be a string"),
-        ("/* the port */ {port: 1}", "1: expected value"),
+        ("{\n// the host\n\"host\": 1}", "2: YAML has no comments"),
+        ("{\n  // the database\n  host: \"db1\",\n}", "2: YAML has no comments"),
+        ("/* the port */ {port: 1}", "1: YAML has no comments"),
+        ("/*port*/{port: 1}", "1: YAML has no comments"),
+        ("// the port\n{\"port\": 1}", "1: YAML has no comments"),
+        ("{\"a\": 1,\n}", "2: key must be a string"),
         ("[\n{\"key\": \"a\", \"flags\": 0, \"value\": \"\"},", "2: EOF"),
-        ("{a: 1,\n// the host\nhost: 1}", "2: this looks like JSON5"),
-        ("{a: 1,\nb: 2// seconds\n}", "2: this looks like JSON5"),
-        ("---\n{a: [1 /* one */]}", "2: this looks like JSON5"),
-        ("{port:1}", "1: this looks like JSON5"),
-        ("db: {\n  host: \"a\", /* main */\n  port: 1\n}", "2: this looks like JSON5"),
-        ("db: {a: 1, /*one, two*/ b: 1}", "1: this looks like JSON5"),
-        ("db: {\n  //port: [1],\n  b: 1\n}", "2: this looks like JSON5"),
-        ("hosts: [\n  \"a\", // main\n  \"b\"\n]", "2: this looks like JSON5"),
-        ("hosts: [\n  \"a\", //main\n]", "2: this looks like JSON5"),
+        ("{a: 1,\n// the host\nhost: 1}", "2: YAML has no comments"),
+        ("{a: 1,\nb: 2// seconds\n}", "2: YAML has no comments"),
+        ("---\n{a: [1 /* one */]}", "2: YAML has no comments"),
+        ("{port:1}", "1: a key needs a space"),
+        ("db: {\n  host: \"a\", /* main */\n  port: 1\n}", "2: YAML has no comments"),
+        ("db: {a: 1, /*one, two*/ b: 1}", "1: YAML has no comments"),
+        ("db: {\n  //port: [1],\n  b: 1\n}", "2: YAML has no comments"),
+        ("hosts: [\n  \"a\", // main\n  \"b\"\n]", "2: YAML has no comments"),
+        ("hosts: [\n  \"a\", //main\n]", "2: YAML has no comments"),
         ("a: \"one\nb: two\nc: 3\"", "1: a quote is not closed"),
         ("a:\n- b: 'one\n  c: two'", "2: a quote is not closed"),
         ("a:\n  - \"one\n  - two\"", "2: a quote is not closed"),
+        ("a:\n- \"one\n- two\"", "2: a quote is not closed"),
         ("a: [\"one]\nb: [two\"]", "1: a quote is not closed"),
         (r#"[{"key":"app/a","value":"a+bc"}]"#, "1: a list at the top must have values in base64"),
-        ("a: 1\n// note: b is old\n", "2: this looks like JSON5"),
+        ("a: 1\n// note: b is old\n", "2: YAML has no comments"),
         ("- a\n", "1: a list at the top"),
         ("A=1\nB=2\n", "1: the file holds a single string"),
         ("a:\n  b: 1\na:\n  c: 1\n", "3: \"a\" is also set in line 1"),
@@ -83,10 +88,10 @@ fn a_bad_file_is_refused_with_its_line() {
         ("{\"a\": 1,\n\"b\":", "2: EOF"),
         ("a: 1\n---\nb: 2\n", "3: a second document"),
         ("a:\n\tb: 1\n", "2: "),
-        ("a:\n\u{a0}b: 1\n", "2: a name is empty, or has an invisible"),
-        ("a: 1\n\0b: 2\n", "2: it has a control character"),
+        ("a:\n\u{a0}b: 1\n", "2: it has a no-break space"),
+        ("a: 1\n\0b: 2\n", "2: it has the control character"),
         ("a: 1\nb: !vault x\n", "2: the tag"),
-        ("a: {{ x }}\n", "1: a name must be a string"),
+        ("a: {{ x }}\n", "1: a key must be a text"),
         ("a: &a [*a]\n", "1: an alias"),
         ("- key: a\n  value: true\n", "2: a list at the top"),
         ("- {key: app/a, flags: 0, value: ''}\n- {key: b, flags: 0, value: ''}", "2: some keys begin"),
@@ -98,9 +103,9 @@ fn a_bad_file_is_refused_with_its_line() {
 }
 
 #[test]
-fn only_a_file_that_is_named_json5_has_escapes_in_single_quotes() {
+fn a_file_that_is_named_json5_is_not_read_as_yaml() {
     let text = br"{a: 'one\ntwo'}";
-    assert!(parse(text, "json5", b"").is_err_and(|parse_error| parse_error.reason.contains("JSON5")));
+    assert!(parse(text, "json5", b"").is_err_and(|parse_error| parse_error.reason.contains("JSON needs")));
     assert!(parse(text, "yaml", b"").is_ok());
 }
 
@@ -118,7 +123,7 @@ fn aliases_cannot_fill_the_memory() {
 /// A parser that keeps all tokens of a list in memory, beyond the reach of the budget, would report the later mistake.
 #[test]
 fn a_list_is_parsed_while_it_is_read() {
-    let text = format!("a: [[!vault x, {}@]]", "1,".repeat(2_000));
+    let text = format!("a: [[!vault x, {}@]]", "1,".repeat(100_000));
     assert!(read(&text).starts_with("1: the tag"), "{}", read(&text));
 }
 
