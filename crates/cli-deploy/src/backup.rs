@@ -139,7 +139,7 @@ pub(crate) fn shell_line(credentials: &[u8]) -> Option<usize> {
     String::from_utf8_lossy(credentials).lines().position(is_command).map(|index| index + 1)
 }
 
-/// Returns the keys by the names of their files. In a directory of release 0.4.0, only subdirectories may have them.
+/// Returns the keys by the names of their files. If release 0.4.0 has created the directory, only subdirectories may have them.
 fn find_keys(directory: &Directory, sources: &Sources) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let subdirectories = sources.members.iter().filter(|member| directory.has(&member.name));
     let mut keys = BTreeMap::new();
@@ -154,7 +154,6 @@ fn find_keys(directory: &Directory, sources: &Sources) -> anyhow::Result<BTreeMa
     Ok(keys)
 }
 
-/// The `machines.sh` of release 0.5.0 knows the keys by the same pattern.
 pub(crate) fn is_key_file(name: &str) -> bool {
     name.starts_with("backup") && name.ends_with(".key")
 }

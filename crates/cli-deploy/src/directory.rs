@@ -12,8 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// In a member's subdirectory: a line with the SHA-256 of each version of its files. The `machines.sh` of release 0.5.0 reads and
-/// extends it, too.
+/// In a member's subdirectory: a line with the SHA-256 of each version of its files.
 const HISTORY_FILE: &str = ".history";
 /// In a member's subdirectory: a line with the name of each file that `deploy` has installed.
 const DEPLOYED_FILE: &str = ".deployed";

@@ -130,6 +130,12 @@ impl Document {
         self.get(key)?.as_str()
     }
 
+    /// Returns the keys that have another value in `other`.
+    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a str> {
+        let keys = self.keys().chain(other.keys().filter(|key| !self.has(key)));
+        keys.filter(|key| self.get(key) != other.get(key)).collect()
+    }
+
     /// Replaces a key in its place, or adds it at the end.
     pub(crate) fn set(&mut self, entry: Entry) {
         match self.entries.iter_mut().find(|known| known.key == entry.key) {

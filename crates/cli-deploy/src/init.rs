@@ -3,7 +3,6 @@
 use super::backup::{self, BackupOptions};
 use super::certificate::{CertificateAndKey, adopt_ca, new_ca};
 use super::directory::{CaBundle, Directory, Files, Port};
-use super::installed::compare;
 use super::issue::{add_member, add_user, is_issued};
 use super::member::{Member, MemberEntry, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
@@ -32,9 +31,6 @@ pub(crate) fn init(values: &Values) -> Result<(), Failure> {
     }
     let backup = BackupOptions::read(values)?;
 
-    if let Some(name) = values.given("compare") {
-        return Ok(compare(&Directory::open(directory)?, name)?);
-    }
     if members.is_empty() {
         return refresh(&Directory::open(directory)?, backup, values);
     }

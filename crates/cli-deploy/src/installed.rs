@@ -3,26 +3,13 @@
 use super::directory::Directory;
 use super::document::Document;
 use super::member::update_initial_cluster;
-use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
-use anyhow::{Context, anyhow, ensure};
+use super::sources::{OWN_FILE, SHARED_FILE, Sources, is_generated};
+use anyhow::{Context, anyhow};
 use quorate_go_compat::user_file;
-use std::io::Read;
 use std::path::Path;
-
-/// The most that is read from standard input.
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// The configuration that the package leaves on a new machine.
 const EXAMPLE: &str = include_str!("../../../packaging/quorate.yaml");
-
-/// `quorate init --compare`, which the `machines.sh` of release 0.5.0 calls with the configuration on standard input.
-pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
-    let mut bytes = Vec::new();
-    std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
-    let objections = objections(directory, &Sources::load(directory)?, name, &bytes)?;
-    ensure!(objections.is_empty(), "{}", objections.join("\nError: "));
-    Ok(())
-}
 
 pub(crate) fn parse(name: &str, bytes: &[u8]) -> anyhow::Result<Document> {
     let text = user_file::text(bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
@@ -39,7 +26,7 @@ pub(crate) fn salvage(bytes: &[u8], wanted: &Document) -> Document {
 /// Returns whether a configuration has just the settings that the package gave it.
 pub(crate) fn is_example(installed: &Document) -> bool {
     let example = Document::read(EXAMPLE).expect("the package's file is valid");
-    installed.keys().chain(example.keys()).all(|key| installed.get(key) == example.get(key))
+    installed.differences(&example).is_empty()
 }
 
 /// Returns every reason not to replace a configuration, because one flag overrides them all.
@@ -77,7 +64,7 @@ fn foreign_settings(
     sources: &Sources,
     name: &str,
     text: &str,
-    [mut installed, wanted]: [Document; 2],
+    [mut installed, mut wanted]: [Document; 2],
 ) -> anyhow::Result<Option<String>> {
     let owner = installed.string("name").unwrap_or("default");
     if owner != name && !is_generated(text) {
@@ -87,22 +74,14 @@ fn foreign_settings(
         )));
     }
 
-    let mut known = vec![wanted];
+    // A file that was not generated need not name the members that were added after it was copied.
     if !is_generated(text) {
-        // The machine may have got a file that was edited in this directory, or that release 0.4.0 wrote.
-        if let Some(earlier) = directory.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
-            known.push(Document::read(&earlier)?);
-        }
-
-        // Such a file need not name the members that were added after it was copied.
         let cluster = sources.member_entries(directory)?;
-        for document in known.iter_mut().chain([&mut installed]) {
-            update_initial_cluster(document, &cluster);
-        }
+        update_initial_cluster(&mut installed, &cluster);
+        update_initial_cluster(&mut wanted, &cluster);
     }
 
-    let mut keys = distinct(installed.keys().chain(known[0].keys()));
-    keys.retain(|key| known.iter().all(|document| document.get(key) != installed.get(key)));
+    let keys = installed.differences(&wanted);
     let origin = match is_generated(text) {
         true => "comes from another directory, or from another copy of this one",
         false => "was edited there",

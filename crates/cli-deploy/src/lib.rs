@@ -5,7 +5,7 @@
 //! peer-ca.crt, peer-ca.key  the CA of the peer port; without it, the first CA signs for both ports
 //! cluster.yaml              the configuration of all members
 //! backup.key, environment   the key and the credentials of the backup; each member's subdirectory has copies
-//! env, machines.sh          the operator's shell scripts; release 0.5.0 wrote a machines.sh that reads members.txt
+//! env                       the variables with which the operator's shell acts as root
 //! cluster-id, release/      the cluster that was deployed, and the packages to deploy
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
 //!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key;

@@ -1,8 +1,7 @@
 //! The configuration of a cluster: `cluster.yaml`, each member's `member.yaml`, and the files that are generated from them.
 //!
 //! A member reads one complete `quorate.yaml`, so a member of any release can use it. Invariant: generating that file
-//! loses no edit. A three-way comparison with the version that was last generated finds the edited keys, which then
-//! move into the sources. A directory of release 0.4.0 has no such version, so all of its keys move.
+//! loses no edit. Its first line has a checksum, and an edited file stays until the sources have the same values.
 
 pub(crate) use super::directory::OWN_FILE;
 use super::directory::{Directory, Files};
@@ -17,10 +16,6 @@ pub(crate) const SHARED_FILE: &str = "cluster.yaml";
 /// The subdirectory of a member has this file if `quorate adopt` has written it.
 pub(crate) const ADOPTION_FILE: &str = "adopted.yaml";
 pub(crate) const CONFIG_FILE: &str = "quorate.yaml";
-/// A copy of `quorate.yaml` as it was last generated.
-const BASE_FILE: &str = ".quorate.yaml.generated";
-/// A copy of the last `quorate.yaml` that had been edited.
-pub(crate) const EDITED_FILE: &str = ".quorate.yaml.edited";
 /// The first line of a generated file. The checksum of the other lines follows it.
 const HEADER: &str = "# Do not edit: `quorate init` generates this file from cluster.yaml and member.yaml. Checksum: ";
 const MEMBER_LIST: &str = "initial-cluster";
@@ -56,9 +51,8 @@ pub(crate) struct Source {
 pub(crate) struct MemberSource {
     pub(crate) name: String,
     pub(crate) own: Source,
-    /// The text and the keys of `quorate.yaml`, if it was edited since it was generated.
-    edited: Option<(String, Document)>,
-    base: Document,
+    /// The keys of `quorate.yaml`, if it exists.
+    generated: Option<Document>,
 }
 
 impl Source {
@@ -82,32 +76,46 @@ impl Source {
 
 impl MemberSource {
     /// Returns `None` for a user's subdirectory, and for a copy of a member's subdirectory under another name.
-    fn load(directory: &Directory, name: &str, warnings: &mut Vec<String>) -> anyhow::Result<Option<Self>> {
-        let [own, config, base] = [OWN_FILE, CONFIG_FILE, BASE_FILE].map(|file| format!("{name}/{file}"));
-        let own = Source::load(directory, &own, warnings)?;
+    fn load(
+        directory: &Directory,
+        name: &str,
+        shared: &Source,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<Option<Self>> {
+        let [own_file, config_file] = [OWN_FILE, CONFIG_FILE].map(|file| format!("{name}/{file}"));
+        let own = Source::load(directory, &own_file, warnings)?;
+        let text = directory.read_if_present(&config_file)?;
+        let generated = text.as_ref().map(|text| parse(directory, &config_file, text, warnings)).transpose()?;
 
-        // Without the shared file, the keys of the members' files are all that is left.
-        let base = directory.read_if_present(&base)?.filter(|_| directory.has(SHARED_FILE) && own.read.is_some());
-        let edited = match directory.read_if_present(&config)?.filter(|text| Some(text) != base.as_ref()) {
-            Some(text) => {
-                let keys = parse(directory, &config, split_header(&text).map_or(&text, |(_, rest)| rest), warnings)?;
-                Some((text, keys))
-            }
-            None => None,
-        };
-
-        let names = [Some(&own.document), edited.as_ref().map(|(_, keys)| keys)].map(|keys| keys?.string("name"));
-        let base = Document::read(&base.unwrap_or_default())?;
+        let is_named = |keys: &Document| keys.string("name") == Some(name);
+        if !is_named(&own.document) && !generated.as_ref().is_some_and(is_named) {
+            return Ok(None);
+        }
+        for (source, file) in [(shared, SHARED_FILE), (&own, &own_file)] {
+            ensure!(
+                source.read.is_some(),
+                "{} is missing. Restore it. If release 0.4.0 wrote the directory, run `quorate init` of release 0.7.0 on it once",
+                directory.show(file)
+            );
+        }
         ensure!(
-            base.string("name") != Some(name) || names[0] == Some(name) && names[1].is_none_or(|edited| edited == name),
+            is_named(&own.document),
             "the name in the files of {} was changed, but a member has the name of its directory. Set `name: {name}` again. \
              For another name, add a new member, and retire this one",
             directory.show(name)
         );
-        if !names.contains(&Some(name)) {
-            return Ok(None);
+
+        let member = Self { name: name.to_owned(), own, generated };
+        if let Some(edited) = member.generated.as_ref().filter(|_| text.is_some_and(|text| !is_generated(&text))) {
+            let keys = edited.differences(&member.config(shared)).join(", ");
+            ensure!(
+                keys.is_empty(),
+                "{} was edited, and differs in {keys} from {SHARED_FILE} and {OWN_FILE}. Enter the values that you want to keep \
+                 there, and delete the edited file",
+                directory.show(&config_file)
+            );
         }
-        Ok(Some(Self { name: name.to_owned(), own, edited, base }))
+        Ok(Some(member))
     }
 
     /// Returns the member's complete configuration.
@@ -125,7 +133,7 @@ impl Sources {
     pub(crate) fn of_adopted(configs: &[&Document]) -> Self {
         let member = |config: &&Document| {
             let name = config.string("name").unwrap_or_default().to_owned();
-            MemberSource { name, own: Source::default(), edited: None, base: Document::default() }
+            MemberSource { name, own: Source::default(), generated: None }
         };
         let mut sources = Self { members: configs.iter().map(member).collect(), ..Self::new(Document::default()) };
         for key in distinct(configs.iter().flat_map(|config| config.keys())) {
@@ -134,60 +142,25 @@ impl Sources {
         sources
     }
 
-    /// Reads the sources, and moves the edits of generated files into them. A directory of `make.sh` has no members.
+    /// Reads the sources. A directory of `make.sh` has no members.
     pub(crate) fn load(directory: &Directory) -> anyhow::Result<Self> {
         let (mut members, mut warnings) = (Vec::new(), Vec::new());
         let shared = Source::load(directory, SHARED_FILE, &mut warnings)?;
         for name in directory.leaf_directories()? {
-            members.extend(MemberSource::load(directory, &name, &mut warnings)?);
+            members.extend(MemberSource::load(directory, &name, &shared, &mut warnings)?);
         }
-
-        let mut sources = Self { shared, members, warnings };
-        let edited = sources.members.iter().filter_map(|member| Some([&member.edited.as_ref()?.1, &member.base]));
-        let mut adopted = Vec::new();
-        for key in distinct(edited.flatten().flat_map(Document::keys)) {
-            if sources.adopt(directory, &key)? {
-                adopted.push(key);
-            }
-        }
-
-        if sources.shared.read.is_none() && !sources.members.is_empty() {
-            sources.warnings.push(format!(
-                "the configuration has moved to {} and to each member's {OWN_FILE}. Edit those files from now on",
-                directory.show(SHARED_FILE)
-            ));
-        } else if !adopted.is_empty() {
-            sources.warnings.push(format!(
-                "a generated {CONFIG_FILE} was edited. These keys have moved to {SHARED_FILE} or {OWN_FILE}: {}",
-                adopted.join(", ")
-            ));
-        }
-        Ok(sources)
+        Ok(Self { shared, members, warnings })
     }
 
-    /// Moves the edits of one key into the sources. Returns whether there were any.
-    fn adopt(&mut self, directory: &Directory, key: &str) -> anyhow::Result<bool> {
-        let (mut wanted, mut is_edited) = (Vec::new(), false);
-        for member in &self.members {
-            let config = member.config(&self.shared);
-            let (source, base) = (config.get(key), member.base.get(key));
-            let edited = member.edited.as_ref().map(|(_, keys)| keys);
-            let edited = edited.filter(|keys| keys.get(key) != base && keys.get(key) != source);
-
-            ensure!(
-                edited.is_none() || source == base || key == MEMBER_LIST,
-                "{} differs in {key} from {SHARED_FILE} and {OWN_FILE}, and both were changed. Give them the same value, \
-                 or delete the generated file",
-                directory.show(&format!("{}/{CONFIG_FILE}", member.name))
-            );
-            is_edited |= edited.is_some();
-            wanted.push(edited.unwrap_or(&config).entry(key).cloned());
-        }
-
-        if is_edited {
-            self.distribute(key, wanted);
-        }
-        Ok(is_edited)
+    /// Returns whether a member was added or removed, or has other client URLs, since the files were generated.
+    pub(crate) fn has_other_members(&self, directory: &Directory) -> anyhow::Result<bool> {
+        let cluster = self.member_entries(directory)?;
+        Ok(self.members.iter().any(|member| {
+            let Some(generated) = &member.generated else { return !directory.has(&member.name) };
+            let mut wanted = member.config(&self.shared);
+            update_initial_cluster(&mut wanted, &cluster);
+            [MEMBER_LIST, "advertise-client-urls"].iter().any(|key| generated.get(key) != wanted.get(key))
+        }))
     }
 
     /// Gives each member its wanted value of a key. The value of a majority becomes the shared one.
@@ -239,7 +212,7 @@ impl Sources {
             self.warnings.push(format!("every other member has its own {keys}. Set that in {name}/{OWN_FILE}, too"));
         }
 
-        self.members.push(MemberSource { name, own: Source::new(own), edited: None, base: Document::default() });
+        self.members.push(MemberSource { name, own: Source::new(own), generated: None });
     }
 
     /// Returns the members in the order of their names, with their URLs.
@@ -263,15 +236,11 @@ impl Sources {
     }
 
     /// Adds the sources and the generated files that differ from those in the directory.
-    ///
-    /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
     pub(crate) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
         let cluster = self.member_entries(directory)?;
         let mut dropped = update_initial_cluster(&mut self.shared.document, &cluster);
         for member in &mut self.members {
             dropped.extend(update_initial_cluster(&mut member.own.document, &cluster));
-            dropped
-                .extend(member.edited.iter().flat_map(|(_, keys)| update_initial_cluster(&mut keys.clone(), &cluster)));
             member.own.write(&format!("{}/{OWN_FILE}", member.name), files);
         }
         self.shared.write(SHARED_FILE, files);
@@ -281,15 +250,9 @@ impl Sources {
         }
 
         for member in &self.members {
-            let file = |file: &str| format!("{}/{file}", member.name);
-            if let Some((text, _)) = &member.edited {
-                files.add(file(EDITED_FILE), text);
-            }
-
             let keys = member.config(&self.shared).bare_text();
             let text = format!("{HEADER}{}\n{keys}", checksum(&keys));
-            files.update(directory, file(CONFIG_FILE), &text);
-            files.update(directory, file(BASE_FILE), &text);
+            files.update(directory, format!("{}/{CONFIG_FILE}", member.name), &text);
         }
         Ok(())
     }
@@ -300,7 +263,7 @@ fn parse(directory: &Directory, file: &str, text: &str, warnings: &mut Vec<Strin
     // An empty file is an accident, such as a failed edit. Using it would drop TLS or a member from the generated files.
     ensure!(
         !document.bare_text().is_empty(),
-        "{} has no settings. Restore the file, or delete it so that it is rebuilt from the other files",
+        "{} has no settings. Restore the file. If it is a {CONFIG_FILE}, you can also delete it",
         directory.show(file)
     );
 
@@ -319,14 +282,11 @@ fn may_be_shared(entry: &Entry) -> bool {
     !NEVER_SHARED.contains(&entry.key.as_str()) && (is_portable || !entry.key.contains("listen"))
 }
 
-/// Returns the checksum in the header of a generated file, and the lines below it.
-fn split_header(text: &str) -> Option<(&str, &str)> {
-    text.strip_prefix(HEADER)?.split_once('\n')
-}
-
 /// Returns whether some directory has generated this file, and nobody has edited it since.
 pub(crate) fn is_generated(text: &str) -> bool {
-    split_header(text).is_some_and(|(sum, rest)| sum == checksum(rest))
+    // Git may have changed the line ends.
+    let text = text.replace("\r\n", "\n");
+    text.strip_prefix(HEADER).and_then(|rest| rest.split_once('\n')).is_some_and(|(sum, rest)| sum == checksum(rest))
 }
 
 fn checksum(text: &str) -> String {
@@ -355,11 +315,7 @@ mod tests {
                 files.write(file, text);
 
                 let directory = Directory::open(files.path().to_owned()).unwrap();
-                let mut warnings = Vec::new();
-                let refusal = Source::load(&directory, SHARED_FILE, &mut warnings)
-                    .and_then(|_| MemberSource::load(&directory, "m1", &mut warnings))
-                    .err()
-                    .expect("it is refused");
+                let refusal = Sources::load(&directory).err().expect("it is refused");
                 assert!(refusal.to_string().contains(&format!("{file} has no settings")), "{refusal}");
             }
         }

@@ -38,7 +38,6 @@ pub(crate) static INIT: Command<Action> = Command::leaf(
     Flag::new("backup-to", Kind::Text, "Set up an encrypted continuous backup to this directory or s3://, gs:// or az:// URL"),
     Flag::new("ca-cert", Kind::Text, "Certificate of an existing CA that signs for the client port, instead of a new CA").with_hint(Hint::File),
     Flag::new("ca-key", Kind::Text, "Key of that CA").with_hint(Hint::File),
-    Flag::new("compare", Kind::Text, "Only check that nothing is lost if the named member's installed quorate.yaml, read from standard input, is replaced"),
     Flag::new("config-dir", Kind::Text, "Directory of a member's configuration and certificates on its machine").or("/etc/quorate"),
     Flag::new("data-dir", Kind::Text, "Data directory of each member").or("/var/lib/quorate"),
     DAYS,

@@ -8,9 +8,6 @@ use anyhow::ensure;
 use quorate_go_compat::shell_word;
 
 pub(crate) const ENVIRONMENT_FILE: &str = "env";
-const SCRIPT_FILE: &str = "machines.sh";
-/// A line for each member with its name, its host and a client URL, which the script of release 0.5.0 reads.
-const MEMBERS_FILE: &str = "members.txt";
 const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 pub(crate) const USERS_FILE: &str = "users.json";
 pub(crate) const RECORD_FILE: &str = "cluster-id";
@@ -24,7 +21,7 @@ pub(crate) const ROOT_FILES: [(&str, &str); 3] =
     [("ETCDCTL_CACERT", "ca.crt"), ("ETCDCTL_CERT", "client.crt"), ("ETCDCTL_KEY", "client.key")];
 
 pub(crate) fn ensure_free_name(member: &str) -> anyhow::Result<()> {
-    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
+    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, backup::KEY_FILE];
     taken.extend([RECORD_FILE, RELEASE_DIRECTORY]);
     taken.extend([Port::Client, Port::Peer].iter().flat_map(|port| [port.ca_file(), port.key_file()]));
     ensure!(
@@ -42,29 +39,22 @@ pub(crate) fn plan(
     files: &mut Files,
 ) -> anyhow::Result<()> {
     backup::set_up(directory, sources, backup, files)?;
-    sources.generate(directory, files)?;
 
-    // The operator may have adapted the script.
-    if !directory.has(SCRIPT_FILE) {
-        files.add(SCRIPT_FILE, include_str!("machines.sh"));
+    // The operator may have chosen other endpoints, so they change only with the members. They are written first, because
+    // the generated files tell a repeated command what has changed.
+    if sources.has_other_members(directory)? {
+        plan_endpoints(directory, sources, files)?;
     }
+    sources.generate(directory, files)
+}
 
-    let cluster = sources.member_entries(directory)?;
-    let line = |member: &MemberEntry| {
-        format!("{} {} {}\n", member.name, member.host, member.client_urls.split(',').next().unwrap_or_default())
-    };
-    let members: String = cluster.iter().map(line).collect();
-
-    // The operator may have chosen other endpoints, so they change only with the members.
-    let has_other_members = match directory.read_if_present(MEMBERS_FILE)? {
-        Some(present) => present != members,
-        None => sources.members.iter().any(|member| !directory.has(&member.name)),
-    };
-    if let Some(script) = directory.read_if_present(ENVIRONMENT_FILE)?.filter(|_| has_other_members) {
-        let line = |line: &str| if line.starts_with(ENDPOINTS_EXPORT) { endpoints_line(&cluster) } else { line.to_owned() } + "\n";
+/// Makes the script `env` name all members.
+pub(crate) fn plan_endpoints(directory: &Directory, sources: &Sources, files: &mut Files) -> anyhow::Result<()> {
+    let endpoints = endpoints_line(&sources.member_entries(directory)?);
+    if let Some(script) = directory.read_if_present(ENVIRONMENT_FILE)? {
+        let line = |line| format!("{}\n", if str::starts_with(line, ENDPOINTS_EXPORT) { &endpoints } else { line });
         files.update(directory, ENVIRONMENT_FILE.to_owned(), &script.lines().map(line).collect::<String>());
     }
-    files.update(directory, MEMBERS_FILE.to_owned(), &members);
     Ok(())
 }
 

@@ -18,6 +18,27 @@ func (s *shell) set(line string) {
 	s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml")
 }
 
+// fails runs commands that must fail, and must print the reason.
+func (s *shell) fails(commands, reason string) {
+	s.t.Helper()
+	if said := s.run(commands + "\necho status $?"); strings.Contains(said, "status 0") || !strings.Contains(said, reason) {
+		s.t.Fatalf("$ %s\n%s\ndoes not fail with %q", commands, said, reason)
+	}
+}
+
+// refuses wants that a command fails with this reason, and leaves the machines' processes and files as they were.
+func (s *shell) refuses(command, reason string) {
+	s.t.Helper()
+	before := s.succeeds(machineState)
+	s.fails(command, reason)
+	if after := s.succeeds(machineState); after != before {
+		s.t.Fatalf("%s has changed the machines from\n%s\nto\n%s", command, before, after)
+	}
+}
+
+const machineState = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cksum $MACHINES/10.0.0.$n/etc/quorate/*; done
+	ls -A $MACHINES/*/{home,lib,etc/quorate}`
+
 // prints runs a command that must succeed, and must print these texts in their order.
 func (s *shell) prints(command string, texts ...string) {
 	s.t.Helper()
@@ -228,19 +249,20 @@ func TestDeployWaitsForDpkgAndClosesItsTunnelsFirst(t *testing.T) {
 	s.survivesReboot("m1")
 }
 
-func TestTheWrappersOfANewDirectory(t *testing.T) {
+func TestRestartsAndCertificatesAlone(t *testing.T) {
 	t.Parallel()
 	s := deployed(t)
-	s.prints(". prod/machines.sh && rollout m2", "m2 is restarted and healthy")
+	s.succeeds(`send() { quorate deploy prod --yes --certificates-only "$@"; }; rollout() { quorate deploy prod --yes --restart "$@"; }`)
+	s.prints("rollout m2", "m2 is restarted and healthy")
 
 	s.succeeds("quorate cert renew prod && mv $MACHINES/10.0.0.1 $MACHINES/away")
 	s.fails("send", "did not get their certificates: m1.")
 	s.fails("rollout", "pass --skip=m1")
 	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.1 && send m1")
 	s.succeeds("(for n in 1 2 3; do cmp prod/m$n/server.crt $MACHINES/10.0.0.$n/etc/quorate/server.crt || exit; done)")
-	s.refuses("(. stale/machines.sh; send m2)", "server.crt on 10.0.0.2 was changed there, or comes from another directory")
+	s.refuses("quorate deploy stale --yes --certificates-only m2", "server.crt on 10.0.0.2 was changed there, or comes from another directory")
 
-	s.succeeds("cp -a prod/m1 m1 && cp prod/m2/peer.* prod/m1 && quorate_verify=no send m1 && cp m1/peer.* prod/m1 && send m1")
+	s.succeeds("cp -a prod/m1 m1 && cp prod/m2/peer.* prod/m1 && send --no-verify m1 && cp m1/peer.* prod/m1 && send m1")
 
 	// Without client-cert-auth, a certificate names no user.
 	s.succeeds("sed -i '0,/^  client-cert-auth/{/^  client-cert-auth/d}' prod/cluster.yaml")

@@ -114,40 +114,43 @@ func TestAnExistingCASigns(t *testing.T) {
 	}
 }
 
-func TestEditsOfGeneratedFilesAreKept(t *testing.T) {
-	onlyOnQuorate(t)
-	// Release 0.4.0 wrote only the members' complete files.
-	for name, age := range map[string]string{"new": "true", "0.4.0": "rm cluster.yaml m*.* m?/member.yaml m?/.q*; sed -i 1d m?/quorate.yaml"} {
-		t.Run(name, func(t *testing.T) {
-			d := newDirectory(t, "m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
-			d.shell(age + `
-				for n in 1 2 3; do
-					sed -i /^auto-compaction/d m$n/quorate.yaml
-					printf '# Room for the events.\nquota-backend-bytes: 7\nquorate-dns-listen: 10.0.0.%s:53\n' $n >> m$n/quorate.yaml
-					echo 'quorate-leader-priority: 1' >> m$n/quorate.yaml
-				done
-				echo 'quorate-replica: true' >> m1/quorate.yaml
-				sed -i /^enable-v2/d m2/quorate.yaml`)
-			before := []string{d.settings("m1"), d.settings("m2"), d.settings("m3")}
-
-			wantText(t, mustRun(t, "init", d.path), []string{"Warning", "cluster.yaml"}, nil)
-			if after := []string{d.settings("m1"), d.settings("m2"), d.settings("m3")}; !slices.Equal(after, before) {
-				t.Errorf("the settings have changed from\n%s\nto\n%s", before, after)
-			}
-			wantText(t, d.shell("cat cluster.yaml"), []string{"# Room for the events.\nquota-backend-bytes: 7"}, nil)
-
-			wantText(t, mustRun(t, "cert", "member", d.path, "m4=10.0.0.4"), []string{"voter", "its own quorate-dns-listen"}, nil)
-			wantText(t, d.settings("m4"), []string{"bytes: 7", "enable-v2: false"}, []string{"replica", "priority", ":53", "compaction"})
-
-			d.shell("sed -i 's/bytes: 7/bytes: 8/' cluster.yaml; sed -i 's/bytes: 7/bytes: 9/' m2/quorate.yaml")
-			state := d.state()
-			if said, err := quorate(t, "init", d.path); err == nil || !strings.Contains(said, "both were changed") || d.state() != state {
-				t.Errorf("two edits of one key: %v: %s", err, said)
-			}
-
-			d.shell("rm -r m2")
-			wantText(t, mustRun(t, "init", d.path), []string{"m2=https://10.0.0.2:2380 was removed"}, nil)
-			wantText(t, d.settings("m3"), []string{"bytes: 8"}, []string{"m2="})
-		})
+// refuses wants that `quorate init` fails with this reason, and changes no file.
+func (d directory) refuses(reason string) {
+	d.t.Helper()
+	state := d.state()
+	if said, err := quorate(d.t, "init", d.path); err == nil || !strings.Contains(said, reason) || d.state() != state {
+		d.t.Errorf("want %q and no change: %v: %s", reason, err, said)
 	}
+}
+
+func TestAnEditOfAGeneratedFileIsNotOverwritten(t *testing.T) {
+	onlyOnQuorate(t)
+	d := newDirectory(t, "m1=10.0.0.1", "m2=10.0.0.2")
+	d.shell("echo 'quota-backend-bytes: 7' >> m2/quorate.yaml")
+	d.refuses("m2/quorate.yaml was edited, and differs in quota-backend-bytes from")
+
+	d.shell("echo '<<: {quota-backend-bytes: 7}' >> cluster.yaml")
+	mustRun(t, "init", d.path)
+	wantText(t, d.settings("m1"), []string{"quota-backend-bytes: 7"}, []string{"<<"})
+
+	// Release 0.4.0 wrote only the members' complete files.
+	d.shell("rm m1/member.yaml")
+	d.refuses("m1/member.yaml is missing")
+	d.shell("rm cluster.yaml m2/member.yaml; sed -i 1d m?/quorate.yaml")
+	d.refuses("run `quorate init` of release 0.7.0")
+}
+
+func TestTheEndpointsChangeOnlyWithTheMembers(t *testing.T) {
+	onlyOnQuorate(t)
+	d := newDirectory(t, "m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
+	d.shell("sed -i s/10.0.0.1/balancer/ env; echo 'snapshot-count: 7' >> cluster.yaml")
+	mustRun(t, "init", d.path)
+	d.shell("grep balancer env; rm -r m2")
+
+	wantText(t, mustRun(t, "init", d.path), []string{"m2=https://10.0.0.2:2380 was removed"}, nil)
+	wantText(t, d.shell("cat env m3/quorate.yaml"), []string{"'https://10.0.0.1:2379,https://10.0.0.3:2379'"}, []string{"10.0.0.2"})
+
+	d.shell("sed -i s/:2379/:12379/ m3/member.yaml")
+	mustRun(t, "init", d.path)
+	d.shell("grep 10.0.0.3:12379 env")
 }

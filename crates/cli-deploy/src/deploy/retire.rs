@@ -14,7 +14,7 @@ use super::removal::entries_to_remove;
 use super::target::{Remote, Target};
 use super::{CHANGES_PENDING, choose, confirm, generate, inspect, record, unit};
 use crate::backup::{self, CREDENTIALS_FILE};
-use crate::directory::Directory;
+use crate::directory::{Directory, Files};
 use crate::document::Document;
 use crate::installed::is_example;
 use crate::member::{MemberEntry, check_name};
@@ -213,7 +213,11 @@ impl Retirement<'_> {
 
         if self.leaving.subdirectory == name {
             self.directory.move_aside(name, RETIRED)?;
-            generate(self.directory)?;
+
+            // With discovery, no generated file lists the members, so only this command knows that one has left.
+            let mut files = Files::default();
+            update::plan_endpoints(self.directory, &generate(self.directory)?, &mut files)?;
+            self.directory.replace(&files)?;
             println!("To update the other members' configuration: {}", update::deploy_command(self.directory));
         }
         Ok(())

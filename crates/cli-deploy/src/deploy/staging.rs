@@ -2,7 +2,7 @@
 
 use super::objections::{Findings, Review};
 use super::plan::Scope;
-use super::target::{Remote, Target, is_certificate};
+use super::target::{Remote, Target};
 use crate::sources::{CONFIG_FILE, OWN_FILE, SHARED_FILE};
 
 /// systemd creates this directory at the service's first start.
@@ -33,10 +33,7 @@ impl Review<'_> {
         if reply.is_success {
             self.read_warnings(name, &output, findings);
             self.check_quota(target, remote, &output, findings);
-        // Release 0.4.0 has no check, and its members need certificates, too.
-        } else if !(output.contains("not defined: -check-config")
-            && remote.changed.keys().all(|file| is_certificate(file)))
-        {
+        } else {
             findings.errors.push(format!("{name} could not start: {}", output.trim_start_matches("Error: ")));
         }
         Ok(())
@@ -80,7 +77,7 @@ impl Review<'_> {
         output.lines().map(line).collect::<Vec<_>>().join("\n").replace(&format!("{}/files", remote.facts.stage), &own)
     }
 
-    /// The wording of these warnings is the same in all releases that have the check.
+    /// The machine may check with an earlier release, so the wording of these warnings must not change.
     fn read_warnings(&self, name: &str, output: &str, findings: &mut Findings) {
         let is_whole = self.options.intent.scope != Scope::Certificates;
         for warning in output.lines().filter_map(|line| line.strip_prefix("Warning: ")) {
