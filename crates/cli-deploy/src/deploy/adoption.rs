@@ -1,6 +1,6 @@
 //! The record of how a member ran when `quorate adopt` found it.
 
-use super::unit;
+use super::unit::{self, CONFIG_DIR, HEADER};
 use crate::directory::Directory;
 use crate::document::Document;
 use crate::sources::ADOPTION_FILE;
@@ -38,7 +38,7 @@ impl Adoption {
         directory.read_if_present(&file)?.map(parse).transpose()
     }
 
-    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+    fn parse(text: &str) -> anyhow::Result<Self> {
         Ok(serde_json::from_value(Document::read(text)?.values().map(|(key, value)| (key, value.clone())).collect())?)
     }
 
@@ -51,8 +51,56 @@ impl Adoption {
         )
     }
 
+    /// Returns the drop-in for our unit. An adopted member keeps its user, so that no file needs a new owner.
+    pub(super) fn drop_in(&self) -> String {
+        let Self { user, group, other_groups, .. } = self;
+        let mut text = format!("{HEADER}[Service]\nUser={user}\nGroup={group}\n");
+        if !other_groups.is_empty() {
+            text += &format!("SupplementaryGroups={}\n", other_groups.join(" "));
+        }
+        if user == "root" {
+            text += "CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_NET_BIND_SERVICE\n";
+        } else if self.may_bind_low_ports {
+            text += "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
+        }
+        if self.unit == unit::NAME {
+            // The unit may have been written for a start script.
+            text += "Type=notify\nTimeoutStartSec=infinity\nPIDFile=\nKillMode=control-group\n";
+            text += &format!(
+                "EnvironmentFile=-{CONFIG_DIR}/environment\nExecStart=\nExecStart=quorate server --config-file={CONFIG_DIR}/quorate.yaml\n"
+            );
+        }
+        text
+    }
+
     /// Returns the unit that ours replaces.
     pub(super) fn old_unit(&self) -> Option<&str> {
         (self.unit != unit::NAME).then_some(&self.unit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_adopted_member_keeps_its_user_and_its_low_ports() {
+        let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, restart: [], \
+                      fingerprint: f, found-checksum: c, configuration: c}";
+        let text = Adoption::parse(record).unwrap().drop_in();
+        assert!(
+            text.contains(
+                "User=u\nGroup=g\nSupplementaryGroups=a b\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbient"
+            )
+        );
+    }
+
+    #[test]
+    fn the_record_is_read_back() {
+        let earlier = "host: null\nunit: etcd.service\nuser: '7'\ngroup: g\nother-groups: []\nmay-bind-low-ports: false\nrestart:\n\
+                       - Restart=always\noriginals:\n  ca.crt: /a\nfingerprint: 1e5a\nfound-checksum: c\nconfiguration: |\n  name: a\n";
+        let adoption = Adoption::parse(&Adoption::parse(earlier).unwrap().text()).unwrap();
+        assert_eq!([adoption.user, adoption.configuration], ["7", "name: a\n"]);
+        assert_eq!((adoption.host, adoption.restart), (None, vec!["Restart=always".to_owned()]));
     }
 }

@@ -26,14 +26,9 @@ pub(super) struct Facts {
     pub(super) stage: String,
     /// Whether files or the program have changed since the member started.
     pub(super) is_restart_due: bool,
-    /// Whether the unit under which the member was adopted is running, or could start.
-    pub(super) has_old_unit: bool,
-    /// Whether our unit is running beside a member under that unit.
-    pub(super) runs_both_units: bool,
-    /// Whether our unit is blocked, and would start a retired member with its old flags.
-    pub(super) has_retired_unit: bool,
-    /// Whether our unit would not start at a boot.
-    pub(super) is_disabled: bool,
+    pub(super) unit: Unit,
+    /// The unit under which the member was adopted, unless it is stopped and blocked.
+    pub(super) old_unit: Option<OldUnit>,
     pub(super) has_log_directory: bool,
     pub(super) running_version: Option<String>,
     pub(super) program_path: Option<String>,
@@ -42,6 +37,25 @@ pub(super) struct Facts {
     pub(super) writable_paths: Vec<String>,
     /// The paths of `RequiresMountsFor=` in those files.
     pub(super) required_mounts: Vec<String>,
+}
+
+/// What our unit would do at a boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Unit {
+    /// It would start, or is not installed yet.
+    #[default]
+    Ready,
+    Disabled,
+    /// It is blocked, and would otherwise start a retired member with its old flags.
+    Retired,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OldUnit {
+    /// It is running, or could start.
+    InUse,
+    /// It runs a member, and our unit is running, too.
+    RunsBesideOurs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +121,11 @@ impl Facts {
             "aarch64" => "arm64",
             other => other,
         };
+        let unit = match (fact("retired-unit"), fact("unit-file")) {
+            (Some(_), _) => Unit::Retired,
+            (None, Some("disabled")) => Unit::Disabled,
+            (None, _) => Unit::Ready,
+        };
 
         Self {
             service: fact("service").unwrap_or_default().to_owned(),
@@ -118,11 +137,9 @@ impl Facts {
             installation,
             writable_paths: paths("ReadWritePaths"),
             required_mounts: paths("RequiresMountsFor"),
-            has_old_unit: fact("old-unit").is_some(),
-            runs_both_units: fact("both-units").is_some(),
             program_path: fact("program-path").map(str::to_owned),
-            has_retired_unit: fact("retired-unit").is_some(),
-            is_disabled: fact("unit-file") == Some("disabled"),
+            unit,
+            old_unit: fact("both-units").map(|_| OldUnit::RunsBesideOurs).or(fact("old-unit").map(|_| OldUnit::InUse)),
         }
     }
 

@@ -1,12 +1,12 @@
 //! Finds what a deployment would lose or break, before any machine changes.
 
-use super::machine::Installation;
+use super::machine::{Installation, Unit};
 use super::options::Options;
-use super::paths::data_directories;
+use super::paths::{data_directories, urls};
 use super::plan::Scope;
 use super::process::Process;
 use super::release::is_older;
-use super::target::{Remote, Target, urls};
+use super::target::{Remote, Target};
 use super::unit::{self, CONFIG_DIR};
 use crate::certificate::Certificate;
 use crate::directory::Directory;
@@ -147,7 +147,7 @@ impl Review<'_> {
     fn check_adoption(&self, target: &Target, remote: &Remote, findings: &mut Findings) {
         let (name, Some(adoption)) = (target.name(), &target.adoption) else { return };
         let scope = self.options.intent.scope;
-        if scope == Scope::Certificates && (remote.is_as_adopted || remote.facts.has_old_unit) {
+        if scope == Scope::Certificates && (remote.is_as_adopted || remote.facts.old_unit.is_some()) {
             findings
                 .errors
                 .push(format!("{name} still runs with its old files. Deploy it once without --certificates-only"));
@@ -190,7 +190,7 @@ impl Review<'_> {
                 .errors
                 .push(format!("the service of {name} may not enter {config_dir}. Give that directory the mode 755"));
         }
-        if remote.facts.has_retired_unit {
+        if remote.facts.unit == Unit::Retired {
             findings.errors.push(format!(
                 "the machine of {name} has the hand-made unit of a retired member. Delete {} there, and any {} of your own",
                 unit::DROP_INS, unit::NAME
@@ -278,7 +278,7 @@ impl Review<'_> {
         {
             let read = |key| {
                 let Some(path) = peer_file(&far.installed, key) else { return Ok(Vec::new()) };
-                let adoption = peer.adoption.as_ref().filter(|_| far.is_as_adopted || far.facts.has_old_unit);
+                let adoption = peer.adoption.as_ref().filter(|_| far.is_as_adopted || far.facts.old_unit.is_some());
                 let original = adoption.and_then(|adoption| adoption.originals.get(path.rsplit('/').next()?));
                 far.machine.read(original.map_or(path, String::as_str))
             };

@@ -1,8 +1,7 @@
 //! Finds a server that runs on a member's machine, and that the directory does not describe.
 
-use super::machine::{Facts, fact_values};
-use super::paths::data_directories;
-use super::target::{Remote, urls};
+use super::machine::{Facts, Machine, OldUnit, fact_values};
+use super::paths::{data_directories, urls};
 use crate::document::Document;
 use crate::installed::is_example;
 use anyhow::ensure;
@@ -14,25 +13,31 @@ use std::path::Path;
 pub(super) fn ensure_unit_is_free(facts: &Facts, installed: &Document, adopted: &Document) -> anyhow::Result<()> {
     let [present, own] = [installed, adopted].map(|config| config.string("data-dir").map(Path::new));
     ensure!(
-        !facts.runs_both_units && (present.is_none() || present == own || is_example(installed)),
+        facts.old_unit != Some(OldUnit::RunsBesideOurs)
+            && (present.is_none() || present == own || is_example(installed)),
         "quorate.service there runs or is configured for another member, and a machine can have only one deployed member"
     );
     Ok(())
 }
 
 /// Returns the evidence for such a server.
-pub(super) fn find(remote: &Remote, wanted: &Document) -> anyhow::Result<Option<String>> {
-    let is_running = remote.facts.is_running();
-    if is_running && remote.has_data {
+pub(super) fn find(
+    machine: &Machine,
+    facts: &Facts,
+    has_data: bool,
+    [installed, wanted]: [&Document; 2],
+) -> anyhow::Result<Option<String>> {
+    let is_running = facts.is_running();
+    if is_running && has_data {
         return Ok(None);
     }
 
-    let own = [wanted, &remote.installed].into_iter().flat_map(data_directories);
-    let own = remote.machine.resolve(&own.collect::<Vec<_>>())?;
-    let servers = remote.machine.servers()?;
+    let own = [wanted, installed].into_iter().flat_map(data_directories);
+    let own = machine.resolve(&own.collect::<Vec<_>>())?;
+    let servers = machine.servers()?;
     let mut locked = fact_values(&servers, "lock").map(|lock| lock.trim_end_matches("/member/lock"));
     // A member that waits for its cluster holds its own lock, and one with data cannot be mistaken for its neighbor.
-    let is_foreign = |path: &&str| if own.iter().any(|own| own == path) { !is_running } else { !remote.has_data };
+    let is_foreign = |path: &&str| if own.iter().any(|own| own == path) { !is_running } else { !has_data };
     if let Some(path) = locked.find(is_foreign) {
         return Ok(Some(format!("a member runs there with its data in {path}")));
     }

@@ -1,4 +1,4 @@
-//! The paths that a member's configuration names.
+//! The paths and the URLs that a member's configuration names.
 
 use crate::document::{Document, Entry};
 use serde_json::Value;
@@ -16,6 +16,14 @@ pub(super) fn backup_directory(config: &Document) -> Option<&str> {
 /// Returns `data-dir` and `wal-dir`.
 pub(super) fn data_directories(config: &Document) -> impl Iterator<Item = &str> {
     ["data-dir", "wal-dir"].into_iter().filter_map(|key| config.string(key))
+}
+
+/// Returns the items of a setting that is a comma-separated list, in sorted order.
+pub(super) fn urls(config: &Document, key: &str) -> Vec<String> {
+    let items = config.string(key).unwrap_or_default().split(',').map(str::trim).filter(|url| !url.is_empty());
+    let mut urls: Vec<String> = items.map(str::to_owned).collect();
+    urls.sort();
+    urls
 }
 
 pub(super) fn all(config: &Document) -> Vec<String> {

@@ -57,7 +57,7 @@ fn action_text(planner: &Planner<'_>, target: &Target, remote: &Remote, step: St
     changes.extend(remote.changed.keys().any(|name| is_certificate(name)).then(|| "certificates".to_owned()));
     changes.extend(remote.changed.keys().filter(|name| !is_certificate(name)).cloned());
     changes.extend(remote.obsolete.iter().map(|name| format!("delete {name}")));
-    match target.old_unit().filter(|_| remote.facts.has_old_unit) {
+    match target.old_unit().filter(|_| remote.facts.old_unit.is_some()) {
         Some(old) => changes.push(format!("{old} -> {}", unit::NAME)),
         None => changes.extend((!remote.drop_ins.is_empty() || remote.needs_enabling).then(|| "unit".to_owned())),
     }

@@ -9,10 +9,11 @@ use super::deadline::Deadline;
 use super::options::Options;
 use super::paths::{self, backup_directory, data_directories};
 use super::plan::{MemberState, Planner, Record};
+use super::preparation::{CHANGES_PENDING, choose, confirm, generate, inspect};
 use super::process::Process;
 use super::removal::entries_to_remove;
 use super::target::{Remote, Target};
-use super::{CHANGES_PENDING, choose, confirm, generate, inspect, record, unit};
+use super::{record, unit};
 use crate::backup::{self, CREDENTIALS_FILE};
 use crate::directory::{Directory, Files};
 use crate::document::Document;
@@ -170,7 +171,7 @@ impl Retirement<'_> {
         // A removed member has no process to read, since it exits after each start.
         let process = Process::read(&remote.machine, &[&adoption.unit]);
         let is_other = process.is_ok_and(|process| process.adoption.fingerprint != adoption.fingerprint);
-        let is_in_use_again = self.leaving.subdirectory != name && remote.facts.has_old_unit;
+        let is_in_use_again = self.leaving.subdirectory != name && remote.facts.old_unit.is_some();
         Ok(!(is_of_etcd || is_other || is_in_use_again && self.deletes_data))
     }
 

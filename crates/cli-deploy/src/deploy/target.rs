@@ -1,9 +1,9 @@
 //! A member of the directory beside its machine: what the machine has, and what differs.
 
 use super::adoption::Adoption;
-use super::machine::{Facts, Machine};
+use super::machine::{Facts, Machine, Unit};
 use super::occupant;
-use super::paths::{backup_directory, data_directories};
+use super::paths::{backup_directory, data_directories, urls};
 use super::plan::{MachineState, MemberState, Scope};
 use super::release::{Artifact, Release};
 use super::unit::{self, ADOPTION_DROP_IN, DROP_INS, PATHS_DROP_IN};
@@ -67,14 +67,6 @@ pub(super) struct Remote {
 /// A running member reloads these files.
 pub(super) fn is_certificate(name: &str) -> bool {
     Path::new(name).extension().is_some_and(|ending| ending == "crt") || ["server.key", "peer.key"].contains(&name)
-}
-
-/// Returns the items of a setting that is a comma-separated list, in sorted order.
-pub(super) fn urls(config: &Document, key: &str) -> Vec<String> {
-    let items = config.string(key).unwrap_or_default().split(',').map(str::trim).filter(|url| !url.is_empty());
-    let mut urls: Vec<String> = items.map(str::to_owned).collect();
-    urls.sort();
-    urls
 }
 
 /// Returns whether a URL leads to the machine that dials it.
@@ -160,11 +152,13 @@ impl Target {
             let is_untouched = bytes.is_empty()
                 || checksum(&bytes) == adoption.found_checksum
                 || installed::is_example(&parse(&bytes));
-            is_untouched && bytes != self.files[CONFIG_FILE] && (facts.has_old_unit || adoption.old_unit().is_none())
+            is_untouched
+                && bytes != self.files[CONFIG_FILE]
+                && (facts.old_unit.is_some() || adoption.old_unit().is_none())
         });
         let installed_bytes = adopted.map_or(bytes, |adoption| adoption.configuration.clone().into_bytes());
         let installed = parse(&installed_bytes);
-        if facts.has_old_unit {
+        if facts.old_unit.is_some() {
             let is_own = directory.is_in_history(&self.subdirectory, &installed_bytes)?;
             occupant::ensure_unit_is_free(&facts, &installed, if is_own { &installed } else { &self.wanted })?;
         }
@@ -189,7 +183,7 @@ impl Target {
         let has_data = machine.has_files(&data_directories)?;
 
         let mut remote = Remote {
-            needs_enabling: scope == Scope::Everything && facts.is_running() && facts.is_disabled,
+            needs_enabling: scope == Scope::Everything && facts.is_running() && facts.unit == Unit::Disabled,
             machine,
             facts,
             has_data,
@@ -210,7 +204,8 @@ impl Target {
         if scope != Scope::Certificates {
             self.sort_files(directory, config_dir, &mut remote)?;
             self.compare_unit(&mut remote)?;
-            remote.occupant = occupant::find(&remote, &self.wanted)?;
+            remote.occupant =
+                occupant::find(&remote.machine, &remote.facts, remote.has_data, [&remote.installed, &self.wanted])?;
         }
         self.remote = Some(remote);
         Ok(())
@@ -262,11 +257,11 @@ impl Target {
         let mut paths = unit::paths_drop_in(&self.wanted, &mounts, &program);
         // These lines go into the drop-in that sorts first, so that `systemctl edit` can override them.
         paths.extend(self.adoption.iter().flat_map(|adoption| &adoption.restart).flat_map(|line| [line, "\n"]));
-        let adoption = self.adoption.as_ref().map(unit::adoption_drop_in).unwrap_or_default();
+        let adoption = self.adoption.as_ref().map(Adoption::drop_in).unwrap_or_default();
 
         let may_lack_backup =
             of_paths.is_empty() && remote.facts.writable_paths.is_empty() && backup_directory(&self.wanted).is_some();
-        remote.has_new_unit = remote.facts.has_old_unit || adoption != of_adoption || may_lack_backup;
+        remote.has_new_unit = remote.facts.old_unit.is_some() || adoption != of_adoption || may_lack_backup;
         remote.drop_ins.extend((paths != of_paths).then_some((PATHS_DROP_IN, paths)));
         remote.drop_ins.extend((adoption != of_adoption).then_some((ADOPTION_DROP_IN, adoption)));
         remote.installed_drop_in = of_paths;

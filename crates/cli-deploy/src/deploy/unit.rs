@@ -3,7 +3,6 @@
 //! Invariant: no drop-in names the backup's directory. systemd resolves each such path before a start, so a dead mount would
 //! keep all members down.
 
-use super::adoption::Adoption;
 use super::paths::{self, backup_directory};
 use crate::document::Document;
 use crate::sources::distinct;
@@ -19,7 +18,8 @@ pub(super) const DROP_INS: &str = "/etc/systemd/system/quorate.service.d";
 pub(super) const PATHS_DROP_IN: &str = "deploy.conf";
 /// This name sorts after the `override.conf` in which the operator may have given the member its flags.
 pub(super) const ADOPTION_DROP_IN: &str = "zz-adopted.conf";
-const HEADER: &str = "# `quorate deploy` replaces this file. Use `systemctl edit quorate` for your own settings.\n";
+pub(super) const HEADER: &str =
+    "# `quorate deploy` replaces this file. Use `systemctl edit quorate` for your own settings.\n";
 
 /// `data_directories` must include the targets of symbolic links, which systemd does not follow to their mounts.
 pub(super) fn paths_drop_in(config: &Document, data_directories: &[String], program: &str) -> String {
@@ -49,28 +49,6 @@ fn logs(config: &Document) -> impl Iterator<Item = &str> {
         .into_iter()
         .filter_map(|key| config.string(key))
         .flat_map(|files| files.split(','))
-}
-
-/// An adopted member keeps its user, so that no file needs a new owner.
-pub(super) fn adoption_drop_in(adoption: &Adoption) -> String {
-    let Adoption { user, group, other_groups, .. } = adoption;
-    let mut text = format!("{HEADER}[Service]\nUser={user}\nGroup={group}\n");
-    if !other_groups.is_empty() {
-        text += &format!("SupplementaryGroups={}\n", other_groups.join(" "));
-    }
-    if user == "root" {
-        text += "CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_NET_BIND_SERVICE\n";
-    } else if adoption.may_bind_low_ports {
-        text += "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n";
-    }
-    if adoption.unit == NAME {
-        // The unit may have been written for a start script.
-        text += "Type=notify\nTimeoutStartSec=infinity\nPIDFile=\nKillMode=control-group\n";
-        text += &format!(
-            "EnvironmentFile=-{CONFIG_DIR}/environment\nExecStart=\nExecStart=quorate server --config-file={CONFIG_DIR}/quorate.yaml\n"
-        );
-    }
-    text
 }
 
 fn directives(text: &str) -> Vec<(String, String)> {
@@ -133,18 +111,6 @@ mod tests {
             assert!(text.contains("[Unit]\nRequiresMountsFor=/data \"/a 1%%\"\n") && text.contains(line), "{text}");
             assert!(!text.contains(backup) && !is_edited(&text) && is_edited(&(text + "Nice=1\n")));
         }
-    }
-
-    #[test]
-    fn an_adopted_member_keeps_its_user_and_its_low_ports() {
-        let record = "{unit: etcd.service, user: u, group: g, other-groups: [a, b], may-bind-low-ports: true, originals: {}, restart: [], \
-                      fingerprint: f, found-checksum: c, configuration: c}";
-        let text = adoption_drop_in(&Adoption::parse(record).unwrap());
-        assert!(
-            text.contains(
-                "User=u\nGroup=g\nSupplementaryGroups=a b\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbient"
-            )
-        );
     }
 
     #[test]
