@@ -40,13 +40,15 @@ func says(t *testing.T, line string, code int, parts ...string) string {
 func TestHelpLeadsToOneWayOfRecovery(t *testing.T) {
 	t.Parallel()
 	ways := []string{"quorate recover\n", "quorate recover --drill\n", "quorate ctl rollback\n", "quorate utl recover\n", "etcd's way"}
+	const pointer = "table in `quorate --help`"
 
+	says(t, "help --help", 0, ways...)
 	for _, command := range []string{
-		"help", "backup", "backup export", "backup list", "backup prune", "backup restore", "backup verify",
+		"backup", "backup export", "backup list", "backup prune", "backup restore", "backup verify",
 		"ctl backup", "ctl backup start", "ctl backup status", "ctl backup stop", "ctl rollback", "ctl snapshot", "ctl snapshot save",
 		"utl", "utl check", "utl recover", "utl snapshot", "utl snapshot restore", "utl snapshot status",
 	} {
-		says(t, command+" --help", 0, ways...)
+		says(t, command+" --help", 0, pointer)
 	}
 	for line, code := range map[string]int{
 		"restore": 2, "restore --help": 2, "snapshot restore x": 2, "ctl restore": 1, "ctl recover": 1, "utl restore": 1,
@@ -56,7 +58,8 @@ func TestHelpLeadsToOneWayOfRecovery(t *testing.T) {
 	}
 
 	for _, tool := range [][2]string{{"etcd", "--help"}, {"etcdctl", "snapshot --help"}, {"etcdutl", "snapshot restore --help"}} {
-		if text, err := calledAs(t, tool[0], tool[1]).CombinedOutput(); err != nil || strings.Contains(string(text), "etcd's way") {
+		text, err := calledAs(t, tool[0], tool[1]).CombinedOutput()
+		if err != nil || strings.Contains(string(text), "etcd's way") || strings.Contains(string(text), pointer) {
 			t.Errorf("%v: %v\n%s", tool, err, text)
 		}
 	}

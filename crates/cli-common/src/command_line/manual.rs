@@ -2,7 +2,7 @@
 //!
 //! A page has exactly the content of `--help`, in the format that `man` reads.
 
-use super::recovery_guide::GUIDE;
+use super::recovery_guide::POINTER;
 use super::tree::Command;
 use super::usage::{shown_from_above, words};
 use quorate_go_compat::flags::{Flag, Kind};
@@ -90,7 +90,7 @@ fn page<Action>(path: &[&'static Command<Action>], program: &str) -> Page {
         text.push_str(&format!(".SH DESCRIPTION\n{}", verbatim(command.long.trim_end())));
     }
     if command.shows_recovery_guide {
-        text.push_str(&format!(".SH RECOVERY\n{}", verbatim(GUIDE)));
+        text.push_str(&format!(".SH RECOVERY\n{}", verbatim(POINTER)));
     }
     if !command.children.is_empty() {
         text.push_str(".SH COMMANDS\n");

@@ -1,6 +1,6 @@
 //! The disaster recovery guide, which names one command for each way of losing data.
 //!
-//! `quorate --help` shows it, and so does the help of every command that deals with backups, snapshots or restores.
+//! `quorate --help` shows it. The help of the commands that deal with backups, snapshots or restores points there.
 
 /// The text of the guide.
 pub const GUIDE: &str = "Disaster recovery: which command gets the data back?
@@ -13,6 +13,9 @@ pub const GUIDE: &str = "Disaster recovery: which command gets the data back?
 `quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way,
 which does not stop the old cluster, and can give a lock two holders.
 ";
+
+/// The line that leads to the guide.
+pub(super) const POINTER: &str = "To get data back, first choose the command from the table in `quorate --help`.\n";
 
 /// Returns whether a word that is no command shows that the user wants to get data back.
 pub fn is_sought_by(word: &str) -> bool {

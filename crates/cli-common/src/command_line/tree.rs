@@ -42,7 +42,7 @@ pub struct Command<Action: 'static> {
     pub lookup: Option<Lookup>,
     /// What a shell may offer for the first word that `lookup` does not cover.
     pub words: Hint,
-    /// Whether help under this program's own name includes the guide to recovery.
+    /// Whether help under this program's own name points to the guide to recovery.
     pub shows_recovery_guide: bool,
     /// Flags that the command's children take too, and whether help shows them.
     pub inherited: &'static [Flag],
@@ -124,7 +124,7 @@ impl<Action> Command<Action> {
         self
     }
 
-    /// The same command with the guide to recovery in its help.
+    /// The same command with a pointer to the guide to recovery in its help.
     pub const fn with_recovery_guide(mut self) -> Self {
         self.shows_recovery_guide = true;
         self

@@ -2,7 +2,7 @@
 //!
 //! The texts are assembled from the tree of commands. The help includes the usage, and both end in a line feed.
 
-use super::recovery_guide::GUIDE;
+use super::recovery_guide::POINTER;
 use super::tree::Command;
 use quorate_go_compat::flags::Flag;
 use quorate_go_compat::flags_help;
@@ -19,7 +19,7 @@ pub fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String 
     let example = example_section(path, program);
     let start = if description.is_empty() { String::new() } else { format!("{}\n\n", description.trim_end()) };
     let shows_guide = command.shows_recovery_guide && !is_called_as_etcd(path, program);
-    let guide = if shows_guide { format!("{GUIDE}\n") } else { String::new() };
+    let guide = if shows_guide { format!("{POINTER}\n") } else { String::new() };
     let options = if path[0].shows_inherited {
         String::new()
     } else {
