@@ -151,12 +151,19 @@ impl Registry {
     /// Wakes the thread that reads history for watchers that are behind. If the hub has no such thread, wakes `stream`
     /// instead, which then reads the history itself in `WatchStream::next`.
     fn wake_history_reader(&mut self, stream: u64) {
-        if let Some(history_reader) = &self.history_reader {
-            if !std::mem::replace(&mut self.is_history_reader_woken, true) {
-                self.woken.push(history_reader.clone());
-            }
+        if self.history_reader.is_some() {
+            self.wake_history_thread();
         } else if let Some(stream) = self.streams.get_mut(&stream) {
             stream.wake_once(&mut self.woken);
+        }
+    }
+
+    /// Wakes the thread that reads history, if the hub has one.
+    fn wake_history_thread(&mut self) {
+        if let Some(history_reader) = &self.history_reader
+            && !std::mem::replace(&mut self.is_history_reader_woken, true)
+        {
+            self.woken.push(history_reader.clone());
         }
     }
 
@@ -362,10 +369,9 @@ impl Registry {
                 });
 
                 // From time to time, wake the background thread so that it drops the queues of clients that have
-                // stopped reading (`sweep_stale`). No stream has id 0, so the call does nothing if the hub has no
-                // background thread.
+                // stopped reading (`sweep_stale`).
                 if self.budget.is_check_due() {
-                    self.wake_history_reader(0);
+                    self.wake_history_thread();
                 }
             }
             None if revision > self.published => self.skip_to(revision),
