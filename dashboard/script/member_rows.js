@@ -94,7 +94,7 @@ function memberRow(seen, leader) {
       "number",
     ],
     dataCell(seen),
-    [sums?.quorate_disk_free_bytes === undefined ? "-" : size(sums.quorate_disk_free_bytes), "number"],
+    [sums?.quorate_disk_free_bytes >= 0 ? size(sums.quorate_disk_free_bytes) : "-", "number"],
     [
       sample ? sample.requests.toFixed(1) : "-",
       ...(sample && sample.failed >= 0.05 ? [small(`${sample.failed.toFixed(1)} failed`)] : []),

@@ -70,7 +70,10 @@ const PARTS: [(&str, &[Tool]); 20] = [
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),
-    ("faults", &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("cc", "gcc")]),
+    (
+        "faults",
+        &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("mkfs.btrfs", "btrfs-progs"), command!("cc", "gcc")],
+    ),
     (
         "stories",
         &[

@@ -152,11 +152,12 @@ impl RealDisk {
 
 /// Returns the bytes that this process may still write to a directory's disk, if the system says.
 pub fn free_bytes(directory: &Path) -> Option<u64> {
-    rustix::fs::statvfs(directory).ok().map(available_bytes)
+    rustix::fs::statvfs(directory).ok().and_then(available_bytes)
 }
 
-fn available_bytes(disk: rustix::fs::StatVfs) -> u64 {
-    disk.f_bavail.saturating_mul(disk.f_frsize)
+/// Returns `None` for a file system that reports no size, such as ramfs and many that use FUSE.
+fn available_bytes(disk: rustix::fs::StatVfs) -> Option<u64> {
+    (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Creates an empty marker file durably, and returns its open parent directory.
@@ -201,7 +202,7 @@ impl Disk for RealDisk {
     fn free_bytes(&self) -> Option<u64> {
         let free = match &self.root {
             Root::Path(root) => free_bytes(root),
-            Root::Open { directory, .. } => rustix::fs::fstatvfs(directory).ok().map(available_bytes),
+            Root::Open { directory, .. } => rustix::fs::fstatvfs(directory).ok().and_then(available_bytes),
         };
         Some(free?.saturating_add(self.reserve.as_deref().map_or(0, Reserve::spendable_bytes)))
     }
@@ -374,7 +375,7 @@ impl DiskFile for RealFile {
             let spendable = self.reserve.as_deref().map_or(0, Reserve::spendable_bytes);
             available / 4 >= length || available.min(spendable) >= length
         };
-        if grows && rustix::fs::fstatvfs(self.file()).is_ok_and(|disk| can_spare(available_bytes(disk))) {
+        if grows && rustix::fs::fstatvfs(self.file()).is_ok_and(|disk| available_bytes(disk).is_none_or(can_spare)) {
             let _ = rustix::fs::fallocate(self.file(), rustix::fs::FallocateFlags::empty(), 0, length);
         }
         Ok(())

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -80,25 +81,38 @@ func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
 	if !OursIsQuorate(t) {
 		t.Skip("etcd has no reserve")
 	}
+	t.Run("tmpfs", func(t *testing.T) {
+		spendReserve(t, 200, `mount -t tmpfs -o size=160m tmpfs "$0"`)
+	})
+
+	// btrfs frees only whole extents. It also needs new blocks to overwrite the log, so the reserve lasts for fewer puts.
+	t.Run("btrfs", func(t *testing.T) {
+		if known, _ := os.ReadFile("/proc/filesystems"); !bytes.Contains(known, []byte("btrfs")) {
+			t.Skip("this kernel has not loaded btrfs")
+		}
+		spendReserve(t, 15, `truncate --size 400M "$0.image" && mkfs.btrfs -q "$0.image" && mount -o loop "$0.image" "$0"`)
+	})
+}
+
+// spendReserve makes puts of 100 kB, and fills the disk before each of them. The script mounts that disk.
+func spendReserve(t *testing.T, puts int, script string) {
 	f := emptyField(t, 1, nemesis{})
 	s := f.prepare(0)
 	disk := filepath.Join(filepath.Dir(s.DataDir), "disk")
-	f.hosts[s].do(func() {
-		Must(t, os.MkdirAll(disk, 0o700))
-		Must(t, unix.Mount("tmpfs", disk, "tmpfs", 0, "size=160m"))
-	})
+	var err error
+	f.hosts[s].do(func() { err = exec.Command("sh", "-c", `mkdir -p "$0" && `+script, disk).Run() })
+	Must(t, err)
 	s.DataDir = filepath.Join(disk, "data")
 	s.Start("", "new")
 	s.AwaitReady()
 	awaitReserve(t, f, s)
 
 	var filler *os.File
-	var err error
 	f.hosts[s].do(func() { filler, err = os.Create(filepath.Join(disk, "filler")) })
 	Must(t, err)
 	defer filler.Close()
 	client, value := connect(t, f.observer, s), make([]byte, 100_000)
-	for number := range 200 {
+	for number := range puts {
 		for err == nil {
 			_, err = filler.Write(value)
 		}
@@ -117,6 +131,30 @@ func TestAMemberSpendsItsReserveOnADiskThatAnotherFileFills(t *testing.T) {
 
 	Must(t, filler.Truncate(0))
 	awaitReserve(t, f, s)
+}
+
+func TestAFileSystemThatReportsNoSizeIsNotFull(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has no reserve")
+	}
+	f := emptyField(t, 1, nemesis{})
+	s := f.prepare(0)
+	disk := filepath.Join(filepath.Dir(s.DataDir), "disk")
+	f.hosts[s].do(func() {
+		Must(t, os.MkdirAll(disk, 0o700))
+		Must(t, unix.Mount("tmpfs", disk, "tmpfs", 0, "size=0"))
+	})
+	s.DataDir = filepath.Join(disk, "data")
+	s.Start("", "new")
+	s.AwaitReady()
+	awaitReserve(t, f, s)
+
+	operator := &site{field: f, folder: t.TempDir()}
+	said, _ := operator.operate("ctl", "--endpoints", s.ClientURL, "health")
+	if strings.Contains(said, "the disk is full") || strings.Contains(s.LogText(), "nearly full") {
+		t.Errorf("the disk counts as full: %s", said)
+	}
 }
 
 // Blocks that the member frees go to the share of ext4 that only the filling process may use.

@@ -159,7 +159,10 @@ fn lock_pause(reports: &[Report]) -> Vec<String> {
 
 fn full_disk(report: &Report) -> Option<String> {
     let free_bytes: f64 = metric(&report.metrics, "quorate_disk_free_bytes ")?.parse().ok()?;
-    (free_bytes < DISK_FREE_BYTES_MIN).then(|| "the disk is full: free some space before the member exits".to_owned())
+    // A negative number means that the file system reports no size.
+    (0.0..DISK_FREE_BYTES_MIN)
+        .contains(&free_bytes)
+        .then(|| "the disk is full: free some space before the member exits".to_owned())
 }
 
 fn member_certificates(report: &Report, now_s: i64) -> Vec<String> {

@@ -23,6 +23,9 @@ pub const RESTART_BYTES: u64 = 16 << 20;
 const STEP_BYTES_MIN: u64 = 32 << 10;
 /// A step that was too small is doubled up to this size.
 const STEP_BYTES_MAX: u64 = 1 << 20;
+/// The bytes that one call allocates of the part that writes may spend. btrfs makes an extent of each, and frees only whole
+/// extents, so shrinking a file that was allocated at once frees nothing.
+const EXTENT_BYTES: u64 = 64 << 10;
 /// The space that an operator may have to free once the member has lived on its log's blocks.
 const RECOVERY_BYTES: u64 = 64 << 20;
 
@@ -87,7 +90,11 @@ impl Reserve {
             return Err(ErrorKind::NotFound.into());
         }
 
-        fallocate(file, FallocateFlags::empty(), 0, bytes).inspect_err(|_| drop(file.set_len(before.len())))?;
+        let allocate = |start: u64, end: u64| fallocate(file, FallocateFlags::empty(), start, end.min(bytes) - start);
+        let mut extents = (RESTART_BYTES..bytes).step_by(EXTENT_BYTES as usize);
+        allocate(0, RESTART_BYTES)
+            .and_then(|()| extents.try_for_each(|start| allocate(start, start + EXTENT_BYTES)))
+            .inspect_err(|_| drop(file.set_len(before.len())))?;
         if bytes >= 2 * RESTART_BYTES {
             self.is_useless.store(false, SeqCst);
         }

@@ -69,7 +69,7 @@ counted! {
         leases_renewed: Counter, "etcd_debugging_lease_renewed_total",
             "The number of renewed leases seen by the leader.";
         disk_free_bytes: Gauge, "quorate_disk_free_bytes",
-            "Space on the disk of the data directory that the member may use; looked at every ten seconds.";
+            "Space on the disk of the data directory that the member may use, or -1 if it reports no size; looked at every ten seconds.";
         client_received_bytes: Counter, "etcd_network_client_grpc_received_bytes_total",
             "The total number of bytes received from grpc clients.";
         client_sent_bytes: Counter, "etcd_network_client_grpc_sent_bytes_total",

@@ -99,11 +99,9 @@ pub async fn run_sampler(metrics: Arc<Metrics>, reader: StoreReader, directory: 
     loop {
         // Use a blocking thread, so that a hanging disk does not stall other tasks.
         let directory = directory.clone();
-        let free = tokio::task::spawn_blocking(move || {
-            rustix::fs::statvfs(&directory).map(|disk| disk.f_bavail * disk.f_frsize)
-        });
-        if let Ok(Ok(bytes)) = free.await {
-            metrics.counts.disk_free_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&directory)).await {
+            let free_bytes = i64::try_from(disk.f_bavail * disk.f_frsize).unwrap_or(i64::MAX);
+            metrics.counts.disk_free_bytes.set(if disk.f_blocks == 0 { -1 } else { free_bytes });
         }
         ticker::tick(INTERVAL).await;
         let after = Totals::of(&metrics);
