@@ -10,8 +10,19 @@ use crate::tools::LeftOut;
 use crate::{crates, go, releases, steps};
 
 /// The simulator's flags for each kind of world.
-const WORLDS: [&str; 10] =
-    ["", "--members", "--auto", "--admin", "--locks", "--backup", "--threads", "--slow", "--busy", "--integrity --rot"];
+const WORLDS: [&str; 11] = [
+    "",
+    "--members",
+    "--auto",
+    "--admin",
+    "--locks",
+    "--backup",
+    "--threads",
+    "--slow",
+    "--busy",
+    "--full",
+    "--integrity --rot",
+];
 
 /// For each minute of the soak: how long each real fault strikes, and how many random requests are compared with etcd.
 const FAULT_SECONDS: u64 = 2;

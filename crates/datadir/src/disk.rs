@@ -17,7 +17,7 @@ pub(crate) use reserve::RESERVE;
 pub use reserve::{RESTART_BYTES, Reserve};
 pub use unnamed::UnnamedDisk;
 
-use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
+use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer, waits_while_busy};
 use reserve::with_reserve;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
@@ -36,6 +36,8 @@ use std::time::{Duration, Instant};
 /// Mode of every file that holds data.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
+/// The pause between two attempts of a call that waits for a busy disk.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A write of at least this many bytes starts its write-back at once, without waiting for the next sync.
 const WRITE_BACK_BYTES_MIN: usize = 64 << 10;
 /// The maximum number of removed files that wait to be closed.
@@ -63,6 +65,7 @@ pub struct RealDisk {
     durability: Durability,
     times: Option<Arc<dyn DiskTimer>>,
     reserve: Option<Arc<Reserve>>,
+    waits_for_space: bool,
 }
 
 /// How the paths of a disk lead to files.
@@ -77,12 +80,18 @@ enum Root {
 impl RealDisk {
     /// A disk below `root`, which need not exist yet.
     pub fn new(root: impl Into<PathBuf>, durability: Durability) -> Self {
-        Self { root: Root::Path(root.into()), durability, times: None, reserve: None }
+        Self { root: Root::Path(root.into()), durability, times: None, reserve: None, waits_for_space: false }
     }
 
     /// Creates a disk that never leaves an open directory. Its paths begin with `name`, which may be empty.
     pub(crate) fn within(directory: File, name: &Path, durability: Durability) -> Self {
-        Self { root: Root::Open { directory, name: name.to_owned() }, durability, times: None, reserve: None }
+        Self {
+            root: Root::Open { directory, name: name.to_owned() },
+            durability,
+            times: None,
+            reserve: None,
+            waits_for_space: false,
+        }
     }
 
     /// Makes the disk report the durations of its writes and syncs to `times`.
@@ -93,6 +102,12 @@ impl RealDisk {
     /// Makes the disk spend `reserve` when it is full.
     pub(crate) fn spending(self, reserve: Option<Arc<Reserve>>) -> Self {
         Self { reserve, ..self }
+    }
+
+    /// Makes writes find the disk busy instead of full while the reserve is useless. The log has its blocks already, and makes the
+    /// changes durable. So the member serves on, and only its next checkpoint waits for space.
+    pub(crate) fn waiting_for_space(self) -> Self {
+        Self { waits_for_space: true, ..self }
     }
 
     /// Moves the reserve to `path` if it is of use only as a segment of the log. Returns whether it did.
@@ -146,6 +161,7 @@ impl RealDisk {
             durability: self.durability,
             times: self.times.clone(),
             reserve: self.reserve.clone(),
+            waits_for_space: self.waits_for_space,
         }))
     }
 }
@@ -247,6 +263,7 @@ struct RealFile {
     durability: Durability,
     times: Option<Arc<dyn DiskTimer>>,
     reserve: Option<Arc<Reserve>>,
+    waits_for_space: bool,
 }
 
 impl Drop for RealFile {
@@ -353,7 +370,19 @@ impl DiskFile for RealFile {
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let write = || self.file().write_all_at(data, offset);
-        self.time(|times, took| times.wrote(took), || with_reserve(self.reserve.as_deref(), data.len() as u64, write))?;
+        let reserve = self.reserve.as_deref();
+        while let Err(error) =
+            self.time(|times, took| times.wrote(took), || with_reserve(reserve, data.len() as u64, write))
+        {
+            if !(self.waits_for_space && reserve.is_some_and(|reserve| reserve.is_useless_against(&error))) {
+                return Err(error);
+            }
+            if !waits_while_busy() {
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, error));
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+
         if data.len() >= WRITE_BACK_BYTES_MIN && self.durability == Durability::Synced {
             start_write_back(self.file(), offset, data.len());
         }

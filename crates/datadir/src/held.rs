@@ -10,16 +10,12 @@
 //!
 //! Closed files are not checked, because some file systems keep an inode number only while the file is open.
 
-mod buffered;
-mod deferred;
 mod snapshot;
 
-use crate::disk::{Durability, FileId, RESERVE, RealDisk, Reserve, file_id, is_open, read_at};
+use crate::disk::{Durability, FileId, RESERVE, RETRY_PAUSE, RealDisk, Reserve, file_id, is_open, read_at};
 use crate::layout::{DataDirectories, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
-use buffered::Buffers;
-use deferred::DeferredFile;
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer, waits_while_busy};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -30,12 +26,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 /// The maximum number of other open files that a call by name checks. A large store has thousands.
 const FILES_PER_CALL: usize = 4;
-/// The pause between two attempts of a call that waits for a busy disk.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The flags of [`Disk::create`].
 const CREATE: OFlags = OFlags::CREATE.union(OFlags::TRUNC);
 /// The length of the token in a lock file.
@@ -81,22 +74,19 @@ impl HeldDirectories {
         let wal_disk = RealDisk::within(wal.handle.try_clone()?, wal_name, durability)
             .timed(wal_times)
             .spending(is_one_file_system.then(|| reserve.clone()));
-        let member_disk =
-            RealDisk::within(member.handle.try_clone()?, Path::new(""), durability).spending(Some(reserve.clone()));
+        let member_disk = RealDisk::within(member.handle.try_clone()?, Path::new(""), durability)
+            .spending(Some(reserve.clone()))
+            .waiting_for_space();
 
         let state = Arc::<State>::default();
-        let held = |disk, directory, buffers| HeldDisk {
+        let held = |disk, directory, is_log| HeldDisk {
             disk: Arc::new(disk),
             directory,
-            buffers,
+            is_log,
             files: Arc::default(),
             state: state.clone(),
         };
-        Ok(Self {
-            member: held(member_disk, member, Some(Buffers::new(reserve.clone()))),
-            wal: held(wal_disk, wal, None),
-            reserve,
-        })
+        Ok(Self { member: held(member_disk, member, false), wal: held(wal_disk, wal, true), reserve })
     }
 
     /// Returns the disk of the directory `member`.
@@ -118,12 +108,6 @@ impl HeldDirectories {
         let in_place = [&self.member, &self.wal].map(|disk| disk.check(&mut lock(&disk.files), &[], usize::MAX));
         if was_displaced && in_place == [true; 2] {
             state.set_change(None);
-        }
-
-        if let Some(buffers) = self.member.buffers.as_ref().filter(|_| !self.member.is_displaced()) {
-            // The lock keeps other threads from creating one of these files again meanwhile.
-            let _files = lock(&self.member.files);
-            buffers.flush();
         }
         self.change()
     }
@@ -234,6 +218,22 @@ impl State {
     }
 }
 
+/// The reason why an attempt at a call has failed.
+enum Failure {
+    /// The disk is busy, and the call has changed nothing.
+    Busy(String),
+    Call(io::Error),
+}
+
+impl From<Failure> for io::Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Busy(reason) => Self::new(ErrorKind::ResourceBusy, reason),
+            Failure::Call(error) => error,
+        }
+    }
+}
+
 /// The paths that must stay in place, with the ids of the open files among them.
 type Files = BTreeMap<String, Option<FileId>>;
 
@@ -242,8 +242,7 @@ type Files = BTreeMap<String, Option<FileId>>;
 struct HeldDisk {
     disk: Arc<RealDisk>,
     directory: Arc<Directory>,
-    /// The disk of the log has none, since it syncs every write.
-    buffers: Option<Arc<Buffers>>,
+    is_log: bool,
     /// The lock is held across each change of a name, so that no check takes the member's own change for someone else's.
     files: Arc<Mutex<Files>>,
     state: Arc<State>,
@@ -282,43 +281,42 @@ impl HeldDisk {
     ) -> io::Result<T> {
         loop {
             match self.attempt(paths, needed.filter(|_| waits_while_busy()), &call) {
-                Err(_busy) if waits_while_busy() => std::thread::sleep(RETRY_PAUSE),
-                outcome => return outcome?,
+                Err(Failure::Busy(_)) if waits_while_busy() => std::thread::sleep(RETRY_PAUSE),
+                outcome => return Ok(outcome?),
             }
         }
     }
 
-    /// Returns the result of `call`, or an outer error if the disk is busy. The call has then changed nothing.
+    /// Runs a call once, unless the disk is busy.
     fn attempt<T>(
         &self,
         paths: &[&str],
         needed: Option<&str>,
         call: impl Fn(MutexGuard<'_, Files>) -> io::Result<T>,
-    ) -> io::Result<io::Result<T>> {
+    ) -> Result<T, Failure> {
         let checked = |paths: &[&str]| {
             let mut files = lock(&self.files);
             if !self.is_displaced() {
                 self.check(&mut files, paths, FILES_PER_CALL);
             }
             let change = lock(&self.state.change).clone();
-            let busy = |change| io::Error::new(ErrorKind::ResourceBusy, format!("{change} while the member ran"));
-            change.map_or(Ok(files), |change| Err(busy(change)))
+            change.map_or(Ok(files), |change| Err(Failure::Busy(format!("{change} while the member ran"))))
         };
 
         match call(checked(paths)?) {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
                 self.state.lacks_descriptors.store(true, SeqCst);
-                Err(io::Error::new(ErrorKind::ResourceBusy, error))
+                Err(Failure::Busy(error.to_string()))
             }
             // The directory may have changed since the check.
             Err(error) if is_missing(&error) => {
                 let mut files = checked(&[])?;
-                let Some(path) = needed else { return Ok(Err(error)) };
+                let Some(path) = needed else { return Err(Failure::Call(error)) };
                 files.entry(path.to_owned()).or_default();
                 self.state.set_change(Some(format!("{} was removed or moved away", self.full_path(path).display())));
-                Err(io::Error::new(ErrorKind::ResourceBusy, error))
+                Err(Failure::Busy(error.to_string()))
             }
-            outcome => Ok(outcome),
+            outcome => outcome.map_err(Failure::Call),
         }
     }
 
@@ -328,17 +326,12 @@ impl HeldDisk {
 
     fn open_with(&self, files: &mut Files, path: &str, flags: OFlags) -> io::Result<Arc<dyn DiskFile>> {
         // The log creates only segments, and its next step is to fill them with zeros.
-        let is_reserve = flags == CREATE && self.buffers.is_none() && self.disk.take_reserve_as_segment(path);
+        let is_reserve = flags == CREATE && self.is_log && self.disk.take_reserve_as_segment(path);
         let file = self.disk.open_file(path, if is_reserve { OFlags::empty() } else { flags })?;
         let id = file_id(&file)?;
         let opened = self.disk.opened(file)?;
         files.insert(path.to_owned(), Some(id));
-
-        let Some(buffers) = &self.buffers else { return Ok(opened) };
-        if flags == CREATE {
-            buffers.discard(id);
-        }
-        Ok(buffers.wrap(id, opened))
+        Ok(opened)
     }
 }
 
@@ -346,10 +339,11 @@ impl Disk for HeldDisk {
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.call(&[path], Some(parent_of(path)), |mut files| self.open_with(&mut files, path, CREATE))
     }
-    fn create_or_defer(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let created =
-            self.attempt(&[path], Some(parent_of(path)), |mut files| self.open_with(&mut files, path, CREATE));
-        created.unwrap_or_else(|_busy| Ok(Arc::new(DeferredFile::new(Arc::new(self.clone()), path))))
+    fn create_vital(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
+        match self.attempt(&[path], Some(parent_of(path)), |mut files| self.open_with(&mut files, path, CREATE)) {
+            Err(Failure::Busy(_)) if waits_while_busy() => self.create(path),
+            created => Ok(created?),
+        }
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.call(&[path], None, |mut files| self.open_with(&mut files, path, OFlags::empty()))

@@ -11,7 +11,8 @@
 //! - a file that is open can be removed and stays readable, but a trace of it may stay until it is closed. On NFS the client renames it
 //!   to `.nfs…` in its directory: until then neither that name nor the directory can be removed;
 //! - a call by name may find the disk [busy](Disk::is_busy). It then fails with `ResourceBusy` and has changed nothing, or it
-//!   [waits](wait_while_busy).
+//!   [waits](wait_while_busy);
+//! - a write does the same if the disk is full and the member can outlast that. It may have written a part, and can be repeated.
 
 use std::cell::Cell;
 use std::io;
@@ -22,9 +23,9 @@ use std::time::Duration;
 pub trait Disk: Send + Sync {
     /// Creates a file, or empties the one that is there.
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Works like [`Disk::create`] for a caller that can neither wait nor fail. If the disk is busy, the file stays in memory
-    /// until its first sync.
-    fn create_or_defer(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
+    /// Works like [`Disk::create`] for a file that the store cannot do without. If its directory is missing, the disk is
+    /// [displaced](Disk::is_displaced).
+    fn create_vital(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.create(path)
     }
     /// Opens a file that exists, for reading and writing. `NotFound` otherwise.

@@ -61,6 +61,9 @@ struct Arguments {
     /// Give each member a slow disk, a slow line and flags of its own, and demand progress under lasting faults.
     #[arg(long, conflicts_with_all = ["members", "rot", "admin", "integrity"])]
     slow: bool,
+    /// Let disks fill up, and directories be displaced for a while.
+    #[arg(long, conflicts_with = "slow")]
+    full: bool,
     /// Let faults strike ten times as long.
     #[arg(long)]
     long: bool,
@@ -101,7 +104,9 @@ fn replay(seed: u64, options: Options) -> String {
     let threads = if options.threads { " --threads" } else { "" };
     let backup = if options.backup { " --backup" } else { "" };
     let slow = if options.slow { " --slow" } else { "" };
-    let flags = format!("{plant}{long}{rot}{members}{auto}{integrity}{admin}{busy}{locks}{threads}{backup}{slow}");
+    let full = if options.full { " --full" } else { "" };
+    let flags =
+        format!("{plant}{long}{rot}{members}{auto}{integrity}{admin}{busy}{locks}{threads}{backup}{slow}{full}");
     format!("cargo run --release -p quorate-sim --example sim -- --seed {seed}{flags} --trace")
 }
 
@@ -156,6 +161,7 @@ fn main() -> ExitCode {
         integrity: arguments.integrity,
         backup: arguments.backup,
         slow: arguments.slow,
+        full: arguments.full,
     };
     let usual_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

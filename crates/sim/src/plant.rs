@@ -55,11 +55,13 @@ pub enum Plant {
     RenewLocally,
     /// Each append takes a narrow link three times.
     RepeatAppends,
+    /// The bytes that find the disk full are dropped instead of kept in memory.
+    DropUnwritten,
 }
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::AcknowledgeBeforeSync,
         Self::LogWithoutSync,
         Self::SkipEntry,
@@ -86,6 +88,7 @@ impl Plant {
         Self::UploadUncommitted,
         Self::RenewLocally,
         Self::RepeatAppends,
+        Self::DropUnwritten,
     ];
 
     /// Its name on the command line.
@@ -117,6 +120,7 @@ impl Plant {
             Self::UploadUncommitted => "upload-uncommitted",
             Self::RenewLocally => "renew-locally",
             Self::RepeatAppends => "repeat-appends",
+            Self::DropUnwritten => "drop-unwritten",
         }
     }
 

@@ -19,6 +19,7 @@ fn quick_seeds_are_green() {
         (Options { backup: true, ..plain }, " --backup"),
         (Options { integrity: true, rot: true, ..plain }, " --integrity --rot"),
         (Options { slow: true, ..plain }, " --slow"),
+        (Options { full: true, ..plain }, " --full"),
         (Options { threads: true, ..plain }, " --threads"),
         (Options { busy: true, ..plain }, " --busy"),
     ];

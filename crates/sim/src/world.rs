@@ -69,6 +69,9 @@ const BUSY_THINK_US: u64 = 1_000;
 /// The additional weight of the pause fault in runs that pause single threads.
 const THREADS_PAUSE_WEIGHT: u64 = 20;
 
+/// The additional weight of the fault that fills a disk or displaces a directory.
+const FULL_WEIGHT: u64 = 60;
+
 /// The clients of a lock, and how much longer faults strike with them, us: leases have to run out meanwhile.
 const LOCK_CLIENTS: usize = 3;
 const LOCKS_CHAOS_US: u64 = 1_000_000;
@@ -104,6 +107,8 @@ pub struct Options {
     /// Whether each member has a slow disk, a slow network link and its own flags, and must make progress during single lasting
     /// faults.
     pub slow: bool,
+    /// Whether disks fill up and directories are displaced for a while, in place of disks that are slow.
+    pub full: bool,
 }
 
 /// The result of a run.
@@ -190,6 +195,8 @@ pub struct Counts {
     pub shock_us: u64,
     /// Members that caught up behind a narrow link.
     pub narrow_links: u64,
+    /// Calls that found the disk full or the directory displaced.
+    pub busy_calls: u64,
     /// Renewals that were acknowledged without the log.
     pub renewals: u64,
 }
@@ -247,6 +254,11 @@ impl Machine {
             removed: false,
             address,
         }
+    }
+
+    fn recover_disk(&mut self) {
+        self.disk_slowness = 1;
+        self.disk.end_busy();
     }
 
     fn clock_ms(&self, now_us: u64) -> u64 {
@@ -457,6 +469,10 @@ pub fn run(seed: u64, options: Options) -> Report {
         scenario.fault_weights[pause] += THREADS_PAUSE_WEIGHT;
         scenario.down_us = scenario.down_us.max(3 * scenario.election_us());
     }
+    if options.full {
+        let slow_disk = FAULTS.iter().position(|fault| *fault == Fault::SlowDisk).expect("it is one of them");
+        scenario.fault_weights[slow_disk] += FULL_WEIGHT;
+    }
     run_scenario(scenario, options)
 }
 
@@ -657,7 +673,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Restart { member } => self.restart(member),
             Event::Resume { member } => self.resume(member),
-            Event::DiskRecovers { member } => self.machines[member].disk_slowness = 1,
+            Event::DiskRecovers { member } => self.machines[member].recover_disk(),
             Event::Heal => self.heal(),
             Event::Probe { member } => self.probe(member),
             Event::Settle => self.settle(),
@@ -681,6 +697,7 @@ impl World {
             }
         }
         self.counts.entries = self.log.last_index();
+        self.counts.busy_calls = self.machines.iter().map(|machine| machine.disk.busy_calls()).sum();
         self.counts.recovery_us = self.live_check.slowest_us();
         let events = self.counts.events;
         self.trace.record(self.now_us, "end", &[events, self.counts.entries]);

@@ -34,6 +34,11 @@ fn a_log_that_is_never_synced_is_found() {
 }
 
 #[test]
+fn bytes_that_a_full_disk_loses_are_found() {
+    found_with(Options { plant: Some(Plant::DropUnwritten), full: true, ..Options::default() }, 50, &["durability"]);
+}
+
+#[test]
 fn a_skipped_entry_is_found() {
     found_within(Plant::SkipEntry, 10, &["state"]);
 }

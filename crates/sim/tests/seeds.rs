@@ -160,6 +160,24 @@ fn single_threads_may_stand_still() {
     assert!(answered > enough(50_000) && leader_changes > enough(1_000), "{answered} {leader_changes}");
 }
 
+/// The store keeps in memory what a full disk or a displaced directory does not take, and loses nothing of it.
+#[test]
+fn members_outlast_full_disks_and_displaced_directories() {
+    let mut busy_calls = 0;
+    for seed in seeds(0..400) {
+        let full = Options { full: true, ..Options::default() };
+        let (options, flags) = match seed % 4 {
+            0 => (Options { integrity: true, ..full }, " --integrity --full"),
+            1 => (Options { backup: true, ..full }, " --backup --full"),
+            _ => (full, " --full"),
+        };
+        let report = run(seed, options);
+        green(&report, flags);
+        busy_calls += report.counts.busy_calls;
+    }
+    assert!(busy_calls > enough(4_000), "{busy_calls}");
+}
+
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
 /// the same, while a member stays dead or hung. A member catches up over a narrow link.
 ///

@@ -8,5 +8,5 @@ mod memory_disk;
 mod random;
 
 pub use hostile_contents::{HostileContents, forged_record, key_like_a_record};
-pub use memory_disk::{Loss, MemoryDisk, SECTOR_BYTES};
+pub use memory_disk::{Busy, Loss, MemoryDisk, SECTOR_BYTES};
 pub use random::SeededRandom;

@@ -9,7 +9,7 @@
 
 use crate::random::SeededRandom;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_disk::{Disk, DiskFile, is_nfs_leftover};
+use quorate_disk::{Disk, DiskFile, is_nfs_leftover, waits_while_busy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -35,6 +35,17 @@ pub enum Loss {
     Nothing,
     /// The machine lost power, so each unsynced sector and name may be lost.
     Unsynced,
+}
+
+/// The reason why the files below a directory are busy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Busy {
+    /// No file can grow.
+    Full,
+    /// No call by name is possible.
+    Displaced,
+    /// No file can grow, but writes report success. This is a planted bug.
+    SilentlyFull,
 }
 
 /// A fault to inject at the operation with the given number.
@@ -66,6 +77,10 @@ struct State {
     /// Removed files keep a name while they are open.
     is_nfs: bool,
     capacity_bytes: Option<u64>,
+    /// Why the disk is busy, and the prefix of the paths that are affected.
+    busy: Option<(Busy, String)>,
+    /// The number of calls that have found the disk busy.
+    busy_calls: u64,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
     directories: BTreeSet<String>,
@@ -89,6 +104,8 @@ impl Default for State {
             has_failed: false,
             is_nfs: false,
             capacity_bytes: None,
+            busy: None,
+            busy_calls: 0,
             next_inode: 0,
             inodes: BTreeMap::new(),
             directories: BTreeSet::new(),
@@ -320,6 +337,27 @@ impl MemoryDisk {
         self.state.lock().capacity_bytes = Some(capacity_bytes);
     }
 
+    /// Makes the paths that begin with `prefix` busy. That lasts until the process ends, [`Self::end_busy`] is called, or a call
+    /// [waits](quorate_disk::wait_while_busy) for it.
+    pub fn make_busy(&self, busy: Busy, prefix: &str) {
+        self.state.lock().busy = Some((busy, prefix.to_owned()));
+    }
+
+    /// Undoes [`Self::make_busy`].
+    pub fn end_busy(&self) {
+        self.state.lock().busy = None;
+    }
+
+    /// Returns why the disk is busy, if it is.
+    pub fn busy(&self) -> Option<Busy> {
+        self.state.lock().busy.as_ref().map(|(busy, _)| *busy)
+    }
+
+    /// Returns how many calls have found the disk busy.
+    pub fn busy_calls(&self) -> u64 {
+        self.state.lock().busy_calls
+    }
+
     /// Cancels all planned failures. A failure that has already occurred lasts until the process ends.
     pub fn cancel_failures(&self) {
         let mut state = self.state.lock();
@@ -343,7 +381,7 @@ impl MemoryDisk {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         state.incarnation += 1;
-        (state.fault, state.reads_left, state.has_failed) = (Fault::None, None, false);
+        (state.fault, state.reads_left, state.has_failed, state.busy) = (Fault::None, None, false, None);
         let open: Vec<u64> =
             state.inodes.iter().filter(|(_, inode)| inode.open_handles > 0).map(|(id, _)| *id).collect();
         state.inodes.values_mut().for_each(|inode| inode.open_handles = 0);
@@ -417,6 +455,12 @@ impl MemoryDisk {
             _ => Ok(state),
         }
     }
+
+    /// Locks the state for a call on `path`. Also fails if that path is displaced.
+    fn lock_for(&self, path: &str) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.lock_if_alive()?;
+        if state.meets(Busy::Displaced, path) { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(state) }
+    }
 }
 
 /// How far an operation may go.
@@ -428,6 +472,16 @@ enum Permit {
 }
 
 impl State {
+    /// Returns whether a call on `path` finds the disk busy for this reason. A call that waits returns after that has ended.
+    fn meets(&mut self, reason: Busy, path: &str) -> bool {
+        if self.busy.as_ref().is_some_and(|(busy, prefix)| *busy == reason && path.starts_with(prefix)) {
+            self.busy_calls += 1;
+            self.busy.take_if(|_| waits_while_busy());
+            return self.busy.is_some();
+        }
+        false
+    }
+
     /// Counts an operation that changes the disk, and says whether it may go on.
     fn permit(&mut self) -> io::Result<Permit> {
         let number = self.operations;
@@ -550,9 +604,9 @@ fn children<'a>(paths: impl Iterator<Item = &'a String>, directory: &str) -> Vec
 }
 
 impl MemoryDisk {
-    fn open_inode(&self, state: &mut State, inode: u64) -> Arc<dyn DiskFile> {
+    fn open_inode(&self, state: &mut State, inode: u64, path: &str) -> Arc<dyn DiskFile> {
         state.inodes.entry(inode).or_default().open_handles += 1;
-        Arc::new(MemoryFile { state: self.state.clone(), inode, incarnation: state.incarnation })
+        Arc::new(MemoryFile { state: self.state.clone(), inode, path: path.to_owned(), incarnation: state.incarnation })
     }
 }
 
@@ -563,7 +617,7 @@ impl Disk for MemoryDisk {
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(path)?;
         let directory = directory_of(path);
         if !directory.is_empty() && !state.directories.contains(directory) {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no directory for {path}")));
@@ -578,30 +632,30 @@ impl Disk for MemoryDisk {
                 state.change_names(None, Some((path.to_owned(), inode)));
             }
         })?;
-        Ok(self.open_inode(&mut state, inode))
+        Ok(self.open_inode(&mut state, inode, path))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(path)?;
         state.read()?;
         let inode = state.inode_of(path)?;
-        Ok(self.open_inode(&mut state, inode))
+        Ok(self.open_inode(&mut state, inode, path))
     }
 
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(directory)?;
         state.read()?;
         Ok(children(state.names.keys(), directory))
     }
 
     fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(directory)?;
         state.read()?;
         Ok(children(state.directories.iter(), directory))
     }
 
     fn create_directory(&self, directory: &str) -> io::Result<()> {
-        self.lock_if_alive()?.change(|state| {
+        self.lock_for(directory)?.change(|state| {
             let mut directory = directory;
             while !directory.is_empty() && state.directories.insert(directory.to_owned()) {
                 directory = directory_of(directory);
@@ -610,13 +664,13 @@ impl Disk for MemoryDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(from)?;
         let inode = state.inode_of(from)?;
         state.change(|state| state.change_names(Some((from.to_owned(), inode)), Some((to.to_owned(), inode))))
     }
 
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(from)?;
         let inode = state.inode_of(from)?;
         if state.names.contains_key(to) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{to} exists")));
@@ -625,7 +679,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(path)?;
         let inode = state.inode_of(path)?;
         let mut is_busy = false;
         state.change(|state| {
@@ -636,7 +690,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove_directory(&self, directory: &str) -> io::Result<()> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(directory)?;
         let below = format!("{directory}/");
         let mut left = 0;
         state.change(|state| {
@@ -650,7 +704,7 @@ impl Disk for MemoryDisk {
     }
 
     fn sync_dir(&self, directory: &str) -> io::Result<()> {
-        let mut state = self.lock_if_alive()?;
+        let mut state = self.lock_for(directory)?;
         state.change(|state| {
             let below = format!("{directory}/");
             let State { pending, durable_names, directories, .. } = state;
@@ -672,6 +726,8 @@ impl Disk for MemoryDisk {
 struct MemoryFile {
     state: Arc<Mutex<State>>,
     inode: u64,
+    /// The path by which the file was opened.
+    path: String,
     incarnation: u64,
 }
 
@@ -734,11 +790,23 @@ impl DiskFile for MemoryFile {
         self.with(|state| {
             let permit = state.permit()?;
             let offset = usize::try_from(offset).map_err(io::Error::other)?;
+            let grows = offset + data.len() > state.inodes[&self.inode].bytes.len();
+            if grows && state.meets(Busy::SilentlyFull, &self.path) {
+                return Ok(());
+            }
+            let is_full = grows && state.meets(Busy::Full, &self.path);
+
             let (inode, random) = parts(state, self.inode);
             if permit == Permit::Half {
                 // The write that fails got as far as some byte.
                 inode.write(&data[..random.below(data.len() as u64 + 1) as usize], offset);
                 return Err(power_off());
+            }
+            if is_full {
+                // The file's last sector still has room.
+                let room = inode.bytes.len().next_multiple_of(SECTOR_BYTES).saturating_sub(offset);
+                inode.write(&data[..room.min(data.len())], offset);
+                return Err(io::ErrorKind::ResourceBusy.into());
             }
             inode.write(data, offset);
             Ok(())

@@ -132,9 +132,9 @@ impl HeldDirectories {
 
     /// Runs a call unless the member is displaced. The store's own calls do not wait for it.
     fn in_place<T>(&self, call: impl Fn(&RealDisk) -> io::Result<T>) -> io::Result<T> {
-        self.member.attempt(&[], None, |files| {
+        Ok(self.member.attempt(&[], None, |files| {
             drop(files);
             call(&self.member.disk)
-        })?
+        })?)
     }
 }

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::lock::lock_directory;
-use quorate_store::storage::disk::{read_exact_at, wait_while_busy};
+use quorate_store::storage::disk::wait_while_busy;
 use std::cell::Cell;
 use std::process::Command;
+use std::time::Duration;
 
 const SEGMENT: &str = "store/1/a.seg";
 
@@ -79,7 +80,7 @@ fn nothing_is_written_after_someone_else_has_changed_the_directory() {
             ErrorKind::ResourceBusy,
             "an error is never an empty list"
         );
-        disk.create_or_defer("store/1/b.seg").unwrap().write_at(b"late", 0).unwrap();
+        assert_eq!(disk.create_vital("store/1/b.seg").err().unwrap().kind(), ErrorKind::ResourceBusy);
 
         assert_eq!(scene.shell(listing), before, "{script}");
         assert_eq!(scene.held.change(), Some(format!("{}/{change}", scene.root.display())));
@@ -115,28 +116,24 @@ fn closing_a_removed_file_does_not_end_the_displacement() {
 }
 
 #[test]
-fn a_deferred_file_reaches_the_disk_with_its_first_sync() {
-    let scene = Scene::new("deferred");
+fn a_waiting_thread_creates_its_file_when_the_directory_is_back() {
+    let scene = Scene::new("waiting");
     scene.shell("mv data aside");
-    let file = scene.held.member.create_or_defer("store/1/b.seg").unwrap();
-    file.write_at(b"late", 0).unwrap();
-    assert_eq!(read_exact_at(&*file, 1, 3).unwrap(), b"ate");
-    assert_eq!(file.read_at(&mut [0; 9], 5).unwrap(), 0);
-    assert_eq!(file.sync().unwrap_err().kind(), ErrorKind::ResourceBusy);
+    assert!(scene.held.check().is_some());
 
     std::thread::scope(|scope| {
-        scope.spawn(|| wait_while_busy(|| file.sync()).unwrap());
+        let create = || wait_while_busy(|| scene.held.member.create_vital("store/1/b.seg"));
+        scope.spawn(move || create().unwrap().write_at(b"late", 0).unwrap());
         scene.shell("mv aside data");
         assert_eq!(scene.held.check(), None);
     });
-    file.write_at(b"r", 4).unwrap();
-    assert_eq!(scene.shell("cat data/member/store/1/b.seg"), "later");
+    assert_eq!(scene.shell("cat data/member/store/1/b.seg"), "late");
 }
 
 #[test]
 fn a_missing_directory_without_open_files_displaces_the_member_that_needs_it() {
     let scene = Scene::new("needed");
-    scene.held.member.create_or_defer("store/2/a.seg").unwrap();
+    assert_eq!(scene.held.member.create_vital("store/2/a.seg").err().unwrap().kind(), ErrorKind::ResourceBusy);
     assert!(scene.held.check().unwrap().ends_with("store/2 was removed or moved away"));
 }
 

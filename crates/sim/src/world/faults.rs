@@ -3,9 +3,10 @@
 use super::member::StopReason;
 use super::{Event, Pause, Phase, THREADS, World};
 use crate::net::NetFaults;
+use crate::plant::Plant;
 use crate::scenario::{FAULTS, Fault};
 use quorate_consensus::api::Input;
-use quorate_testing::Loss;
+use quorate_testing::{Busy, Loss};
 
 impl World {
     /// Injects one fault, and schedules the next.
@@ -66,7 +67,11 @@ impl World {
                 }
             }
             Fault::SlowDisk => {
-                self.machines[member].disk_slowness = *self.fault_random.pick(&[10, 100]);
+                if self.options.full {
+                    self.make_store_busy(member);
+                } else {
+                    self.machines[member].disk_slowness = *self.fault_random.pick(&[10, 100]);
+                }
                 let after_us = self.fault_random.duration_us(self.scenario.down_us);
                 self.schedule_after(after_us, Event::DiskRecovers { member });
             }
@@ -96,6 +101,15 @@ impl World {
                     self.schedule_after(100, Event::PeerLost { member: other, generation, peer: member });
                 }
             }
+        }
+    }
+
+    /// Fills the disk of a running member, or displaces its store. The log has its blocks already, and goes on.
+    fn make_store_busy(&mut self, member: usize) {
+        let full = if self.options.plant == Some(Plant::DropUnwritten) { Busy::SilentlyFull } else { Busy::Full };
+        let busy = *self.fault_random.pick(&[full, Busy::Displaced]);
+        if self.machines[member].process.is_some() {
+            self.machines[member].disk.make_busy(busy, "store");
         }
     }
 
@@ -140,7 +154,7 @@ impl World {
         for member in 0..self.machines.len() {
             self.resume(member);
             self.machines[member].disk.cancel_failures();
-            self.machines[member].disk_slowness = 1;
+            self.machines[member].recover_disk();
             if self.options.rot {
                 self.corrupt_store_file(member);
             }

@@ -23,6 +23,7 @@ use quorate_store::auth::AuthView;
 use quorate_store::error::DiskError;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
+use quorate_store::storage::disk::wait_while_busy;
 use quorate_store::storage::persist::Received;
 use quorate_store::storage::revlog::{Compressed, Compression, RevLogConfig};
 use quorate_store::store::checkpoint::CheckpointWriting;
@@ -119,6 +120,10 @@ pub(super) enum StopReason {
     Removed,
     /// Its store is corrupt and no other member can replace it, or it lacks entries that it has acknowledged.
     Irreparable,
+}
+
+pub(super) fn is_busy(error: &DiskError) -> bool {
+    matches!(error, DiskError::Io { cause, .. } if cause.kind() == std::io::ErrorKind::ResourceBusy)
 }
 
 fn bootstrap(members: usize, table: Option<&Vec<Member>>) -> Bootstrap {
@@ -293,6 +298,10 @@ impl World {
                 self.interrupt_io(member);
                 loss
             }
+            StopReason::Disk(error) if is_busy(&error) => {
+                let what = format!("member {} exits for a disk that is only busy: {error}", member + 1);
+                return self.report_violation(crate::history::Violation::new("liveness", what));
+            }
             StopReason::Disk(DiskError::Io { .. }) | StopReason::FailedDisk => {
                 *self.fault_random.pick(&[Loss::Nothing, Loss::Unsynced])
             }
@@ -395,10 +404,11 @@ impl World {
         // A disk that fails here ends the process too, only sooner.
         let mut written = process.wal.append(&persists).and_then(|()| process.wal.mark_clean());
         if let Some(writing) = process.checkpoint.take() {
-            written = written.and(process.apply_loop.store.end_checkpoint(writing.write()).map(drop));
+            written =
+                written.and(process.apply_loop.store.end_checkpoint(wait_while_busy(|| writing.write())).map(drop));
         }
         if written.is_ok() && process.apply_loop.can_modify_store() {
-            drop(process.apply_loop.store.close());
+            drop(wait_while_busy(|| process.apply_loop.store.close()));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Simulates the transfer of snapshots between members, as a stream of chunks that may break anywhere.
 
-use super::member::StopReason;
+use super::member::{StopReason, is_busy};
 use super::{Event, World};
 use crate::history::Violation;
 use quorate_consensus::api::Input;
@@ -112,6 +112,10 @@ impl World {
                 if let Some(receiver) = &mut self.machines[to].process {
                     receiver.incoming = None;
                 }
+                self.finish_transfer(&transfer, false);
+            }
+            Err((_, error)) if is_busy(&error) => {
+                self.process(to).incoming = None;
                 self.finish_transfer(&transfer, false);
             }
             Err((member, error)) => {

@@ -11,6 +11,11 @@ use quorate_consensus::apply::{ApplyEvent, Step, Task};
 use quorate_proto::quoratepb::{Command, LeaseExpire, command::Operation};
 use quorate_store::apply::outcome::{LeaseChange, Reply};
 use quorate_store::error::{DiskError, Error};
+use quorate_store::storage::disk::wait_while_busy;
+use quorate_testing::Busy;
+
+/// The pause after which a thread looks at a busy disk again, us.
+const BUSY_RETRY_US: u64 = 20_000;
 
 impl World {
     /// Queues a task for the apply loop.
@@ -274,7 +279,7 @@ impl World {
     fn install(&mut self, member: usize, point: SnapshotPoint) -> Result<(), DiskError> {
         let process = self.process(member);
         let received = process.installing.take().expect("a snapshot is installed after it arrived");
-        process.apply_loop.store.install(received)?;
+        wait_while_busy(|| process.apply_loop.store.install(received))?;
         process.built = None;
         self.machines[member].diverged_since = None;
         self.counts.snapshots += 1;
@@ -297,6 +302,11 @@ impl World {
     }
 
     pub(in crate::world) fn checkpoint_done(&mut self, member: usize) {
+        // The checkpoint thread waits for a busy disk, while the store goes on.
+        if self.machines[member].disk.busy().is_some() {
+            let generation = self.machines[member].generation;
+            return self.schedule_after(BUSY_RETRY_US, Event::CheckpointDone { member, generation });
+        }
         match self.write_checkpoint(member) {
             Ok(()) => self.kick_apply(member),
             Err(error) => self.stop_process(member, StopReason::Disk(error)),
@@ -308,7 +318,7 @@ impl World {
         let process = self.process(member);
         let Some(writing) = process.checkpoint.take() else { return Ok(()) };
         process.checkpoint_queued = false;
-        let index = process.apply_loop.store.end_checkpoint(writing.write())?;
+        let index = process.apply_loop.store.end_checkpoint(wait_while_busy(|| writing.write()))?;
         // Files may have become superfluous.
         process.apply_queue.push_back(Task::Ordered(StoreWork::Maintain));
         self.counts.checkpoints += 1;
@@ -318,6 +328,10 @@ impl World {
     }
 
     fn maintain(&mut self, member: usize) -> Result<(), DiskError> {
+        // The maintenance that the server postpones follows the next checkpoint here.
+        if self.machines[member].disk.busy() == Some(Busy::Displaced) {
+            return Ok(());
+        }
         let store = &mut self.process(member).apply_loop.store;
         let more = store.maintain(MAINTAIN_BYTES)?;
         store.free_garbage(MAINTAIN_BYTES);

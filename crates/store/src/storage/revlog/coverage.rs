@@ -115,7 +115,7 @@ impl Opening {
         for (described, reference) in description.segments.iter().zip(references) {
             let dead = DeadRecords::decode(&reference.dead_offsets, described.dead_bytes)?;
             let segment = Segment::open_lazily(&*self.disk, &self.directory, reference.id, reference.length)?;
-            if segment.written() != reference.length {
+            if segment.length() != reference.length {
                 return None;
             }
 

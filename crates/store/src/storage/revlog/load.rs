@@ -40,7 +40,7 @@ pub(crate) struct Opening {
 
 /// Reads the footer at the end of a segment. Returns `None` if the footer is damaged.
 pub(crate) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError> {
-    let length = segment.written();
+    let length = segment.length();
     let Some(trailer_offset) = length.checked_sub(TRAILER_BYTES as u64).filter(|&at| at >= HEADER_BYTES.into()) else {
         return Ok(None);
     };
@@ -68,8 +68,7 @@ pub(crate) fn listing(segment: &Segment) -> Result<Option<Footer>, DiskError> {
 pub(super) fn open_damaged(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
     let segment = Segment::open(disk, directory, reference.id, reference.length).ok()?;
     let footer = if reference.sealed { read_footer(&segment).ok()? } else { None };
-    let records_end =
-        footer.map_or_else(|| u32::try_from(segment.written()).ok(), |footer| Some(footer.records_end))?;
+    let records_end = footer.map_or_else(|| u32::try_from(segment.length()).ok(), |footer| Some(footer.records_end))?;
     segment.set_records(Span::default(), records_end, reference.sealed, Contents::named(&reference.contents));
     Some(segment)
 }
@@ -111,7 +110,7 @@ impl Opening {
     /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
     fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut VisitEntry<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
-        let is_complete = segment.written() == reference.length;
+        let is_complete = segment.length() == reference.length;
         let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
             Ok(Some(footer)) => footer,
             Ok(None) | Err(DiskError::Corrupt { .. }) => rebuild_footer(&segment, reference)?,
@@ -130,7 +129,7 @@ impl Opening {
         if segment.compressed().is_some() {
             return Err(segment.corrupt(0, "a compressed segment, expected one that is not sealed"));
         }
-        let length = segment.written();
+        let length = segment.length();
         if length < reference.length {
             let what = format!("the end of the file, expected {} bytes", reference.length);
             return Err(segment.corrupt(length, what));
@@ -249,7 +248,7 @@ impl ExpectedDeadRecords {
 pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<Footer, DiskError> {
     let mut summary = Summary::default();
     let mut records_end = HEADER_BYTES;
-    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, segment.written());
+    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, segment.length());
     let is_at_end = |footer: &FooterBuilder, records_end: u32| {
         u64::from(records_end) + (footer.entries().len() + TRAILER_BYTES) as u64 == reference.length
     };

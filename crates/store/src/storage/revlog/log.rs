@@ -198,7 +198,7 @@ impl RevLog {
             next_id: last_id.saturating_add(1),
             ..Self::empty(disk, &directory, config)
         };
-        log.active = growing.map(|segment| Active { synced_length: segment.written(), segment });
+        log.active = growing.map(|segment| Active { synced_length: segment.length(), segment });
         log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
         let plain = log.sealed.iter().filter(|segment| segment.compressed().is_none());
         log.uncompressed.ready = plain.map(|segment| segment.id()).collect();
@@ -272,7 +272,7 @@ impl RevLog {
         self.guarded(|log| log.append_record(revision, deletion, key_value, author))
     }
 
-    /// Writes the buffered records to their file.
+    /// Writes the buffered records to their file, unless the disk is busy.
     pub(crate) fn flush(&mut self) -> Result<(), DiskError> {
         self.guarded(|log| log.active.as_ref().map_or(Ok(()), |active| active.segment.flush()))
     }
@@ -437,7 +437,7 @@ impl RevLog {
         let id = self.next_id;
         self.next_id = id.checked_add(1).expect("fewer than 2^32 segments");
         self.names_changed = true;
-        Segment::create(&*self.disk, &self.directory, id)
+        Segment::create(&self.disk, &self.directory, id)
     }
 
     fn append_record(

@@ -306,6 +306,8 @@ impl RevLog {
             output.finish()?;
         }
         self.unsynced.extend(rewriting.outputs.iter().map(|output| output.segment.clone()));
+        // A busy disk may have postponed the creation of an output past the last sync of the directory.
+        self.names_changed |= !rewriting.outputs.is_empty();
 
         let first = rewriting.sources[0].id();
         let start = self.sealed.iter().position(|segment| segment.id() == first).expect("sources stay in the order");

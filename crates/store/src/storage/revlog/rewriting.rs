@@ -74,6 +74,6 @@ impl Rewriting {
 
 impl Output {
     pub(super) fn finish(&self) -> Result<(), DiskError> {
-        self.segment.seal(&self.footer.finish(self.segment.records_end()))
+        self.segment.seal(self.footer.finish(self.segment.records_end()))
     }
 }

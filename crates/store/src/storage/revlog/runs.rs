@@ -128,7 +128,7 @@ impl Runs {
     /// Returns the offset of the record after the corrupt one, according to the footer. Without a footer, it uses the corrupt
     /// record's own length field. If that field is wrong, the next read fails its checksum.
     fn offset_after_corrupt_record(&mut self) -> Option<u64> {
-        if self.offsets.is_none() && self.segment.written() >= self.end + TRAILER_BYTES as u64 {
+        if self.offsets.is_none() && self.segment.length() >= self.end + TRAILER_BYTES as u64 {
             let footer = read_footer(&self.segment).ok().flatten();
             self.offsets = footer.map(|footer| (footer, FooterCursor::new(HEADER_BYTES)));
         }

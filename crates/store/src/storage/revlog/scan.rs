@@ -101,7 +101,7 @@ pub(crate) fn complete_segment(disk: &dyn Disk, directory: &str, reference: &Seg
 /// to open with the segment. The records are not verified.
 pub(crate) fn is_complete(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
     Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| {
-        reference.sealed && segment.written() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
+        reference.sealed && segment.length() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
     })
 }
 
@@ -148,8 +148,8 @@ pub(crate) fn verify_segment(disk: &dyn Disk, directory: &str, reference: &Segme
         if !summary.contents.are(&reference.contents) {
             return Err(segment.corrupt(end, OTHER_RECORDS));
         }
-    } else if segment.written() != reference.length {
-        return Err(segment.corrupt(segment.written(), "the end of the file, expected more records"));
+    } else if segment.length() != reference.length {
+        return Err(segment.corrupt(segment.length(), "the end of the file, expected more records"));
     }
     Ok(())
 }

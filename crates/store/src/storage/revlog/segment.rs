@@ -1,12 +1,10 @@
 //! One segment file, which consists of a header, records and, once the segment is sealed, a footer.
 //!
-//! Appended records are buffered in memory, and readers never wait for a write to the file. To allow this, a segment's
-//! bytes lie in three consecutive places: the first `written` bytes are in the file, `frozen` holds the bytes that are
-//! being written, and `buffer` holds the bytes appended after those. Only the log's single writer moves bytes from
-//! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
+//! The first `written` bytes of a segment are in its file, and the rest is [`Unwritten`].
 
 mod checks;
 mod stored;
+mod unwritten;
 
 pub(crate) use stored::{StoredChecksum, StoredFile};
 
@@ -24,7 +22,7 @@ use crate::error::DiskError;
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{Disk, DiskFile};
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 use std::iter;
@@ -32,6 +30,7 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use unwritten::Unwritten;
 
 const NAME_SUFFIX: &str = ".seg";
 
@@ -58,14 +57,18 @@ pub(crate) struct Segment {
     /// Number of the segment's bytes that are in the file. A flush stores it under the `state` lock, and readers may
     /// load it without the lock.
     written: AtomicU64,
+    /// Held while unwritten bytes move into the file.
+    writing: Mutex<()>,
     state: RwLock<State>,
     condition: Condition,
     /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
 }
 
-/// The file of a segment. Both forms read as the same bytes.
+/// The file of a segment. A plain and a compressed one read as the same bytes.
 enum File {
+    /// The file does not exist yet, because this disk was busy.
+    Postponed(Arc<dyn Disk>),
     Plain(Arc<dyn DiskFile>),
     Compressed(Arc<CompressedFile>),
 }
@@ -80,43 +83,23 @@ struct State {
     contents: Contents,
     /// The footer so far, while this is the active segment.
     footer: FooterBuilder,
-    /// Bytes that are being written to the file.
-    frozen: Arc<Vec<u8>>,
-    /// Bytes that were appended after those in `frozen`.
-    buffer: Vec<u8>,
-}
-
-impl State {
-    fn end(&self, written: u64) -> u64 {
-        written + (self.frozen.len() + self.buffer.len()) as u64
-    }
-
-    /// Copies the bytes of the range `offset..offset + target.len()` that are in memory to their position in `target`.
-    fn copy(&self, written: u64, offset: u64, target: &mut [u8]) {
-        let buffer_start = written + self.frozen.len() as u64;
-        for (start, bytes) in [(written, &**self.frozen), (buffer_start, &*self.buffer)] {
-            let low = offset.max(start);
-            let high = (offset + target.len() as u64).min(start + bytes.len() as u64);
-            if low < high {
-                target[(low - offset) as usize..(high - offset) as usize]
-                    .copy_from_slice(&bytes[(low - start) as usize..(high - start) as usize]);
-            }
-        }
-    }
+    unwritten: Unwritten,
 }
 
 impl Segment {
-    /// Creates an empty segment file. The header stays in memory until the first flush.
-    pub(crate) fn create(disk: &dyn Disk, directory: &str, id: u32) -> Result<Arc<Self>, DiskError> {
-        let path = segment_path(directory, id);
-        // An entry that is being applied holds the lock on the state, so it cannot wait for the disk.
-        let file = disk.create_or_defer(&path).map_err(|error| DiskError::io(&path, error))?;
-        Ok(Self::new(id, path, File::Plain(file), 0, encode_header(id).to_vec()))
+    /// Creates an empty segment. The header stays in memory until the first flush.
+    pub(crate) fn create(disk: &Arc<dyn Disk>, directory: &str, id: u32) -> Result<Arc<Self>, DiskError> {
+        let segment = Self::new(id, segment_path(directory, id), File::Postponed(disk.clone()), 0);
+        segment.state.write().unwritten.appended.extend(encode_header(id));
+        match segment.create_file() {
+            Err(error) if error.kind() != io::ErrorKind::ResourceBusy => Err(segment.io(error)),
+            _ => Ok(segment),
+        }
     }
 
-    /// Creates a segment that consists of `written` bytes in the file, followed by `buffer`.
-    fn new(id: u32, path: String, file: File, written: u64, buffer: Vec<u8>) -> Arc<Self> {
-        let state = RwLock::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
+    /// Creates a segment that consists of `written` bytes in the file.
+    fn new(id: u32, path: String, file: File, written: u64) -> Arc<Self> {
+        let state = RwLock::new(State { records_end: HEADER_BYTES, ..State::default() });
         let written = AtomicU64::new(written);
         let is_deleted = AtomicBool::new(false);
         Arc::new(Self {
@@ -124,6 +107,7 @@ impl Segment {
             path,
             file: RwLock::new(file),
             written,
+            writing: Mutex::default(),
             state,
             condition: Condition::default(),
             is_deleted,
@@ -161,7 +145,7 @@ impl Segment {
             file_length = length;
         }
 
-        let segment = Self::new(id, path, File::Plain(file), file_length, Vec::new());
+        let segment = Self::new(id, path, File::Plain(file), file_length);
         if is_intact_header(&header) {
             segment.check_header(&header)?;
         } else if file_length < length {
@@ -181,7 +165,7 @@ impl Segment {
         if header.is_some_and(|header| header == encode_header_of(id, COMPRESSED_VERSION))
             && let Some(file) = CompressedFile::open_lazily(file, length.try_into().ok()?).ok()?
         {
-            return Some(Self::new(id, path, File::Compressed(Arc::new(file)), length, Vec::new()));
+            return Some(Self::new(id, path, File::Compressed(Arc::new(file)), length));
         }
         Self::open(disk, directory, id, length).ok()
     }
@@ -200,7 +184,7 @@ impl Segment {
         }
 
         let written = file.len().map_err(|error| DiskError::io(&path, error))?;
-        Ok(Self::new(id, path, File::Compressed(Arc::new(file)), written, Vec::new()))
+        Ok(Self::new(id, path, File::Compressed(Arc::new(file)), written))
     }
 
     fn check_header(&self, header: &[u8]) -> Result<(), DiskError> {
@@ -222,17 +206,18 @@ impl Segment {
         &self.path
     }
 
-    fn file(&self) -> Arc<dyn DiskFile> {
+    fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         match &*self.file.read() {
-            File::Plain(file) => file.clone(),
-            File::Compressed(file) => file.clone(),
+            File::Postponed(_) => Err(io::ErrorKind::NotFound.into()),
+            File::Plain(file) => Ok(file.clone()),
+            File::Compressed(file) => Ok(file.clone()),
         }
     }
 
     /// Returns the file if it is compressed.
     pub(super) fn compressed(&self) -> Option<Arc<CompressedFile>> {
         match &*self.file.read() {
-            File::Plain(_) => None,
+            File::Postponed(_) | File::Plain(_) => None,
             File::Compressed(file) => Some(file.clone()),
         }
     }
@@ -304,17 +289,17 @@ impl Segment {
     /// Returns the length of the segment, including the bytes that are still in memory.
     pub(crate) fn length(&self) -> u64 {
         let state = self.state.read();
-        state.end(self.written.load(Ordering::Acquire))
+        self.written() + state.unwritten.len()
     }
 
     /// Returns the number of the segment's bytes that are in the file.
-    pub(crate) fn written(&self) -> u64 {
+    fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
     /// Returns the number of buffered bytes that wait for the next flush.
     pub(crate) fn buffered(&self) -> usize {
-        self.state.read().buffer.len()
+        self.state.read().unwritten.appended.len()
     }
 
     /// Returns the reference by which a checkpoint lists this segment, without the dead records.
@@ -322,7 +307,7 @@ impl Segment {
         let state = self.state.read();
         SegmentRef {
             id: self.id,
-            length: state.end(self.written.load(Ordering::Acquire)),
+            length: self.written() + state.unwritten.len(),
             sealed: state.is_sealed,
             contents: state.contents.encode(),
             ..SegmentRef::default()
@@ -354,7 +339,7 @@ impl Segment {
             let state = self.state.read();
             state.footer.finish(state.records_end)
         };
-        self.seal(&footer)
+        self.seal(footer)
     }
 
     /// Returns a range of offsets that contains all records from revision `from` on, or `None` if there are none. The
@@ -366,7 +351,9 @@ impl Segment {
 
     /// Advises the operating system that the first `length` bytes will be read soon.
     pub(crate) fn will_read(&self, length: u64) {
-        self.file().will_read(0, length);
+        if let Ok(file) = self.file() {
+            file.will_read(0, length);
+        }
     }
 
     /// Reads `length` bytes at `offset`, from the file or from memory.
@@ -396,14 +383,14 @@ impl Segment {
         if end > self.written.load(Ordering::Acquire) {
             let state = self.state.read();
             let written = self.written.load(Ordering::Acquire);
-            let known_end = state.end(written);
+            let known_end = written + state.unwritten.len();
             if end > known_end {
                 return Err(
                     self.corrupt(known_end, format!("the end of the segment, expected {length} bytes at {offset}"))
                 );
             }
             bytes.resize(kept + length, 0);
-            state.copy(written, offset, &mut bytes[kept..]);
+            state.unwritten.copy(written, offset, &mut bytes[kept..]);
             in_file = usize::try_from(written.saturating_sub(offset)).map_or(length, |count| count.min(length));
         }
 
@@ -434,7 +421,7 @@ impl Segment {
         let mut done = 0;
         while done < target.len() {
             let position = offset + done as u64;
-            match self.file().read_at(&mut target[done..], position) {
+            match self.file().and_then(|file| file.read_at(&mut target[done..], position)) {
                 Ok(0) => return Err(self.corrupt(position, "the end of the file, expected more bytes")),
                 Ok(count) => done += count,
                 // A bad block is treated like any other corrupt record. It does not imply that writes to other blocks
@@ -483,65 +470,34 @@ impl Segment {
         assert!(!state.is_sealed, "a sealed segment never changes");
 
         let offset = state.records_end;
-        let start = state.buffer.len();
-        let length = write(&mut state.buffer, &mut state.footer);
-        state.contents.push(&state.buffer[start..]);
+        let appended = &mut state.unwritten.appended;
+        let start = appended.len();
+        let length = write(appended, &mut state.footer);
+        state.contents.push(&appended[start..]);
         state.span.push(main, offset);
         state.records_end = offset.checked_add(length).expect("a segment is shorter than 4 GiB");
         (offset, length)
     }
 
-    /// Writes the buffered bytes to the file. Only the log's writer may call this.
-    pub(crate) fn flush(&self) -> Result<(), DiskError> {
-        let data = {
+    /// Adds the footer after the records, and flushes. The segment never changes afterwards.
+    pub(crate) fn seal(&self, footer: Vec<u8>) -> Result<(), DiskError> {
+        {
             let mut state = self.state.write();
-            if state.buffer.is_empty() {
-                return Ok(());
-            }
-            state.frozen = Arc::new(mem::take(&mut state.buffer));
-            state.frozen.clone()
-        };
-
-        // The lock is not held during the write. Readers find the bytes in `frozen` meanwhile.
-        let offset = self.written.load(Ordering::Acquire);
-        self.file().write_at(&data, offset).map_err(|error| self.io(error))?;
-
-        let mut state = self.state.write();
-        state.frozen = Arc::default();
-        self.written.store(offset + data.len() as u64, Ordering::Release);
-        // Reuse the allocation for the next records.
-        if let Ok(mut buffer) = Arc::try_unwrap(data) {
-            buffer.clear();
-            state.buffer = buffer;
+            state.unwritten.end_with(footer);
+            state.is_sealed = true;
+            state.contents.seal();
+            state.footer = FooterBuilder::default();
+            state.span.shrink_to_fit();
         }
-        Ok(())
-    }
-
-    /// Writes the footer after the records. The segment never changes afterwards.
-    pub(crate) fn seal(&self, footer: &[u8]) -> Result<(), DiskError> {
-        self.flush()?;
-        let offset = self.written.load(Ordering::Acquire);
-        self.file().write_at(footer, offset).map_err(|error| self.io(error))?;
-        self.set_sealed(offset + footer.len() as u64);
-        Ok(())
+        self.flush()
     }
 
     /// Overwrites a corrupt footer with a rebuilt one, and syncs the file.
     pub(crate) fn repair_footer(&self, footer: &[u8], offset: u32) -> Result<(), DiskError> {
-        self.file().write_at(footer, offset.into()).map_err(|error| self.io(error))?;
+        self.file().and_then(|file| file.write_at(footer, offset.into())).map_err(|error| self.io(error))?;
         self.sync()?;
         self.written.store(u64::from(offset) + footer.len() as u64, Ordering::Release);
         Ok(())
-    }
-
-    fn set_sealed(&self, length: u64) {
-        let mut state = self.state.write();
-        state.is_sealed = true;
-        state.contents.seal();
-        state.buffer = Vec::new();
-        state.footer = FooterBuilder::default();
-        state.span.shrink_to_fit();
-        self.written.store(length, Ordering::Release);
     }
 
     /// Sets the description of the records after an existing segment was opened.
@@ -553,14 +509,6 @@ impl Segment {
         // The segment comes from a checkpoint, which lists only durable data.
         state.is_durable = is_sealed;
         state.contents = contents;
-    }
-
-    /// Syncs the file. Bytes that are still buffered are not included.
-    pub(crate) fn sync(&self) -> Result<(), DiskError> {
-        let was_sealed = self.state.read().is_sealed;
-        self.file().sync().map_err(|error| self.io(error))?;
-        self.state.write().is_durable = was_sealed;
-        Ok(())
     }
 
     /// Returns whether the segment is sealed and completely synced.

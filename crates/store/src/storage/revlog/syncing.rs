@@ -1,7 +1,7 @@
 //! The slow half of a sync. It does not borrow the log, so the writer can continue while another thread waits for the
 //! disk.
 //!
-//! The segment files are synced first, then the directory, and only then is the list of segments returned. The list
+//! The segment files are synced first, which also creates any that a busy disk has postponed. The directory follows, and only then is the list of segments returned. The list
 //! describes the log at the moment when the sync began, regardless of later appends, rewrites and dead marks. The
 //! caller must report a failure to the log with [`super::RevLog::fail`].
 

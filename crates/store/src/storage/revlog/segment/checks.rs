@@ -13,10 +13,12 @@ impl Segment {
             return file.write_ends(self.id).map_err(|error| self.io(error));
         }
 
-        let file = self.file();
+        if self.written() < HEADER_BYTES.into() {
+            return Ok(());
+        }
+        let file = self.file().map_err(|error| self.io(error))?;
         let header = encode_header(self.id);
-        let is_written = self.written() >= HEADER_BYTES.into();
-        if !is_written || self.header_of(&*file)? == header {
+        if self.header_of(&*file)? == header {
             return Ok(());
         }
         file.write_at(&header, 0).map_err(|error| self.io(error))?;
@@ -29,7 +31,9 @@ impl Segment {
     pub(crate) fn has_corrupt_ends(&self) -> bool {
         match self.compressed() {
             Some(file) => file.wrong_ends(self.id).is_ok_and(|ends| !ends.is_empty()),
-            None => self.header_of(&*self.file()).is_ok_and(|header| header != encode_header(self.id)),
+            None => self
+                .file()
+                .is_ok_and(|file| self.header_of(&*file).is_ok_and(|header| header != encode_header(self.id))),
         }
     }
 
@@ -38,7 +42,7 @@ impl Segment {
     pub(crate) fn restore_length(&self) -> Result<(), DiskError> {
         let file = match &*self.file.read() {
             File::Plain(file) => file.clone(),
-            File::Compressed(_) => return Ok(()),
+            File::Postponed(_) | File::Compressed(_) => return Ok(()),
         };
         if self.is_durable() && file.len().map_err(|error| self.io(error))? < self.written() {
             file.set_len(self.written()).map_err(|error| self.io(error))?;
