@@ -529,7 +529,7 @@ fn receive_difference(sender: &Store, disk: &MemoryDisk, list: &[u8]) -> Option<
         let mut sink = store.receive()?;
         let snapshot = sender.snapshot();
         sink.send_inventory(&offer(&snapshot.checkpoint), &mut |_| true);
-        let mut source = snapshot.source()?.without(known.finish());
+        let mut source = snapshot.source()?.without(known);
         while let Some(piece) = source.next()? {
             sink.write(&piece)?;
         }
@@ -545,16 +545,20 @@ fn receive_difference(sender: &Store, disk: &MemoryDisk, list: &[u8]) -> Option<
 fn a_damaged_list_of_what_a_receiver_has_makes_nothing_wrong() {
     const LIST_HEAD_BYTES: usize = 8;
     const DIGEST_BYTES: usize = 16;
-    let (_, sender) = sample();
-    let wanted = answers(&sender);
-    // The same history, up to its middle.
+    let after = |disk: &MemoryDisk, puts| {
+        let mut store = open(disk).unwrap();
+        for index in 1..=puts {
+            let operation = Operation::Put(put(&format!("key/{index}"), &"v".repeat(100), 0));
+            store.apply_commands(index, 1, batch(operation), &|_| true).unwrap();
+        }
+        store
+    };
+    // The receiver has the same history, up to its middle.
     let disk = MemoryDisk::new();
-    let mut receiver = open(&disk).unwrap();
-    for (operation, index) in commands().into_iter().take(40).zip(1..) {
-        receiver.apply_commands(index, 1, batch(operation), &|_| true).unwrap();
-    }
+    let (sender, receiver) = (after(&MemoryDisk::new(), 60), after(&disk, 30));
+    let wanted = answers(&sender);
     let (list, senders_list) = (list_of(&receiver, &sender), list_of(&sender, &sender));
-    let runs = (senders_list.len() - LIST_HEAD_BYTES) / DIGEST_BYTES;
+    let segments = (senders_list.len() - LIST_HEAD_BYTES) / DIGEST_BYTES;
     receiver.close().unwrap();
     let (_, reused_bytes) = receive_difference(&sender, &disk.fork(), &list).unwrap().unwrap();
     assert!(reused_bytes > 0, "they have something in common");
@@ -565,9 +569,9 @@ fn a_damaged_list_of_what_a_receiver_has_makes_nothing_wrong() {
     for seed in 0..2_000 {
         let mut mutator = Mutator::new(seed);
         let damaged = if mutator.random.one_in(4) {
-            // A run that only the sender has, or both.
-            let run = LIST_HEAD_BYTES + DIGEST_BYTES * mutator.random.below(runs as u64) as usize;
-            [&list[..], &senders_list[run..run + DIGEST_BYTES]].concat()
+            // A segment that only the sender has, or both.
+            let digest = LIST_HEAD_BYTES + DIGEST_BYTES * mutator.random.below(segments as u64) as usize;
+            [&list[..], &senders_list[digest..digest + DIGEST_BYTES]].concat()
         } else {
             mutator.mutate(&list, &senders_list)
         };

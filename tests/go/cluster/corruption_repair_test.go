@@ -309,7 +309,8 @@ func TestARepairCostsWhatIsBroken(t *testing.T) {
 	Eventually(t, ReadyLimit, "the repair", func() error { return get(bulkKeys) })
 	sent, reused := repairMetric(t, victim, "snapshot_bytes_total"), repairMetric(t, victim, "reused_bytes_total")
 	t.Logf("of the whole store %v bytes were fetched, %v were there", sent, reused)
-	if whole := float64(bulkKeys * bulkBytes); sent == 0 || sent > whole/10 || reused < whole*9/10 {
+	// The segment that was cut off comes as a whole, and has up to 16 MiB.
+	if whole := float64(bulkKeys * bulkBytes); sent == 0 || sent > whole/5 || reused < whole*4/5 {
 		t.Errorf("%v bytes were fetched, and %v were there, of %v", sent, reused, whole)
 	}
 	equal(t, c)

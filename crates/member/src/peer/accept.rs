@@ -8,15 +8,15 @@ use super::link::{Incoming, Link};
 use super::rejection::Rejection;
 use super::release::Release;
 use super::responses::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
-use super::snapshot::Deduplication;
 use super::stream::StreamReader;
 use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
     APPLIED_HEADER, CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER,
-    FINGERPRINT_HEADER, FROM_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
-    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEEN_MEMBERS_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH,
-    STREAM_PATH, TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
+    FINGERPRINT_HEADER, FROM_HEADER, INVENTORY_DIGEST, INVENTORY_HEADERS, JOIN_PATH, KEY_HEADER, LEVEL_HEADER,
+    LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL, RECOVERY_PATH, REVERSE_PATH, SEEN_MEMBERS_HEADER,
+    SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH, TAKEOVER_PATH, TIMELINE_HEADER, TO_HEADER, URLS_HEADER,
+    VERSION_HEADER, snapshot,
 };
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, ORIGIN, UPGRADE};
@@ -234,11 +234,6 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         Err(rejection) => return reject(rejection, request.headers(), transport),
     };
     let process = process_of(request.headers());
-    let has_header = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
-    let deduplication = match purpose {
-        Purpose::Messages | Purpose::Control | Purpose::Reverse => Deduplication::Nothing,
-        Purpose::Snapshot => Deduplication::negotiate(has_header),
-    };
     let upgraded = hyper::upgrade::on(&mut request);
     let transport_of_task = transport.clone();
     let runtime = match purpose {
@@ -265,9 +260,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
                 let _open = link.control_opened();
                 receive_messages(StreamReader::new(stream), frames, &link, &transport_of_task).await;
             }
-            Purpose::Snapshot => {
-                snapshot::receive(stream, frames, &link, deduplication, transport_of_task.config()).await
-            }
+            Purpose::Snapshot => snapshot::receive(stream, frames, &link, transport_of_task.config()).await,
             Purpose::Reverse => link.offers().hold(stream, &parts.read_buf, || link.trigger_recheck()).await,
         }
     });
@@ -279,7 +272,8 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     }
     let response = with_header(text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new()), CONNECTION, "Upgrade");
     let response = with_header(response, UPGRADE, PROTOCOL);
-    deduplication.headers().iter().fold(response, |response, header| with_header(response, *header, RUNS_DIGEST))
+    let headers = INVENTORY_HEADERS.into_iter().filter(|_| matches!(purpose, Purpose::Snapshot));
+    headers.fold(response, |response, header| with_header(response, header, INVENTORY_DIGEST))
 }
 
 fn reject(rejection: Rejection, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {

@@ -1,14 +1,14 @@
 //! Transfers a snapshot between two members. The sender writes the Raft message, the store's stream in chunks, and an empty
 //! frame. The receiver answers with one byte when everything is durable.
 //!
-//! If both releases support it, the sender first offers its sealed segments, and the receiver lists the data that it already
-//! has, in frames that end with an empty one. The sender leaves that data out.
+//! Before the stream, the sender offers its sealed segments, and the receiver lists those that it already has, in frames that end
+//! with an empty one. The sender leaves them out.
 
 use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded};
 use super::frame::{FrameError, FrameReader, frame, frame_message, header};
 use super::link::Link;
-use super::{RUNS_DIGEST, RUNS_HEADER, SEGMENTS_HEADER, SNAPSHOT_PATH};
+use super::{INVENTORY_DIGEST, INVENTORY_HEADERS, SNAPSHOT_PATH};
 use crate::tasks::{ApplyTask, StoreWork};
 use bytes::Bytes;
 use quorate_consensus::api::Input;
@@ -55,7 +55,7 @@ const DELIVERED: u8 = 1;
 /// nothing: it indexes the keys of each segment that was left out, and verifies each compressed one.
 const KEEPALIVE: u8 = 2;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum length of a frame in which the receiver lists the data that it has, in bytes.
+/// Maximum length of a frame in which the receiver lists the segments that it has, in bytes.
 const KNOWN_FRAME_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Error)]
@@ -74,37 +74,6 @@ pub(super) enum SnapshotError {
     TooSlow(#[from] tokio::time::error::Elapsed),
 }
 
-/// The kind of data that the sender leaves out if the receiver already has it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deduplication {
-    /// Everything is sent, because one of the two members runs an older release.
-    Nothing,
-    /// Runs of records are left out.
-    Runs,
-    /// Runs of records and whole segments are left out.
-    Segments,
-}
-
-impl Deduplication {
-    /// Returns the best mode that both members support. `has_header` says whether the other member sent a given header.
-    pub(super) fn negotiate(has_header: impl Fn(&str) -> bool) -> Self {
-        match (has_header(RUNS_HEADER), has_header(SEGMENTS_HEADER)) {
-            (false, _) => Self::Nothing,
-            (true, false) => Self::Runs,
-            (true, true) => Self::Segments,
-        }
-    }
-
-    /// Returns the headers that announce support for this mode.
-    pub(super) fn headers(self) -> &'static [&'static str] {
-        match self {
-            Self::Nothing => &[],
-            Self::Runs => &[RUNS_HEADER],
-            Self::Segments => &[RUNS_HEADER, SEGMENTS_HEADER],
-        }
-    }
-}
-
 /// Sends a snapshot, and returns the number of bytes sent.
 pub(super) async fn send(
     link: &Link,
@@ -113,18 +82,14 @@ pub(super) async fn send(
     message: &RaftMessage,
     built: Arc<BuiltSnapshot>,
 ) -> Result<u64, SnapshotError> {
-    let line = |header: &str| format!("{header}: {RUNS_DIGEST}\r\n");
-    let extra_headers: String = Deduplication::Segments.headers().iter().map(|header| line(header)).collect();
-    let Upgraded { mut stream, headers, buffered } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
+    let extra_headers = INVENTORY_HEADERS.map(|header| format!("{header}: {INVENTORY_DIGEST}\r\n")).concat();
+    let Upgraded { mut stream, buffered, .. } = link.dial(SNAPSHOT_PATH, &extra_headers, route, dialer).await?;
     allow_pauses(&stream)?;
-    let deduplication =
-        Deduplication::negotiate(|header| headers.get(header).is_some_and(|digest| digest == RUNS_DIGEST));
     stream.write_all(&frame_message(message)).await?;
-    if deduplication == Deduplication::Segments {
-        stream.write_all(&frame(&offer(&built.checkpoint))).await?;
-    }
+    stream.write_all(&frame(&offer(&built.checkpoint))).await?;
     stream.flush().await?;
-    let known = if deduplication == Deduplication::Nothing { None } else { read_known(&mut stream, &buffered).await? };
+    let known = read_known(&mut stream, &buffered).await?;
+
     let (chunks, read) = mpsc::channel(CHUNKS_AHEAD_MAX);
     // The network thread must not wait for the disk. The reading thread exits when the channel is closed.
     let _reading = spawn_low_priority("snapshot-send", move || {
@@ -193,8 +158,8 @@ async fn write_while_alive(
     }
 }
 
-/// Reads the list of the data that the receiver already has.
-async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<ReceiverInventory>, SnapshotError> {
+/// Reads the list of the segments that the receiver already has.
+async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<ReceiverInventory, SnapshotError> {
     let mut frames = FrameReader::new(buffered, KNOWN_FRAME_BYTES_MAX);
     let mut known = ReceiverInventory::default();
     loop {
@@ -202,7 +167,7 @@ async fn read_known(stream: &mut Stream, buffered: &[u8]) -> Result<Option<Recei
             return Err(SnapshotError::Protocol("the receiver is gone"));
         };
         if chunk.is_empty() {
-            return Ok(known.finish());
+            return Ok(known);
         }
         known
             .add_chunk(&chunk)
@@ -223,17 +188,11 @@ fn next_chunk(source: &mut SnapshotSource) -> Option<Result<(Bytes, u32), DiskEr
 }
 
 /// Receives a snapshot, and reports it to the node when it is complete and durable.
-pub(super) async fn receive(
-    mut stream: Stream,
-    frames: FrameReader,
-    link: &Link,
-    deduplication: Deduplication,
-    config: &PeerConfig,
-) {
+pub(super) async fn receive(mut stream: Stream, frames: FrameReader, link: &Link, config: &PeerConfig) {
     let from = link.peer();
     tracing::info!("remote-snapshot-sender-id" = format!("{from:x}"), "receiving database snapshot");
     let transfer = link.counters().snapshots_received.begin();
-    match receive_and_save(&mut stream, frames, from, deduplication, config).await {
+    match receive_and_save(&mut stream, frames, from, config).await {
         Ok(message) => {
             config.metrics.counts.snapshot_saved_seconds.observe(transfer.succeeded().as_secs_f64());
             tracing::info!("remote-peer-id" = format!("{from:x}"), "received and saved database snapshot");
@@ -255,7 +214,6 @@ async fn receive_and_save(
     stream: &mut Stream,
     mut frames: FrameReader,
     from: u64,
-    deduplication: Deduplication,
     config: &PeerConfig,
 ) -> Result<RaftMessage, SnapshotError> {
     let ended = || SnapshotError::Protocol("the stream ended early");
@@ -267,10 +225,7 @@ async fn receive_and_save(
     if message.from != from || message.to != config.member_id {
         return Err(SnapshotError::Protocol("a message between others"));
     }
-    let offered = match deduplication {
-        Deduplication::Nothing | Deduplication::Runs => Bytes::new(),
-        Deduplication::Segments => timeout(CHUNK_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?,
-    };
+    let offered = timeout(CHUNK_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?;
     let outdated = config.snapshots.note_offer(message.term);
     let Some(receiving) = config.snapshots.begin_receiving() else {
         return Err(SnapshotError::Protocol("another snapshot is arriving"));
@@ -280,10 +235,8 @@ async fn receive_and_save(
         .apply
         .try_send(ApplyTask::Immediate(StoreWork::Receive(answer)))
         .map_err(|_| SnapshotError::Protocol("the store is busy"))?;
-    let mut sink = sink.await.map_err(|_| SnapshotError::Protocol("the store is stopping"))??;
-    if deduplication != Deduplication::Nothing {
-        sink = send_known(stream, sink, offered).await?;
-    }
+    let sink = sink.await.map_err(|_| SnapshotError::Protocol("the store is stopping"))??;
+    let sink = send_known(stream, sink, offered).await?;
     let (chunks, arrived) = mpsc::channel::<Bytes>(CHUNKS_AHEAD_MAX);
     let (metrics, progress) = (config.metrics.clone(), Arc::new(Notify::new()));
     let reported = progress.clone();
@@ -305,9 +258,9 @@ async fn receive_and_save(
     };
     let written = tokio::select! {
         written = transfer => written?,
-        // A former leader that hangs, or runs an older release, does not end its transfer.
+        // A former leader that hangs does not end its transfer.
         () = outdated => return Err(SnapshotError::Protocol("a later leader offers its snapshot")),
-        Err(error) = send_keepalives(&mut outgoing, &progress), if deduplication != Deduplication::Nothing => return Err(error.into()),
+        Err(error) = send_keepalives(&mut outgoing, &progress) => return Err(error.into()),
     };
 
     let (received, receiving) = written.map_err(|_| SnapshotError::Protocol(PANICKED))?;
@@ -380,7 +333,7 @@ fn write_chunks(
     Ok(false)
 }
 
-/// Sends the list of the data that this member already has. `offered` lists the sender's sealed segments.
+/// Sends the list of the segments that this member already has. `offered` lists the sender's sealed segments.
 async fn send_known(
     stream: &mut Stream,
     mut sink: SnapshotSink,

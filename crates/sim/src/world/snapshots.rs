@@ -149,16 +149,9 @@ impl World {
                 return Ok(Progress::Refused);
             }
             let mut sink = receiver.apply_loop.store.receive().map_err(|error| (to, error))?;
-            // Only every second transfer skips the records that the receiver has. The others act as if one member lacked that
-            // feature. A narrow link needs it, if the log does not last for a whole transfer.
-            let is_narrow = self.net.narrow_link.is_some();
-            if is_narrow || self.options.integrity && number.is_multiple_of(2) {
-                let mut known = ReceiverInventory::default();
-                // Half of these act as if the sender had offered no segments.
-                let offer = if is_narrow || number.is_multiple_of(4) { &transfer.offer[..] } else { &[] };
-                sink.send_inventory(offer, &mut |chunk| known.add_chunk(&chunk).is_ok());
-                transfer.source = transfer.source.take().map(|source| source.without(known.finish()));
-            }
+            let mut known = ReceiverInventory::default();
+            sink.send_inventory(&transfer.offer, &mut |chunk| known.add_chunk(&chunk).is_ok());
+            transfer.source = transfer.source.take().map(|source| source.without(known));
             receiver.incoming = Some((number, sink));
             transfer.to_generation = Some(generation);
         }

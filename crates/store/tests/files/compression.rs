@@ -271,7 +271,7 @@ fn snapshots_share_segments_whichever_side_has_compressed_them() {
         let (snapshot, mut known) = (sender.store.snapshot(), ReceiverInventory::default());
         let mut sink = receiver.store.receive().unwrap();
         sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
-        let mut source = snapshot.source().unwrap().without(known.finish());
+        let mut source = snapshot.source().unwrap().without(known);
         while let Some(piece) = source.next().unwrap() {
             sink.write(&piece).unwrap();
         }

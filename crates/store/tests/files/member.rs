@@ -91,7 +91,7 @@ impl Member {
         let mut sink = self.store.receive().unwrap();
         sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
 
-        let mut source = snapshot.source().unwrap().without(known.finish());
+        let mut source = snapshot.source().unwrap().without(known);
         while let Some(piece) = source.next().unwrap() {
             sink.write(&piece).unwrap();
         }

@@ -34,7 +34,7 @@ fn transfer(snapshot: &BuiltSnapshot, receiver: &mut Member) -> Vec<u8> {
     let (mut sink, mut known) = (receiver.store.receive().unwrap(), ReceiverInventory::default());
     sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
 
-    let (mut source, mut stream) = (snapshot.source().unwrap().without(known.finish()), Vec::new());
+    let (mut source, mut stream) = (snapshot.source().unwrap().without(known), Vec::new());
     while let Some(piece) = source.next().unwrap() {
         let files = sink.compressed_files();
         sink.write(&piece).unwrap();
@@ -87,31 +87,6 @@ fn a_follower_receives_about_the_size_of_the_files_that_it_missed() {
     assert!(receiver.compressed().len() + 1 >= sender.compressed().len());
     assert_intact(&receiver, "renumbered");
     receiver.copy().unwrap().assert_same(&sender, "restarted");
-}
-
-#[test]
-fn a_receiver_with_the_same_records_in_other_segments_gets_no_file() {
-    let log = log_at(5, 2_000);
-    let (sender, mut receiver) = (settled(&log), Member::with(&log, SEGMENT_BYTES / 3));
-
-    let sent = transfer(&sender.store.snapshot(), &mut receiver).len() as u64;
-    assert!(4 * sent < sender.store.reader().stats().file_bytes, "{sent} bytes");
-    receiver.assert_same(&sender, "received");
-}
-
-/// A member of release 0.4.0 knows only versions 1 and 2, and a member of this release must still take them.
-#[test]
-fn below_feature_level_5_the_stream_has_an_older_version() {
-    for (level, versions) in [(4, [1, 2]), (5, [3, 3])] {
-        let log = log_at(level, 600);
-        let sender = settled(&log);
-        for (applied, version) in [0, 300].into_iter().zip(versions) {
-            let mut receiver = Member::with(&log[..applied], SEGMENT_BYTES);
-            assert_eq!(transfer(&sender.store.snapshot(), &mut receiver)[4], version);
-            assert_eq!(receiver.compressed().is_empty(), level == 4);
-            receiver.assert_same(&sender, "received");
-        }
-    }
 }
 
 #[test]

@@ -60,6 +60,18 @@ impl Members {
         Self { stores: [open(&disk, segment_bytes)].into_iter().chain(others).collect(), disk, index: 0 }
     }
 
+    /// Members that have the same segments.
+    fn alike() -> Self {
+        let disk = Arc::new(MemoryDisk::new());
+        let disks = [disk.clone(), Arc::default(), Arc::default()];
+        let mut members = Self { stores: disks.iter().map(|disk| open(disk, SEGMENT_BYTES)).collect(), disk, index: 0 };
+        for number in 0..400 {
+            members.apply(vec![put(100 + number, number)]);
+        }
+        members.stores[0].checkpoint().unwrap();
+        members
+    }
+
     fn apply(&mut self, operations: Vec<Operation>) {
         self.index += 1;
         let batch = batch(operations);
@@ -364,7 +376,7 @@ fn send(from: &mut Store, to: &mut Store) -> (usize, u64) {
     let mut known = ReceiverInventory::default();
     let snapshot = from.snapshot();
     sink.send_inventory(&offer(&snapshot.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
-    let mut source = snapshot.source().unwrap().without(known.finish());
+    let mut source = snapshot.source().unwrap().without(known);
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {
         sent += piece.len();
@@ -426,13 +438,11 @@ fn a_store_gets_only_what_it_does_not_have() {
         std::iter::from_fn(|| source.next().unwrap()).map(|piece| piece.len()).sum::<usize>()
     };
     for seed in 0..20 {
-        let mut members = Members::with_history(seed, 10 * SEGMENT_BYTES);
-        for number in 0..400 {
-            members.apply(vec![put(100 + number, number)]);
-        }
+        let mut members = Members::alike();
         let whole = whole(&mut members);
         let mut random = SeededRandom::new(seed);
         members.rot(&mut random, seed % 3);
+        scrub(&members.stores[0]);
         let [first, second, ..] = &mut members.stores[..] else { unreachable!() };
         let (sent, reused) = send(second, first);
         assert!(
@@ -444,19 +454,16 @@ fn a_store_gets_only_what_it_does_not_have() {
     }
 }
 
-/// A start that finds a segment cut off has no records, but what can be read of its files is not sent again.
+/// A start that finds a segment cut off has no records, but its other segments are not sent again.
 #[test]
 fn a_store_that_cannot_be_opened_is_worth_something() {
-    let mut members = Members::with_history(7, 10 * SEGMENT_BYTES);
-    for number in 0..400 {
-        members.apply(vec![put(100 + number, number)]);
-    }
+    let mut members = Members::alike();
     members.stores.remove(0).close().unwrap();
     let growing = members.segments().into_iter().max_by_key(|path| members.disk.contents(path).unwrap()[8]).unwrap();
     let mut contents = members.disk.contents(&growing).unwrap();
     contents.pop();
     members.disk.overwrite(&growing, &contents);
-    let opened = open(&members.disk, 10 * SEGMENT_BYTES);
+    let opened = open(&members.disk, SEGMENT_BYTES);
     assert!(opened.reader().health().is_quarantined());
     members.stores.insert(0, opened);
     let [first, second, ..] = &mut members.stores[..] else { unreachable!() };

@@ -186,7 +186,7 @@ impl MiniStore {
         if self.applied.is_multiple_of(2) {
             let mut known = ReceiverInventory::default();
             sink.send_inventory(&offer(&checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
-            source = source.without(known.finish());
+            source = source.without(known);
         }
         while let Some(piece) = source.next()? {
             sink.write(&piece)?;

@@ -193,7 +193,7 @@ impl StoreDirectory {
     }
 
     /// Begins to receive a snapshot as a new generation, and removes any unfinished earlier one. `own` holds the segments in
-    /// use, whose data the sender may leave out. If `is_sound` is false, the store has known damage, and its segments are
+    /// use, which the sender may leave out. If `is_sound` is false, the store has known damage, and its segments are
     /// verified before they are reused.
     pub fn receive(&self, own: Arc<SegmentSet>, is_sound: bool) -> Result<SnapshotSink, DiskError> {
         self.remove_other_generations()?;

@@ -1,38 +1,26 @@
-//! The *inventory*: the list of the data that the receiver of a snapshot already has. The sender leaves that data out.
-//!
-//! This module writes and reads the list, and `revlog` decides where runs are cut. The list is only a hint: a run is verified
-//! by its digest when it is copied from the old store, and again when its segment is complete. The receiver's segments need
-//! not end where the sender's do.
+//! The *inventory*: the list of the sealed segments that the receiver of a snapshot already has. The sender leaves them out.
 //!
 //! Members that applied the same changes mostly have the same sealed segments. So the sender first offers the digests of its
 //! own. The receiver hard-links each one that it has into the new generation, and neither end hashes, sends or copies it.
 //!
 //! ```text
 //! offer:  format version u32, then digests of what sealed segments hold, 16 bytes each
-//! chunks: format version u32 | usual length of a run u32, then digests of 16 bytes each, as many as there are
+//! chunks: format version u32 | length of a run u32, then digests of 16 bytes each, as many as there are
 //! ```
 
 use crate::error::DiskError;
 use crate::kv::encode::u32_at;
 use crate::storage::disk::Disk;
-use crate::storage::revlog::{
-    CONTENTS_BYTES, RUN_BYTES_MAX, RunDigest, Runs, Segment, SegmentSet, is_complete, run_digest, segment_path,
-    verify_segment,
-};
+use crate::storage::revlog::{CONTENTS_BYTES, Segment, SegmentSet, is_complete, segment_path, verify_segment};
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 const FORMAT_VERSION: u32 = 1;
 const HEAD_BYTES: usize = 8;
-const DIGEST_BYTES: usize = size_of::<RunDigest>();
-/// The number of runs to aim for in a store. Each run costs its digest on the network, and its length if any record in it differs.
-const RUNS_TARGET: u64 = 16_384;
-const RUN_BYTES_MIN: u32 = 512;
-/// The most runs in the list.
-const RUNS_MAX: usize = 1 << 20;
-/// The bytes that the receiver reads from its store between two chunks. The sender waits for each chunk.
-const BYTES_PER_CHUNK: u64 = 16 << 20;
+/// Release 0.7.0 expects the length of the runs of records in which it compares segments. It finds none of them in our list.
+const RUN_BYTES: u32 = 1 << 20;
+/// The most digests that a sender takes from a list.
+const DIGESTS_MAX: usize = 1 << 20;
 /// The name that errors show in place of a path.
 const STREAM: &str = "list of what the receiver has";
 const OFFER_VERSION: u32 = 1;
@@ -59,10 +47,9 @@ pub(super) struct Shared {
     pub(super) length: u64,
 }
 
-/// The receiver's side of the inventory: the location of each run, and the segments that it has hard-linked.
+/// The receiver's side of the inventory: the segments that it has hard-linked.
 #[derive(Default)]
 pub(super) struct LocalInventory {
-    runs: BTreeMap<RunDigest, (Arc<Segment>, u64, u32)>,
     shared: BTreeMap<[u8; CONTENTS_BYTES], Shared>,
 }
 
@@ -99,20 +86,17 @@ impl Destination<'_> {
 }
 
 impl LocalInventory {
-    /// Reads all readable records of a store, and passes the inventory to `send` in chunks. Stops early if `send` returns
-    /// false. Segments in the sender's `offer` are hard-linked whole.
-    pub(super) fn read(
+    /// Hard-links the segments of a store that are in the sender's `offer`, and passes the inventory to `send` in chunks. Stops
+    /// early if `send` returns false.
+    pub(super) fn link(
         own: &SegmentSet,
         offer: &[u8],
         destination: &Destination<'_>,
         send: &mut dyn FnMut(Vec<u8>) -> bool,
     ) -> Self {
         let offered = offered(offer);
-        let total: u64 = own.ordered().iter().map(|segment| segment.record_bytes()).sum();
-        let run_bytes = u32::try_from(total / RUNS_TARGET).unwrap_or(u32::MAX).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
         let mut inventory = Self::default();
-        let mut chunk = [FORMAT_VERSION.to_le_bytes(), run_bytes.to_le_bytes()].concat();
-        let mut unread = 0;
+        let mut chunk = [FORMAT_VERSION.to_le_bytes(), RUN_BYTES.to_le_bytes()].concat();
         for segment in own.ordered() {
             if let Ok(contents) = (*segment.reference().contents).try_into()
                 && offered.contains(&contents)
@@ -121,32 +105,9 @@ impl LocalInventory {
                 inventory.shared.insert(contents, shared);
                 chunk.extend_from_slice(&contents);
                 if !send(std::mem::take(&mut chunk)) {
-                    return inventory;
-                }
-                continue;
-            }
-            let mut runs = Runs::new(segment.clone(), segment.records_end().into(), run_bytes);
-            loop {
-                match runs.next() {
-                    Ok(Some(run)) => {
-                        let digest = run_digest(&run.bytes);
-                        unread += run.bytes.len() as u64;
-                        chunk.extend_from_slice(&digest);
-                        inventory.runs.insert(digest, (segment.clone(), run.offset, run.bytes.len() as u32));
-                    }
-                    Err(_) if runs.skip_corrupt_record() => {}
-                    Ok(None) | Err(_) => break,
-                }
-                if unread >= BYTES_PER_CHUNK {
-                    unread = 0;
-                    if !send(std::mem::take(&mut chunk)) || inventory.runs.len() >= RUNS_MAX {
-                        return inventory;
-                    }
+                    break;
                 }
             }
-        }
-        if !chunk.is_empty() {
-            send(chunk);
         }
         inventory
     }
@@ -160,27 +121,20 @@ impl LocalInventory {
     pub(super) fn shared_id_max(&self) -> u32 {
         self.shared.values().map(|shared| shared.id).max().unwrap_or(0)
     }
-
-    /// Reads a run. Returns `None` if the run is unknown, unreadable, or no longer matches its digest.
-    pub(super) fn read_run(&self, digest: &RunDigest) -> Option<Vec<u8>> {
-        let (segment, offset, length) = self.runs.get(digest)?;
-        segment.read(*offset, *length as usize).ok().filter(|bytes| run_digest(bytes) == *digest)
-    }
 }
 
-/// The sender's side of the inventory: the digests of the data that the receiver has.
+/// The sender's side of the inventory: the digests of the segments that the receiver has.
 #[derive(Default)]
 pub struct ReceiverInventory {
-    run_bytes: u32,
-    /// Sorted by `finish`.
-    digests: Vec<RunDigest>,
+    has_head: bool,
+    digests: BTreeSet<[u8; CONTENTS_BYTES]>,
 }
 
 impl ReceiverInventory {
     /// Adds the next chunk of the list that the receiver sends.
     pub fn add_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
         let mut rest = chunk;
-        if self.run_bytes == 0 {
+        if !self.has_head {
             let corrupt = |what: String| DiskError::corrupt(STREAM, 0, what);
             let Some((head, digests)) = chunk.split_at_checked(HEAD_BYTES) else {
                 return Err(corrupt(format!("{} bytes, expected at least {HEAD_BYTES}", chunk.len())));
@@ -189,31 +143,17 @@ impl ReceiverInventory {
                 let (path, found) = (STREAM.to_owned(), u32_at(head, 0));
                 return Err(DiskError::Version { path, found, supported: FORMAT_VERSION });
             }
-            self.run_bytes = u32_at(head, 4).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
+            self.has_head = true;
             rest = digests;
         }
-        let capacity = RUNS_MAX.saturating_sub(self.digests.len());
-        let (digests, _) = rest.as_chunks::<DIGEST_BYTES>();
+        let capacity = DIGESTS_MAX.saturating_sub(self.digests.len());
+        let (digests, _) = rest.as_chunks::<CONTENTS_BYTES>();
         self.digests.extend(digests.iter().take(capacity));
         Ok(())
     }
 
-    /// Completes the list after its last chunk. Returns `None` if the receiver has nothing.
-    pub fn finish(mut self) -> Option<Self> {
-        self.digests.sort_unstable();
-        (!self.digests.is_empty()).then_some(self)
-    }
-
-    pub(super) fn run_bytes(&self) -> u32 {
-        self.run_bytes
-    }
-
-    /// Whether the receiver has a whole segment.
-    pub(super) fn has_all_of(&self, reference: &SegmentRef) -> bool {
-        (*reference.contents).try_into().is_ok_and(|contents| self.contains(&contents))
-    }
-
-    pub(super) fn contains(&self, digest: &RunDigest) -> bool {
-        self.digests.binary_search(digest).is_ok()
+    /// Returns whether the receiver has a segment.
+    pub(super) fn has(&self, reference: &SegmentRef) -> bool {
+        <&[u8; CONTENTS_BYTES]>::try_from(&*reference.contents).is_ok_and(|contents| self.digests.contains(contents))
     }
 }

@@ -5,23 +5,12 @@
 //! verified and durable. Any other input is an error.
 //!
 //! ```text
-//! "QSNP" | version u32 | length of the whole stream u64 | crc32c u32 (of these)
+//! "QSNP" | version u32 | unused u64 | crc32c u32 (of these)
 //! frames: kind u8 | payload length u32 | crc32c u32 (of kind, length and payload) | payload
 //!   1 checkpoint, a chunk of its encoding     2 segment: id u32 | length u64 | sealed u8
 //!   3 data, a chunk of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
-//! ```
-//!
-//! Version 2 leaves out the data that the receiver already has ([`super::ReceiverInventory`]). Its length is not known in advance, and is
-//! written as 0:
-//!
-//! ```text
-//!   5 own: digest of a run of records that stands here, 16 bytes      6 footer: the one that belongs to the records before it
-//!   7 shared: digest of what the checkpoint's next segment holds, 16 bytes, in place of the whole segment
-//! ```
-//!
-//! Version 3 needs feature level 5. It can also carry a compressed segment as it is stored:
-//!
-//! ```text
+//!   6 footer: the one that belongs to the records before it. Only release 0.7.0 sends this frame
+//!   7 shared: digest of the checkpoint's next segment, 16 bytes, in place of a segment in the [`super::ReceiverInventory`]
 //!   8 compressed: length u64 of the file. It follows a segment frame, and the data after it are the file's bytes
 //! ```
 
@@ -38,17 +27,14 @@ use crate::storage::checksum::joined;
 use quorate_proto::quoratepb::SegmentRef;
 
 const MAGIC: [u8; 4] = *b"QSNP";
-const FORMAT_VERSION: u32 = 1;
-/// The version of a stream that leaves out the data that the receiver has.
-const DIFFERENCE_VERSION: u32 = 2;
-/// The version of a stream that may also carry compressed files.
-const COMPRESSED_FILES_VERSION: u32 = 3;
+/// The version that is written. Earlier ones only lack some kinds of frames.
+const STREAM_VERSION: u32 = 3;
 const PREAMBLE_BYTES: usize = 20;
 const FRAME_HEAD_BYTES: usize = 9;
 /// The most bytes in one chunk of the stream.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES_MAX - FRAME_HEAD_BYTES;
-/// The most frames in one chunk. A short frame may stand for a whole run, which the receiver has to read and write.
+/// The most frames in one chunk. A short frame may stand for a whole segment, whose keys the receiver has to index.
 const FRAMES_PER_CHUNK_MAX: usize = 32;
 const SEGMENT_PAYLOAD_BYTES: usize = 13;
 const COMPRESSED_PAYLOAD_BYTES: usize = 8;
@@ -60,25 +46,17 @@ const KIND_CHECKPOINT: u8 = 1;
 const KIND_SEGMENT: u8 = 2;
 const KIND_DATA: u8 = 3;
 const KIND_END: u8 = 4;
-const KIND_OWN: u8 = 5;
 const KIND_FOOTER: u8 = 6;
 const KIND_SHARED: u8 = 7;
 const KIND_COMPRESSED: u8 = 8;
 
 fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + payload.len());
-    frame.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
+    frame.push(kind);
+    frame.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame), payload);
+    frame.extend_from_slice(&checksum.to_le_bytes());
     frame.extend_from_slice(payload);
-    seal_frame(kind, frame)
-}
-
-/// Fills in the head of a frame whose first `FRAME_HEAD_BYTES` bytes are reserved for it.
-fn seal_frame(kind: u8, mut frame: Vec<u8>) -> Vec<u8> {
-    let length = (frame.len() - FRAME_HEAD_BYTES) as u32;
-    frame[0] = kind;
-    frame[1..5].copy_from_slice(&length.to_le_bytes());
-    let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame[..5]), &frame[FRAME_HEAD_BYTES..]);
-    frame[5..FRAME_HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());
     frame
 }
 
@@ -90,11 +68,11 @@ fn checksum_of(frame: &[u8]) -> u32 {
     joined(crc32c::crc32c(head), own, payload.len())
 }
 
-fn encode_preamble(version: u32, total: u64) -> Vec<u8> {
+fn encode_preamble() -> Vec<u8> {
     let mut preamble = Vec::with_capacity(PREAMBLE_BYTES);
     preamble.extend_from_slice(&MAGIC);
-    preamble.extend_from_slice(&version.to_le_bytes());
-    preamble.extend_from_slice(&total.to_le_bytes());
+    preamble.extend_from_slice(&STREAM_VERSION.to_le_bytes());
+    preamble.extend_from_slice(&[0; 8]);
     preamble.extend_from_slice(&crc32c::crc32c(&preamble).to_le_bytes());
     preamble
 }
@@ -105,11 +83,6 @@ fn encode_segment(reference: &SegmentRef) -> Vec<u8> {
     payload.extend_from_slice(&reference.length.to_le_bytes());
     payload.push(reference.sealed.into());
     payload
-}
-
-/// Returns the total length of the frames that carry `length` bytes of payload.
-fn framed_bytes(length: u64) -> u64 {
-    length + length.div_ceil(PAYLOAD_BYTES_MAX as u64) * FRAME_HEAD_BYTES as u64
 }
 
 #[cfg(test)]

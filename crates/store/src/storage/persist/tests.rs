@@ -26,16 +26,12 @@ fn open(disk: &MemoryDisk) -> Result<(StoreDirectory, Option<Checkpoint>), DiskE
 }
 
 fn append(log: &mut RevLog, main: i64) {
-    append_value(log, main, 30);
-}
-
-fn append_value(log: &mut RevLog, main: i64, value_bytes: usize) {
     let fields = KeyValue {
         key: format!("/key/{}", main % 7).into(),
         create_revision: main,
         mod_revision: main,
         version: 1,
-        value: vec![main as u8; value_bytes].into(),
+        value: vec![main as u8; 30].into(),
         lease: 0,
     };
     log.append(Revision { main, sub: 0 }, false, &fields.encode_to_vec(), &[]).unwrap();
@@ -81,7 +77,6 @@ impl Fixture {
             assert!(piece.len() <= 256 << 10);
             stream.extend_from_slice(&piece);
         }
-        assert_eq!(stream.len() as u64, source.total_bytes());
         stream
     }
 
@@ -152,7 +147,7 @@ fn formats_are_pinned_byte_for_byte() {
         file("data/00000001/0000000000000002.seg"),
         "5153454701000000020000003d9b12c02e5c816810000000010300000000000000010000000a016b"
     );
-    let expected = "51534e5001000000090100000000000013a64ce301250000009e274bc70805321b0801105418012201102a109936d4afc7d8cf8fba561bccabe2564b320408021028020d000000bdce2dbe0100000054000000000000000103540000008215dd5b515345470100000001000000041230a2bf399ec81b000000000200000000000000000000000a016b1002180220012a0176300300016b020023000103330000000900000001000000ba4f642d51494458278fc3f5020d00000059b852350200000028000000000000000003280000004243dd9d5153454701000000020000003d9b12c02e5c816810000000010300000000000000010000000a016b040400000011b33f9e906514bd";
+    let expected = "51534e50030000000000000000000000465babe201250000009e274bc70805321b0801105418012201102a109936d4afc7d8cf8fba561bccabe2564b320408021028020d000000bdce2dbe0100000054000000000000000103540000008215dd5b515345470100000001000000041230a2bf399ec81b000000000200000000000000000000000a016b1002180220012a0176300300016b020023000103330000000900000001000000ba4f642d51494458278fc3f5020d00000059b852350200000028000000000000000003280000004243dd9d5153454701000000020000003d9b12c02e5c816810000000010300000000000000010000000a016b040400000011b33f9e906514bd";
     assert_eq!(hex(stream), expected);
 }
 
@@ -348,55 +343,12 @@ fn a_snapshot_is_whole_when_all_its_segments_are_settled() {
     check(|arrived| drop(arrived.pop()), None);
 }
 
-/// Sends a log with values of these lengths to a member that has next to nothing, and tells the lengths of the pieces.
-fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) -> Vec<usize> {
-    let config = RevLogConfig { segment_bytes, ..CONFIG };
-    let log_of = |lengths: &mut dyn Iterator<Item = usize>| {
-        let disk = MemoryDisk::new();
-        let store_dir = open(&disk).unwrap().0;
-        let mut log = RevLog::open(shared(&disk), &store_dir.directory(), config, &[], &mut |_| {}).unwrap();
-        (2..).zip(lengths).for_each(|(main, length)| append_value(&mut log, main, length));
-        let checkpoint = Checkpoint { segments: log.sync().unwrap(), ..Checkpoint::default() };
-        (store_dir, log, checkpoint, disk)
-    };
-    let (store_dir, little, _, disk) = log_of(&mut std::iter::repeat_n(30, 8));
-    let (_, log, checkpoint, _) = log_of(&mut value_bytes.into_iter());
-    let mut sink = store_dir.receive(little.view(), true).unwrap();
-    let mut known = ReceiverInventory::default();
-    sink.send_inventory(&[], &mut |piece| known.add_chunk(&piece).is_ok());
-    let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap().without(known.finish());
-    let mut lengths = Vec::new();
-    while let Some(piece) = source.next().unwrap() {
-        sink.write(&piece).unwrap();
-        lengths.push(piece.len());
-    }
-    let received = sink.finish().unwrap();
-    let expected: Vec<Record> = log.view().scan(0).map(Result::unwrap).collect();
-    assert!(records_of(&disk, &received.directory, &received.checkpoint) == expected, "other records");
-    lengths
-}
-
-/// Such a receiver tells of short runs, and each one that it does not have took a frame and a piece of its own.
-#[test]
-fn what_a_receiver_with_little_lacks_goes_in_large_pieces() {
-    let lengths = send_to_little(4 << 20, std::iter::repeat_n(30, 30_000));
-    let fewest = lengths.iter().sum::<usize>().div_ceil(256 << 10);
-    assert!(fewest > 4 && lengths.len() <= fewest + 2, "{lengths:?}");
-}
-
-#[test]
-fn records_arrive_however_long_they_are() {
-    let about_a_piece = (256 << 10) - 100..(256 << 10) + 20;
-    let lengths = [0, 5_000, 100_000, 700_000].into_iter().cycle().take(40);
-    send_to_little(64 << 20, lengths.chain(about_a_piece.step_by(3)).chain([2_000_000, 1]));
-}
-
 /// Sends the store of one fixture to another that tells what it has: bytes on the way, bytes that were there, and what became of it.
 fn send_difference(from: &Fixture, to: &Fixture, is_sound: bool) -> (usize, u64, Received) {
     let mut sink = to.store_dir.receive(to.log.view(), is_sound).unwrap();
     let mut known = ReceiverInventory::default();
     sink.send_inventory(&offer(&from.checkpoint), &mut |piece| known.add_chunk(&piece).is_ok());
-    let mut source = SnapshotSource::new(&from.checkpoint, &from.log.view()).unwrap().without(known.finish());
+    let mut source = SnapshotSource::new(&from.checkpoint, &from.log.view()).unwrap().without(known);
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {
         sink.write(&piece).unwrap();
@@ -420,7 +372,7 @@ fn a_segment_that_both_have_is_neither_sent_nor_copied() {
     let common: u64 = behind.checkpoint.segments.iter().filter(is_sealed).map(|segment| segment.length).sum();
     let (sent, reused, received) = send_difference(&ahead, &behind, true);
     assert!(reused >= common && common > 1_000, "{reused} bytes of {common}");
-    let stream = SnapshotSource::new(&ahead.checkpoint, &ahead.log.view()).unwrap().total_bytes();
+    let stream = ahead.stream().len() as u64;
     assert!((sent as u64) < stream - common / 2, "{sent} of {stream} bytes were sent");
     let wanted: Vec<Record> = ahead.log.view().scan(0).map(Result::unwrap).collect();
     let (directory, checkpoint) = (received.directory.clone(), received.checkpoint.clone());
@@ -546,6 +498,43 @@ fn with_damaged_data(stream: &[u8], mut position: usize) -> Option<Vec<u8>> {
         rest = behind;
     }
     was_changed.then_some(damaged)
+}
+
+/// Release 0.7.0 writes version 2 below feature level 5, and sends no footers to a member that has any of its segments.
+#[test]
+fn footers_that_the_sender_leaves_out_are_rebuilt() {
+    let (fixture, receiver) = (Fixture::new(2), Fixture::new(3));
+    let (data, end, footer) = (3, 4, 6);
+    let push = |stream: &mut Vec<u8>, kind: u8, payload: &[u8]| {
+        let head = [&[kind][..], &(payload.len() as u32).to_le_bytes()].concat();
+        let checksum = crc32c::crc32c_append(crc32c::crc32c(&head), payload);
+        stream.extend([&head[..], &checksum.to_le_bytes(), payload].concat());
+    };
+    let mut stream = [&b"QSNP"[..], &2_u32.to_le_bytes(), &[0; 8]].concat();
+    stream.extend(crc32c::crc32c(&stream).to_le_bytes());
+
+    let (whole, view) = (fixture.stream(), fixture.log.view());
+    let mut sealed = view.ordered().iter().filter(|segment| segment.reference().sealed);
+    let mut rest = &whole[stream.len()..];
+    while rest[0] != end {
+        let length = u32::from_le_bytes(rest[1..5].try_into().unwrap()) as usize;
+        let (payload, behind) = rest[9..].split_at(length);
+        if rest[0] == data
+            && let Some(segment) = sealed.next()
+        {
+            push(&mut stream, data, &payload[..segment.records_end() as usize]);
+            push(&mut stream, footer, &[]);
+        } else {
+            push(&mut stream, rest[0], payload);
+        }
+        rest = behind;
+    }
+    let checksum = crc32c::crc32c(&stream);
+    push(&mut stream, end, &checksum.to_le_bytes());
+
+    let received = receive(&receiver.store_dir, &stream).unwrap();
+    assert!(stream.len() < whole.len());
+    assert_eq!(records_of(&receiver.disk, &received.directory, &received.checkpoint), fixture.records());
 }
 
 #[test]

@@ -8,7 +8,6 @@ use super::dead::DeadRecords;
 use super::load::{Opening, open_damaged};
 use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
 use super::rewriting::Rewriting;
-use super::runs::begins_run;
 use super::segment::{Segment, is_segment_name, segment_id, segment_path};
 use super::syncing::Syncing;
 use super::view::SegmentSet;
@@ -44,8 +43,17 @@ impl RevLogConfig {
     fn begins_segment(self, end: u32, revision: Revision, length: u64) -> bool {
         let is_long_enough = end >= CUT_BYTES_MIN.max(self.segment_bytes / 2);
         u64::from(end) + length > self.segment_bytes.into()
-            || (is_long_enough && begins_run(revision, length as usize, self.segment_bytes / 4))
+            || (is_long_enough && is_cut_point(revision, length, self.segment_bytes / 4))
     }
+}
+
+/// Returns whether a segment may end before this record. This is content-defined chunking: a hash of the revision serves as a
+/// random draw that succeeds with probability `length / usual_bytes`, so such records are about `usual_bytes` apart.
+fn is_cut_point(revision: Revision, length: u64, usual_bytes: u32) -> bool {
+    let place = (revision.main as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        ^ (revision.sub as u64).wrapping_mul(0xc2b2_ae3d_27d4_eb4f);
+    let draw = (place ^ (place >> 32)).wrapping_mul(0x517c_c1b7_2722_0a95) >> 32;
+    draw * u64::from(usual_bytes) < length << 32
 }
 
 /// The single writer of a revision log. Readers use a [`SegmentSet`].

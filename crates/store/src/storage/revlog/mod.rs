@@ -28,7 +28,6 @@ mod record;
 mod records;
 mod rewrite;
 mod rewriting;
-mod runs;
 mod salvage;
 mod scan;
 mod segment;
@@ -48,7 +47,6 @@ pub use records::{RecordLength, Records};
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 
-pub(crate) use blocks::Blocks;
 pub(crate) use contents::{CHECKSUM_BYTES, CONTENTS_BYTES};
 pub(crate) use coverage::{Coverage, Description, Fingerprint};
 pub(crate) use footer::Footer;
@@ -57,10 +55,9 @@ pub(crate) use load::{Opening, listing};
 pub(crate) use payloads::{Checksums, Payload, Payloads};
 pub(crate) use record::{Reader, decode, key_fields, value_range};
 pub(crate) use records::{Found, Scanned};
-pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{CorruptRecord, Salvaged, salvage};
 pub(crate) use scan::{
-    RecordCheck, check_segment, complete_segment, copy_records, has_corrupt_ends, has_only_corrupt_footer, is_complete,
+    RecordCheck, check_segment, complete_segment, has_corrupt_ends, has_only_corrupt_footer, is_complete,
     repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, StoredFile, segment_path};

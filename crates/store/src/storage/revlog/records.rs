@@ -161,7 +161,7 @@ impl Part {
 }
 
 fn is_worth_listing(segment: &Segment) -> bool {
-    segment.is_compressed() && segment.record_bytes() >= segment.record_count() * LISTED_RECORD_BYTES_MIN
+    segment.compressed().is_some() && segment.record_bytes() >= segment.record_count() * LISTED_RECORD_BYTES_MIN
 }
 
 /// Returns whether `offset` is among the ascending offsets in `dead`, and drops those up to it.

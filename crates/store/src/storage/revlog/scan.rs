@@ -4,7 +4,6 @@ use super::blocks::Blocks;
 use super::contents::{Contents, OTHER_RECORDS};
 use super::header::HEADER_BYTES;
 use super::load::{Summary, read_footer, rebuild_footer};
-use super::record::{FRAME_BYTES, decode, framed_length};
 use super::segment::{Segment, StoredChecksum};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
@@ -43,32 +42,6 @@ impl RecordCheck {
         segment.condition().mark_foreign();
         Err(segment.corrupt(end, OTHER_RECORDS))
     }
-}
-
-/// Appends verified records of the segment to `bytes`, starting at offset `start`. Copies as many whole
-/// records as fit into `capacity` bytes and lie before `end`. Returns the offset after the last copied record, which is
-/// `start` if the first record does not fit.
-pub(crate) fn copy_records(
-    segment: &Segment,
-    start: u64,
-    end: u64,
-    capacity: usize,
-    bytes: &mut Vec<u8>,
-) -> Result<u64, DiskError> {
-    let mut place = bytes.len();
-    segment.read_appending(start, capacity.min((end - start) as usize), bytes)?;
-
-    // Verify the whole records, then cut off the partial record that may follow them.
-    let mut position = start;
-    while let Some(frame) = bytes[place..].get(..FRAME_BYTES) {
-        let length = framed_length(frame) as usize;
-        let Some(record) = bytes[place..].get(..length) else { break };
-        decode(record).map_err(|what| segment.corrupt(position, what))?;
-        place += length;
-        position += length as u64;
-    }
-    bytes.truncate(place);
-    Ok(position)
 }
 
 /// Verifies the part of a segment that `reference` covers, so that damage is found before the bytes are sent to another

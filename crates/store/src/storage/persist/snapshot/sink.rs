@@ -1,9 +1,9 @@
 //! The receiving end of a snapshot stream.
 
 use super::{
-    COMPRESSED_FILES_VERSION, COMPRESSED_PAYLOAD_BYTES, END_PAYLOAD_BYTES, FRAME_HEAD_BYTES, KIND_CHECKPOINT,
-    KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX,
-    PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of,
+    COMPRESSED_PAYLOAD_BYTES, END_PAYLOAD_BYTES, FRAME_HEAD_BYTES, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA,
+    KIND_END, KIND_FOOTER, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES,
+    STREAM, STREAM_VERSION, checksum_of,
 };
 use crate::error::DiskError;
 use crate::kv::encode::{u32_at, u64_at};
@@ -34,13 +34,12 @@ pub struct SnapshotSink {
     /// The length and the checksum of the complete frames so far.
     consumed: u64,
     checksum: u32,
-    total: u64,
     state: State,
-    /// The segments of the current store, which supply the data that the sender leaves out.
+    /// The segments of the current store, which supply those that the sender leaves out.
     own: Arc<SegmentSet>,
     /// Whether the current store has no known damage.
     is_sound: bool,
-    inventory: Option<LocalInventory>,
+    inventory: LocalInventory,
     /// The largest id of a hard-linked segment. Received segments get ids after it. If it is 0, no segment is linked, and
     /// received segments keep the sender's ids.
     shared_id_max: u32,
@@ -114,11 +113,10 @@ impl SnapshotSink {
             pending: Vec::new(),
             consumed: 0,
             checksum: 0,
-            total: 0,
             state: State::Preamble,
             own,
             is_sound,
-            inventory: None,
+            inventory: LocalInventory::default(),
             shared_id_max: 0,
             reused: 0,
             compressed_files: 0,
@@ -127,15 +125,13 @@ impl SnapshotSink {
         }
     }
 
-    /// Reads this member's data, and passes its inventory to `send` in chunks, for the sender's
-    /// [`crate::storage::persist::ReceiverInventory`]. Stops early if `send` returns false. `offer` is the sender's
-    /// [`crate::storage::persist::offer`], or empty if it made none. If the sender requests an inventory, call this before the
-    /// first write.
+    /// Hard-links the segments of the sender's [`offer`](crate::storage::persist::offer) that this member has, and passes their
+    /// list to `send` in chunks, for the sender's [`crate::storage::persist::ReceiverInventory`]. Stops early if `send` returns
+    /// false. Call this before the first write.
     pub fn send_inventory(&mut self, offer: &[u8], send: &mut dyn FnMut(Vec<u8>) -> bool) {
         let destination = Destination { disk: &*self.disk, directory: &self.directory, is_sound: self.is_sound };
-        let inventory = LocalInventory::read(&self.own, offer, &destination, send);
-        self.shared_id_max = inventory.shared_id_max();
-        self.inventory = Some(inventory);
+        self.inventory = LocalInventory::link(&self.own, offer, &destination, send);
+        self.shared_id_max = self.inventory.shared_id_max();
     }
 
     /// Returns the bytes that came from the current store instead of from the sender.
@@ -210,7 +206,7 @@ impl SnapshotSink {
             State::Failed => Err(DiskError::corrupt(STREAM, self.consumed, "an error before the end of the stream")),
             _ => {
                 let end = self.consumed + self.pending.len() as u64;
-                Err(DiskError::corrupt(STREAM, end, format!("the end of the stream, expected {} bytes", self.total)))
+                Err(DiskError::corrupt(STREAM, end, "the end of the stream, expected more frames"))
             }
         }
     }
@@ -258,7 +254,6 @@ impl SnapshotSink {
             KIND_SEGMENT if payload.len() == SEGMENT_PAYLOAD_BYTES => self.on_segment(payload),
             KIND_DATA if !payload.is_empty() => self.on_data(payload),
             KIND_END if payload.len() == END_PAYLOAD_BYTES => self.on_end(payload),
-            KIND_OWN => self.on_own_run(payload),
             KIND_FOOTER if payload.is_empty() => self.on_footer(),
             KIND_SHARED => self.on_shared(payload),
             KIND_COMPRESSED if payload.len() == COMPRESSED_PAYLOAD_BYTES => self.on_compressed(u64_at(payload, 0)),
@@ -271,11 +266,10 @@ impl SnapshotSink {
             return self.corrupt("bytes that do not begin a snapshot");
         }
         let found = u32_at(unit, 4);
-        let supported = COMPRESSED_FILES_VERSION;
+        let supported = STREAM_VERSION;
         if found == 0 || found > supported {
             return Err(DiskError::Version { path: STREAM.to_string(), found, supported });
         }
-        self.total = u64_at(unit, 8);
         self.state = State::Checkpoint { encoded: Vec::new() };
         Ok(())
     }
@@ -371,17 +365,6 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// Copies a run that the sender left out from the current store.
-    fn on_own_run(&mut self, payload: &[u8]) -> Result<(), DiskError> {
-        let digest = payload.first_chunk().filter(|digest| digest.len() == payload.len());
-        let run = digest.and_then(|digest| self.inventory.as_ref()?.read_run(digest));
-        let Some(run) = run else {
-            return self.corrupt("records that this member does not have, or can't read any more");
-        };
-        self.reused += run.len() as u64;
-        self.on_data(&run)
-    }
-
     /// Accepts a whole segment that the sender left out. It is already hard-linked into the new generation.
     fn on_shared(&mut self, contents: &[u8]) -> Result<(), DiskError> {
         self.begin_segments()?;
@@ -390,7 +373,7 @@ impl SnapshotSink {
         };
         let position = checkpoint.segments.len() - missing.len();
         let named = missing.pop_front().filter(|named| named.contents == contents && writing.is_none());
-        let shared = self.inventory.as_mut().and_then(|inventory| inventory.take_shared(contents));
+        let shared = self.inventory.take_shared(contents);
         let Some((shared, _)) = shared.zip(named).filter(|(shared, named)| shared.length == named.length) else {
             return self.corrupt("a segment that this member does not have, or the checkpoint does not name here");
         };
@@ -402,7 +385,7 @@ impl SnapshotSink {
         Ok(())
     }
 
-    /// Ends a sealed segment whose footer the sender left out. The footer is rebuilt from the records.
+    /// Ends a sealed segment whose footer the sender left out, as release 0.7.0 does. The footer is rebuilt from the records.
     fn on_footer(&mut self) -> Result<(), DiskError> {
         let State::Segments { writing, .. } = &mut self.state else {
             return self.corrupt("a footer outside of a segment");
@@ -445,8 +428,7 @@ impl SnapshotSink {
             return self.corrupt("the end, expected more segments");
         }
         let checkpoint = mem::take(checkpoint);
-        let end = self.consumed + (FRAME_HEAD_BYTES + payload.len()) as u64;
-        if u32_at(payload, 0) != self.checksum || (end != self.total && self.total != 0) {
+        if u32_at(payload, 0) != self.checksum {
             return self.corrupt("an end that does not belong to what came before it");
         }
         self.state = State::Complete { checkpoint };

@@ -53,10 +53,6 @@ impl Segment {
         Some(StoredChecksum { stored: StoredFile { segment: self.clone(), file }, checksum })
     }
 
-    pub(crate) fn is_compressed(&self) -> bool {
-        self.compressed().is_some()
-    }
-
     /// Returns the compressed file, unless it has damage that reading the segment hides: a record that is repaired only in
     /// memory, or a corrupt header, directory or list of checksums. The caller must have verified the records and the footer.
     pub(crate) fn intact_compressed_file(self: &Arc<Self>) -> Option<StoredFile> {
