@@ -84,7 +84,7 @@ func TestRollback(t *testing.T) {
 			}
 
 			to := fmt.Sprintf("--to=%d", good)
-			moment, shown, _ := strings.Cut(ctl("rollback", "config/", to, "--dry-run"), "\n")
+			moment, shown, _ := strings.Cut(ctl("rollback", "config/", to, "--dry-run", "--show-values"), "\n")
 			if !strings.HasPrefix(moment, fmt.Sprint("The values are those of revision ", good)) || !strings.Contains(moment, "of cluster") ||
 				strings.Contains(moment, "as of 20") != (of.name == "Quorate") {
 				t.Error(moment)
