@@ -173,10 +173,16 @@ fn meant_by(name: &str, is_key: bool, values: &Values) -> Option<&'static str> {
         |known: &str| is_near(known) || known.starts_with(name) && (is_key && name.len() > 4 || name.contains('-'));
     let protections = FLAGS.iter().filter(|flag| protects(flag)).map(|flag| (flag.name, flag.name)).chain(SECTIONS);
     let missing = protections.filter(|(_, flag)| !values.contains_key(flag)).map(|(known, _)| known);
-    let near = missing.filter(|known| is_near(known) || known.strip_prefix("quorate-").is_some_and(is_short_for));
+    let near = missing.filter(|known| {
+        is_near(known)
+            || known.strip_suffix("-file") == Some(name) && name.contains("-ca")
+            || known.strip_prefix("quorate-").is_some_and(is_short_for)
+    });
 
     // Kubernetes gives each pod such variables for a Service that is named `etcd-quorate`.
-    let is_ours = name.starts_with("quorate-") && !name.contains("-port") && !name.contains("-service-");
+    let is_ours = (name.starts_with("quorate-") || is_key && name == "quorate")
+        && !name.contains("-port")
+        && !name.contains("-service-");
     let ours = FLAGS.iter().map(|flag| flag.name).filter(|known| is_ours && known.starts_with("quorate-"));
     near.chain(ours).min_by_key(|known| (!known.starts_with(name), osa_distance(name, known)))
 }
@@ -240,6 +246,13 @@ mod tests {
     fn a_protection_is_lost_neither_to_a_typo_nor_to_a_file() {
         for (line, file, expected) in [
             ("--config-file=f", "quorate-backup-key: k", "Did you mean quorate-backup-key-file?"),
+            ("--config-file=f", "quorate: {audit-log: a}", "Did you mean quorate-"),
+            (
+                "--config-file=f",
+                "peer-transport-security: {trusted-ca-file: a}\npeer-transport-security:",
+                "Merge the two",
+            ),
+            ("ETCD_TRUSTED_CA=ca", "", "Did you mean trusted-ca-file?"),
             ("--config-file=f", "backup-key: k", "Did you mean quorate-backup-key-file?"),
             ("--config-file=f", "backup: {key-file: k}", "Did you mean quorate-backup-"),
             ("--config-file=f", "key-file: k", "--key-file would have no effect"),

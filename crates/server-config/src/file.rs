@@ -111,6 +111,13 @@ fn read_settings(
     let text = user_file::text(bytes).map_err(|error| FileError::new(error.line, error.to_string()))?;
     let document = quorate_yaml::read(&text, Dialect::Etcd)?;
     for repeat in &document.repeats {
+        if repeat.key.ends_with(b"-transport-security") {
+            let reason = format!(
+                "this section replaces all of the one in line {}, with its checks. Merge the two",
+                repeat.earlier_line
+            );
+            return Err(FileError::new(repeat.line, reason));
+        }
         notes.push(repeated(String::from_utf8_lossy(&repeat.key).into_owned(), repeat.earlier_line, repeat.line));
     }
     if let Some(line) = document.rest_line {

@@ -258,6 +258,7 @@ func changedPasswords(t *testing.T, i *installation) {
 // An open release does not ignore a Secret, and a password in the data is never generated again.
 func doubtfulPasswords(t *testing.T, i *installation) {
 	const stopped = withoutProcesses + ",stopped=true"
+	i.refuses("Restored data has its own passwords", "--set="+withoutProcesses+",restore.enabled=true")
 	i.chart = releasedChart(t, lastCommit)
 	i.set(withoutProcesses + ",replicas=1")
 	i.until("the claim", func() error { return i.k.ask("GET", i.path("persistentvolumeclaims/data-"+podName(0)), nil, nil) })

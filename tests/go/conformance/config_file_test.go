@@ -21,10 +21,10 @@ func TestTheLastOfARepeatedKeyCounts(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "member.yaml")
 		s := NewServer(t, binary, "m0", "--config-file", file)
 
-		// If the two sections were merged, the missing certificate would end the start.
-		text := "name: first\nsnapshot-count: many\npeer-transport-security: {cert-file: /missing, key-file: /missing}\n" +
+		// If the two sections were merged, the token without endpoints would end the start.
+		text := "name: first\nsnapshot-count: many\ndiscovery-config: {token: missing}\n" +
 			fmt.Sprintf("data-dir: %q\nlisten-client-urls: %s\nadvertise-client-urls: %[2]s\nlisten-peer-urls: %s\n", s.DataDir, s.ClientURL, s.PeerURL) +
-			"name: last\nsnapshot-count: 100\npeer-transport-security: {auto-tls: false}\n"
+			"name: last\nsnapshot-count: 100\ndiscovery-config: {}\n"
 		Must(t, os.WriteFile(file, []byte(text), 0o600))
 		s.WorkDir = t.TempDir()
 		s.Start("", "new")

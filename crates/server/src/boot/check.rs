@@ -169,6 +169,7 @@ fn ensure_log_directories(config: &Config) -> anyhow::Result<()> {
 
     for (flag, file) in logs.chain(audit) {
         let directory = file.parent().with_context(|| format!("--{flag}: {} is not a file", file.display()))?;
+        ensure!(!file.is_dir(), "--{flag}: {} is a directory", file.display());
         let exists = directory.as_os_str().is_empty() || directory.is_dir();
         ensure!(exists, "--{flag}: the directory {} does not exist", directory.display());
     }

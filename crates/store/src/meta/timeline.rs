@@ -191,8 +191,8 @@ pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Res
 
 /// Returns whether this timeline or an earlier one may have begun with etcd's data.
 pub fn came_from_etcd(timeline: &Timeline) -> bool {
-    // Data without a parent timeline was read from etcd's files, or from a snapshot that does not say who wrote it.
-    timeline.came_from_etcd.unwrap_or(timeline.parent == 0 && timeline.parted_revision > 0)
+    // Only a timeline that began empty is known not to have. Earlier releases did not say what a restore or a recovery began with.
+    timeline.came_from_etcd.unwrap_or(timeline.parted_revision > 0)
 }
 
 /// Removes everything through which a copy could reach its original.
@@ -419,6 +419,7 @@ mod tests {
         let imported = begun(Checkpoint { timeline: None, ..parent() }, TimelineStart::default());
         assert!(came_from_etcd(&next(next(imported)).timeline.unwrap()));
         assert!(!came_from_etcd(&next(next(parent())).timeline.unwrap()));
+        assert!(came_from_etcd(&Timeline { parent: 7, parted_revision: 30, ..Timeline::default() }));
         let drill = begun(parent(), TimelineStart { is_drill: true, ..TimelineStart::default() });
         assert!(!came_from_etcd(&drill.timeline.unwrap()));
     }

@@ -69,12 +69,15 @@ is not checked, because a parent chart may fill it in the same upgrade.
 {{- $present := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $missing := list }}
 {{- range $user, $rights := merge (dict "root" dict) (.Values.auth.users | default dict) }}
-  {{- if not (or (hasKey ($present.data | default dict) $user) (get ($rights | default dict) "password-file")) }}
+  {{- if not (hasKey ($present.data | default dict) $user) }}
     {{- $missing = append $missing $user }}
   {{- end }}
 {{- end }}
 
-{{- if not $present }}
+{{- if and (not $present) .Values.restore.enabled }}
+  {{- /* The users' Job would write generated passwords over the restored ones. */}}
+  {{- fail (printf "Restored data has its own passwords. First create the Secret %s with the password of each user that it had: %s" $name (join ", " $missing)) }}
+{{- else if not $present }}
 ---
 apiVersion: v1
 kind: Secret

@@ -43,7 +43,7 @@ data:
     {{- end }}"
   {{- if $passwords }}
   {{- $users := dict }}
-  {{- range $user, $rights := merge (dict "root" dict) .Values.auth.users }}
+  {{- range $user, $rights := merge (dict "root" dict) (.Values.auth.users | default dict) }}
   {{- $_ := set $users $user (merge (dict "password-file" (printf "/etc/quorate/passwords/%s" $user)) ($rights | default dict)) }}
   {{- end }}
   users.json: {{ toJson $users | quote }}
@@ -61,7 +61,9 @@ data:
   folders: {{ include "quorate.nextFolders" . | quote }}
   auth: {{ empty $passwords | not | quote }}
   # auth.enabled=false leaves the passwords in the data, so the name of their Secret stays.
-  passwords: {{ $passwords | default (include "quorate.authBefore" . | fromJson).secretName | quote }}
+  {{- $recorded := $passwords | default (get ((include "quorate.folderRecord" . | fromJson).data | default dict) "passwords") }}
+  {{- if and (not $recorded) .Release.IsUpgrade }}{{ $recorded = (include "quorate.authBefore" . | fromJson).secretName }}{{ end }}
+  passwords: {{ $recorded | quote }}
 {{- include "quorate.passwordSecret" . }}
 {{- $members := list (printf "*.%s" $domain) (printf "*.%s.%v" $domain .Values.clusterDomain) }}
 {{- if not .Values.peerTls.secretName }}
