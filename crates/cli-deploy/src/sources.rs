@@ -85,7 +85,9 @@ impl MemberSource {
         let [own_file, config_file] = [OWN_FILE, CONFIG_FILE].map(|file| format!("{name}/{file}"));
         let own = Source::load(directory, &own_file, warnings)?;
         let text = directory.read_if_present(&config_file)?;
-        let generated = text.as_ref().map(|text| parse(directory, &config_file, text, warnings)).transpose()?;
+        let generated = text.as_ref().map(|text| parse(directory, &config_file, text, warnings)).transpose();
+        let generated = generated
+            .map_err(|error| anyhow::anyhow!("{error:#}. If you have not edited this generated file, delete it"))?;
 
         let is_named = |keys: &Document| keys.string("name") == Some(name);
         if !is_named(&own.document) && !generated.as_ref().is_some_and(is_named) {

@@ -2,6 +2,8 @@
 
 use crate::tree::Error;
 
+pub(crate) const AMPERSAND: &str = "put a value that begins with & in quotes";
+pub(crate) const TAB: &str = "it is indented with a tab. Use spaces";
 pub(crate) const COMMENT: &str =
     "YAML has no comments with // or /*. Begin a comment with #, or put this text in quotes if it is none";
 pub(crate) const NO_SPACE: &str = "a key needs a space after its colon. Add one, or put this text in quotes";
@@ -27,13 +29,15 @@ pub(crate) fn has_comment(text: &str) -> bool {
     })
 }
 
-/// Describes an invisible character that stands where YAML needs a space: at an end of a text without quotes, or behind a colon or a
-/// list's dash. Text that was copied from a web page has these.
+/// Describes an invisible character that stands where YAML needs a space: at an end of a text without quotes, behind a colon or a
+/// list's dash, or before a comment. Text that was copied from a web page has these.
 pub(crate) fn invisible_character(text: &str) -> Option<String> {
     let is_invisible =
         |letter: char| letter.is_whitespace() && !letter.is_ascii() || matches!(letter, '\u{feff}' | '\u{200b}');
     let (_, letter) = text.match_indices(is_invisible).find(|(at, letter)| {
-        matches!(&text[..*at], "" | "-") || text[..*at].ends_with(':') || at + letter.len() == text.len()
+        matches!(&text[..*at], "" | "-")
+            || text[..*at].ends_with(':')
+            || matches!(text[at + letter.len()..].chars().next(), None | Some('#'))
     })?;
     Some(format!(
         "it has a no-break space or another invisible character ({}). Replace it with a space, or put its text in quotes",
@@ -48,7 +52,7 @@ pub(crate) fn leaves_its_block(quoted: &str, block_column: usize) -> bool {
 }
 
 /// Returns the cause of a syntax error, if this line has one that is hard to see or that the parser's words do not name.
-pub(crate) fn cause_in(line: &str) -> Option<String> {
+pub(crate) fn cause_in(line: &str, is_in_brackets: bool) -> Option<String> {
     let content = line.trim_matches([' ', '\t']);
     if content.starts_with('#') {
         None
@@ -56,6 +60,8 @@ pub(crate) fn cause_in(line: &str) -> Option<String> {
         Some("a fence of Markdown is no part of YAML. Remove the lines with ```".to_owned())
     } else if content.starts_with("//") || content.starts_with("/*") {
         Some(COMMENT.to_owned())
+    } else if line.trim_start_matches(' ').starts_with('\t') && !content.is_empty() && !is_in_brackets {
+        Some(TAB.to_owned())
     } else {
         invisible_character(content)
     }

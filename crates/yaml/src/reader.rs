@@ -8,7 +8,7 @@ use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, StrI
 use indexmap::IndexMap;
 use quorate_go_compat::user_file::BYTES_MAX;
 
-use crate::ambiguity::{self, COMMENT, NO_SPACE, OPEN_QUOTE};
+use crate::ambiguity::{self, AMPERSAND, COMMENT, NO_SPACE, OPEN_QUOTE, TAB};
 use crate::tree::{Content, Document, Error, Node, Repeat, from_base64};
 
 /// The deepest nesting, also through aliases. It bounds the stack of all code that walks the tree.
@@ -49,6 +49,8 @@ struct Reader<'a> {
     /// The place of the last event in the file.
     span: Span,
     anchors: HashMap<usize, (Node, Extent)>,
+    /// The lines of the anchors that have neither a value nor an alias yet. A password like `&a` is read as one.
+    idle_anchors: HashMap<usize, usize>,
     /// The bytes of all values so far, and the deepest level in the present value.
     extent: Extent,
     repeats: Vec<Repeat>,
@@ -92,6 +94,7 @@ impl<'a> Reader<'a> {
             parser: Parser::new_from_str_with_options(text, options),
             span: Span::default(),
             anchors: HashMap::new(),
+            idle_anchors: HashMap::new(),
             extent: Extent::default(),
             repeats: Vec::new(),
             open_brackets: 0,
@@ -102,6 +105,9 @@ impl<'a> Reader<'a> {
     fn document(&mut self) -> Result<Document, Error> {
         let first = self.next_document(self.dialect == Dialect::Standard)?;
         let root = first.map(|event| self.node(event, Place::default())).transpose()?;
+        if let Some(line) = self.idle_anchors.values().min() {
+            return Err(Error::new(*line, AMPERSAND));
+        }
 
         // etcd reads no further than the start of a second document, so an error behind that does not count.
         let mut rest_line = None;
@@ -137,7 +143,7 @@ impl<'a> Reader<'a> {
         // The parser would take all of a password like `&a/b` for the name of an anchor, where etcd ends that name earlier.
         if let Event::Anchor { name, .. } = &event {
             let is_name = name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_'));
-            let refusal = || Error::new(span.start.line(), "put a value that begins with & in quotes");
+            let refusal = || Error::new(span.start.line(), AMPERSAND);
             return if is_name { self.next() } else { Err(refusal()) };
         }
 
@@ -192,9 +198,10 @@ impl<'a> Reader<'a> {
         };
 
         // The inner lines of the last value are its text, which may hold anything.
-        let is_suspect = |at: usize| at == self.span.start.line() || at >= self.span.end.line();
+        let is_suspect = |at: usize| at == 1 || at == self.span.start.line() || at >= self.span.end.line();
         let lines = self.text.lines().zip(1..).take(line).filter(|(_, at)| is_suspect(*at));
-        let mut causes = lines.filter_map(|(text, line)| Some(Error::new(line, ambiguity::cause_in(text)?)));
+        let mut causes =
+            lines.filter_map(|(text, line)| Some(Error::new(line, ambiguity::cause_in(text, self.is_in_brackets())?)));
         causes.next().unwrap_or_else(|| Error::new(line, reason))
     }
 
@@ -206,7 +213,7 @@ impl<'a> Reader<'a> {
             if line >= first_line && rest.starts_with('\t') {
                 let tab = start + text.len() - rest.len();
                 self.missing_space = self.is_in_brackets().then_some(tab..tab + 1);
-                return Error::new(line, "it is indented with a tab. Use spaces");
+                return Error::new(line, TAB);
             }
             start += text.len();
         }
@@ -228,6 +235,7 @@ impl<'a> Reader<'a> {
     /// Reads the value that begins with `first`.
     fn node(&mut self, first: Event<'a>, place: Place) -> Result<Node, Error> {
         if let Some(id) = first.alias_id() {
+            self.idle_anchors.remove(&id);
             let (node, extent) =
                 self.anchors.get(&id).cloned().ok_or_else(|| self.refusal("an alias is inside its own anchor"))?;
             return self.count(place.depth, extent).map(|()| node);
@@ -253,6 +261,7 @@ impl<'a> Reader<'a> {
         if let Some(id) = first.anchor_id() {
             let extent = Extent { bytes: self.extent.bytes - before.bytes, levels: self.extent.levels - place.depth };
             self.anchors.insert(id, (node.clone(), extent));
+            self.idle_anchors.extend((plain(&first) == Some("")).then_some((id, line)));
         }
         self.extent.levels = self.extent.levels.max(before.levels);
         Ok(node)
@@ -298,7 +307,7 @@ impl<'a> Reader<'a> {
     }
 
     fn map(&mut self, place: Place) -> Result<Content, Error> {
-        let (mut entries, mut own_lines) = (IndexMap::new(), HashMap::new());
+        let (mut entries, mut own_lines, mut has_merged) = (IndexMap::new(), HashMap::new(), false);
         while let Some(event) = self.next_entry()? {
             let line = self.line();
             let is_merge = plain(&event) == Some("<<");
@@ -313,6 +322,13 @@ impl<'a> Reader<'a> {
 
             let value = Node { line, ..self.node(event, place)? };
             if is_merge {
+                // Other readers disagree on which of two merges wins.
+                if self.dialect == Dialect::Standard && std::mem::replace(&mut has_merged, true) {
+                    return Err(Error::new(
+                        line,
+                        "<< is repeated. Give it a list of maps, of which the first one wins",
+                    ));
+                }
                 self.merge(&mut entries, &value)?;
                 continue;
             }
@@ -377,9 +393,7 @@ fn tagged(content: Content, tag: &Tag, line: usize) -> Result<Content, Error> {
         (Some("str" | "int" | "float" | "bool" | "null" | "timestamp" | "seq" | "map" | "merge"), content) => {
             Ok(content)
         }
-        _ => {
-            let reason = format!("the tag {} is unknown; put a value that begins with ! in quotes", tag.original());
-            Err(Error::new(line, reason))
-        }
+        // The tag is not shown, because it may be a password.
+        _ => Err(Error::new(line, "the tag is unknown; put a value that begins with ! in quotes")),
     }
 }
