@@ -105,9 +105,10 @@ impl RealDisk {
     }
 
     /// Makes writes find the disk busy instead of full while the reserve is useless. The log has its blocks already, and makes the
-    /// changes durable. So the member serves on, and only its next checkpoint waits for space.
-    pub(crate) fn waiting_for_space(self) -> Self {
-        Self { waits_for_space: true, ..self }
+    /// changes durable. So the member serves on, and only its next checkpoint waits for space. That needs a log on the same disk,
+    /// which runs out too. A log elsewhere would let the unwritten bytes grow.
+    pub(crate) fn waiting_for_space(self, shares_disk_with_log: bool) -> Self {
+        Self { waits_for_space: shares_disk_with_log, ..self }
     }
 
     /// Moves the reserve to `path` if it is of use only as a segment of the log. Returns whether it did.

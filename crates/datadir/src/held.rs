@@ -76,7 +76,7 @@ impl HeldDirectories {
             .spending(is_one_file_system.then(|| reserve.clone()));
         let member_disk = RealDisk::within(member.handle.try_clone()?, Path::new(""), durability)
             .spending(Some(reserve.clone()))
-            .waiting_for_space();
+            .waiting_for_space(is_one_file_system);
 
         let state = Arc::<State>::default();
         let held = |disk, directory, is_log| HeldDisk {

@@ -94,7 +94,7 @@ func (d *door) sawOnly(allowed ...string) {
 // twinOf starts another cluster of one member, with the cluster ID and the member ID of s.
 func twinOf(t *testing.T, binary string, s *Server) *Server {
 	t.Helper()
-	twin := NewServer(t, binary, s.Name, "--listen-peer-urls=http://"+Address(t))
+	twin := NewServer(t, binary, s.Name, "--listen-peer-urls=http://"+Address(t), "--cors=*")
 	twin.PeerURL = s.PeerURL
 	twin.Start("", "new")
 	twin.AwaitReady()

@@ -157,13 +157,13 @@ func TestAFileSystemThatReportsNoSizeIsNotFull(t *testing.T) {
 	}
 }
 
-// Blocks that the member frees go to the share of ext4 that only the filling process may use.
-func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
+// filledByRoot starts a member on an ext4 file system that root then fills, and returns the filler's path.
+func filledByRoot(t *testing.T, flags ...string) (*field, *Server, *thinDisk, string) {
 	t.Parallel()
 	if !OursIsQuorate(t) {
 		t.Skip("the amounts are those of Quorate's log")
 	}
-	f := emptyField(t, 1, nemesis{flags: []string{"--snapshot-count=100"}})
+	f := emptyField(t, 1, nemesis{flags: append(flags, "--snapshot-count=100")})
 	s := f.prepare(0)
 	disk := f.hosts[s].thin(filepath.Join(filepath.Dir(s.DataDir), "disk"))
 	s.DataDir = filepath.Join(disk.folder, "data")
@@ -182,6 +182,27 @@ func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
 		disk.run("sh", "-c", `! cat /dev/zero > "$0"`, filler)
 		disk.run("mount", "-o", "remount,resuid=1,resgid=1", disk.folder)
 	})
+	return f, s, disk, filler
+}
+
+// A log on another disk would not bound the bytes that wait in memory.
+func TestAMemberWithItsLogElsewhereExitsWhenRootHasFilledExt4(t *testing.T) {
+	f, s, _, _ := filledByRoot(t, "--wal-dir="+filepath.Join(t.TempDir(), "wal"))
+	client, value := connect(t, f.observer, s), make([]byte, 1<<20)
+	rand.Read(value)
+	for number := 0; number < 64 && !s.Ended(); number++ {
+		if _, err := client.Put(limited(t), "k", string(value)); err != nil {
+			break
+		}
+	}
+	if s.AwaitExit(ReadyLimit) == 0 || !strings.Contains(s.LogText(), "No space left") {
+		t.Error("the member does not exit with the cause")
+	}
+}
+
+// Blocks that the member frees go to the share of ext4 that only the filling process may use.
+func TestAMemberServesFromItsLogWhenRootHasFilledExt4(t *testing.T) {
+	f, s, disk, filler := filledByRoot(t)
 
 	// These puts need more than the two segments that the log has at its start.
 	client, values := connect(t, f.observer, s), make([]byte, 36_000_000)
