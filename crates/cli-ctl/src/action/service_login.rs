@@ -9,11 +9,12 @@ use quorate_go_compat::flags::{Flag, Kind, Values};
 pub(crate) const PASS_LOGIN: Flag = Flag::new(
     "pass-login",
     Kind::Bool,
-    "let the command inherit ETCDCTL_USER, ETCDCTL_PASSWORD and ETCDCTL_AUTH_JWT_TOKEN",
+    "let the command inherit the variables with the user, password, token and certificate",
 );
 
 /// `ETCDCTL_USER` and its v2 form `ETCDCTL_USERNAME` may have the password after a colon.
-const LOGIN_VARIABLES: [&str; 4] = ["ETCDCTL_USER", "ETCDCTL_USERNAME", "ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"];
+const LOGIN_VARIABLES: [&str; 6] =
+    ["ETCDCTL_USER", "ETCDCTL_USERNAME", "ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 /// Returns the variables that `command` must not inherit. Another of our commands needs the login, and decides about its own command.
 pub(super) fn withheld(values: &Values, command: &[String]) -> &'static [&'static str] {
