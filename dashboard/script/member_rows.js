@@ -58,6 +58,7 @@ function dataCell(seen) {
     value: used,
     "aria-label": "Storage quota usage",
   });
+  const freeBytes = sums?.quorate_disk_free_bytes ?? -1;
   return [`${size(used)} of ${size(quota)}`, meter, ""];
 }
 
@@ -94,7 +95,7 @@ function memberRow(seen, leader) {
       "number",
     ],
     dataCell(seen),
-    [sums?.quorate_disk_free_bytes >= 0 ? size(sums.quorate_disk_free_bytes) : "-", "number"],
+    [freeBytes >= 0 ? size(freeBytes) : "-", "number"],
     [
       sample ? sample.requests.toFixed(1) : "-",
       ...(sample && sample.failed >= 0.05 ? [small(`${sample.failed.toFixed(1)} failed`)] : []),

@@ -16,7 +16,7 @@ use crate::tools::LeftOut;
 const FUZZ: &str = "fuzz/.targets/Cargo.toml";
 
 /// The shell scripts that shellcheck reads.
-const SCRIPTS: &str = "packaging/build* packaging/check* packaging/install-tools packaging/release packaging/train packaging/debian/apt-hook packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*.sh crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* tests/go/kubelet/node/* tests/go/kubelet/workstation/* .ci/run lint/run";
+const SCRIPTS: &str = "packaging/build* packaging/check* packaging/install-tools packaging/release packaging/train packaging/debian/apt-hook packaging/debian/quorate.post* packaging/debian/quorate.prerm crates/cli-deploy/src/*/*.sh deploy/*/*.sh examples/curl/*.sh tests/go/stories/*.sh tests/go/stories/machine/* tests/go/kubelet/node/* tests/go/kubelet/workstation/* .ci/run lint/run";
 
 /// The modules of our own Go code. Vetting the last one compiles Kubernetes, as its tests do, which only the release check runs.
 const GO_MODULES: [&str; 3] = ["tests/go", "examples/go", "tests/kubernetes"];

@@ -21,7 +21,7 @@ import (
 // The JSON gateway: the same HTTP requests to both, answers compared byte for byte but for identities.
 func TestGateway(t *testing.T) {
 	t.Parallel()
-	pair := NewPair(t)
+	pair := NewPair(t, "--cors=*")
 	post := func(paths ...string) func(*testing.T, *Side) {
 		return func(t *testing.T, s *Side) {
 			for i := 0; i < len(paths); i += 2 {
@@ -207,8 +207,8 @@ func TestGateway(t *testing.T) {
 		}},
 		{"headers", func(t *testing.T, s *Side) {
 			for _, path := range []string{"/v3/kv/range", "/v3/kv/nosuch"} {
-				_, headers, _ := ask(t, s, "POST", path, `{"key":"Zm9v"}`)
-				for _, name := range []string{"Content-Type", "Grpc-Metadata-Content-Type"} {
+				_, headers, _ := ask(t, s, "POST", path, `{"key":"Zm9v"}`, "Origin=http://elsewhere")
+				for _, name := range []string{"Content-Type", "Grpc-Metadata-Content-Type", "Access-Control-Allow-Origin", "Access-Control-Allow-Methods", "Access-Control-Allow-Headers"} {
 					s.Note(path+" "+name, headers.Get(name))
 				}
 			}

@@ -179,7 +179,7 @@ func headerNames(t *testing.T, server *Server, request string) string {
 func TestHeaderNamesAreGos(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
-	peer, ours := Single(t, programs.Peer), Single(t, programs.Server)
+	peer, ours := Single(t, programs.Peer), Single(t, programs.Server, "--cors=*")
 	for _, request := range []string{"GET /health", "GET /version", "POST /v3/kv/range", "GET /nowhere"} {
 		if expected, got := headerNames(t, peer, request), headerNames(t, ours, request); expected != got {
 			t.Errorf("%s: %q, etcd has %q", request, got, expected)

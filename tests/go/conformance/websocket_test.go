@@ -68,7 +68,7 @@ func next(connection *websocket.Conn) string {
 // another.
 func TestGatewayOverWebSocket(t *testing.T) {
 	t.Parallel()
-	pair := NewPair(t)
+	pair := NewPair(t, "--cors=*")
 	pair.Each(t, []Script{
 		{"watch", func(t *testing.T, s *Side) {
 			c := socket(t, s, "/v3/watch", "Origin=http://elsewhere")

@@ -36,7 +36,7 @@ func TestALinkPublishesNoHiddenFile(t *testing.T) {
 	s.write("tree/..2026/host", "db1")
 	Must(t, os.Symlink("..2026", s.path("tree/..data")))
 	Must(t, os.Symlink("..data/host", s.path("tree/host")))
-	s.run(0, `"app/host": "db1"`, "config", "apply", "app", "tree")
+	s.run(0, `"app/host": "db1"`, "config", "apply", "app", "tree", "--show-values")
 
 	s.write("tree/.git/config", "token")
 	s.write("tree/db/.env", "token")

@@ -50,7 +50,7 @@ func TestWrongSettingsEndTheStart(t *testing.T) {
 			return peer(url, append(pair("peer-"), "--peer-client-cert-file", own.CertFile)...)
 		}, "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: " + own.CertFile + "]"},
 		{"names and hosts", func(url string) []string {
-			return peer(url, append(pair("peer-"), "--peer-cert-allowed-cn", "a,b", "--peer-cert-allowed-hostname", "c")...)
+			return peer(url, append(pair("peer-"), "--peer-trusted-ca-file", authority.File, "--peer-cert-allowed-cn", "a,b", "--peer-cert-allowed-hostname", "c")...)
 		}, `AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\" \"b\"], hostnames=[\"c\"])`},
 		{"no certificate for metrics", func(url string) []string { return []string{"--listen-metrics-urls", url} }, "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"},
 		{"an unknown suite", func(url string) []string { return client(url, append(pair(""), "--cipher-suites", "x")...) }, `unexpected TLS cipher suite \"x\"`},
@@ -89,12 +89,28 @@ func TestWrongSettingsEndTheStart(t *testing.T) {
 	}
 }
 
-func TestWarningsAboutCertificatesThatNothingUses(t *testing.T) {
+func TestASecuritySettingWithoutEffectEndsTheStart(t *testing.T) {
+	onlyOnQuorate(t)
+	flags := []string{"--auto-tls", "--client-cert-auth"}
+	s := NewServer(t, Programs(t).Server, "m0")
+	s.Secure(nil, flags...)
+	s.Start("", "new")
+	checked, err := exec.Command(Programs(t).Server, append(flags, "--check-config")...).CombinedOutput()
+	const cause = "--client-cert-auth would have no effect"
+	if s.AwaitExit(ReadyLimit) == 0 || !s.Logs(cause) || err == nil || !strings.Contains(string(checked), cause) {
+		t.Errorf("the start or the check does not refuse it: %s", checked)
+	}
+}
+
+func TestWarningsAboutPlainURLsBesideTLS(t *testing.T) {
 	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		own := authority.Issue("own", nil)
-		s := Single(t, binary, "--cert-file", own.CertFile, "--key-file", own.KeyFile, "--client-cert-auth",
-			"--peer-cert-file", own.CertFile, "--peer-key-file", own.KeyFile, "--peer-client-cert-auth")
+		s := NewServer(t, binary, "m0", "--cert-file", own.CertFile, "--key-file", own.KeyFile, "--client-cert-auth",
+			"--trusted-ca-file", authority.File, "--peer-cert-file", own.CertFile, "--peer-key-file", own.KeyFile,
+			"--peer-client-cert-auth", "--peer-trusted-ca-file", authority.File)
+		s.AddFlags("--listen-client-urls="+s.ClientURL+",https://"+Address(t), "--listen-peer-urls="+s.PeerURL+",https://"+Address(t))
+		s.Start("", "new")
 		for _, wanted := range []string{
 			"scheme is http or unix while key and cert files are present; ignoring key and cert files",
 			"scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL",

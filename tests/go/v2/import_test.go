@@ -111,7 +111,7 @@ func TestImport(t *testing.T) {
 			want := contents(t, old)
 			old.Signal(c.signal)
 			old.AwaitExit(harness.ReadyLimit)
-			ours := harness.NewServer(t, programs.Server, "imported")
+			ours := harness.NewServer(t, programs.Server, "imported", "--enable-v2")
 			t.Log(tool(t, programs.Utility, append([]string{"import", old.DataDir}, newCluster(ours)...)...))
 			ours.Start("", "new")
 			ours.AwaitReady()
@@ -129,7 +129,7 @@ func TestImport(t *testing.T) {
 			}
 			file := filepath.Join(t.TempDir(), "backup")
 			tool(t, programs.Control, "--endpoints", ours.Endpoint(), "snapshot", "save", file)
-			restored := harness.NewServer(t, programs.Server, "restored")
+			restored := harness.NewServer(t, programs.Server, "restored", "--enable-v2")
 			tool(t, programs.Utility, append([]string{"snapshot", "restore", file}, newCluster(restored)...)...)
 			peer := harness.NewServer(t, programs.Peer, "peer")
 			tool(t, programs.PeerUtility, append([]string{"snapshot", "restore", file}, newCluster(peer)...)...)
