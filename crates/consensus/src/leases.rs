@@ -14,6 +14,7 @@ mod recovery;
 mod requests;
 mod stream;
 
+pub use clocks::EXPIRY_MARGIN_MS;
 pub(crate) use clocks::LeaseClocks;
 pub(crate) use follower::LeaseFollower;
 pub(crate) use leader::{LeaseLeader, Requester};

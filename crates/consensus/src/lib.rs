@@ -21,4 +21,5 @@ pub mod wal;
 pub mod wire;
 
 pub use force_new_cluster::{force_new_cluster, members_at_end};
+pub use leases::EXPIRY_MARGIN_MS;
 pub use node::Node;

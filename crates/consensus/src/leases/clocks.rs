@@ -12,10 +12,11 @@ use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::apply::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many ms the leader waits beyond a lease's deadline before it expires the lease. Without this margin, rounding
-/// could end a lease slightly early. Times are rounded down to whole milliseconds at each renewal, and whenever a
-/// deadline is sent to another member.
-const ROUNDING_MS: u64 = 5;
+/// How many ms the leader waits beyond a lease's deadline before it expires the lease.
+///
+/// etcd looks for overdue leases every 500 ms, so a heartbeat that sleeps for exactly its TTL keeps its key there. With the wait for
+/// the next tick, this margin ends where etcd's does. It also covers the rounding of times to whole milliseconds.
+pub const EXPIRY_MARGIN_MS: u64 = 400;
 
 /// The TTL and deadline of a lease whose grant the store has applied.
 #[derive(Clone, Copy, Debug)]
@@ -283,7 +284,7 @@ impl LeaseClocks {
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.indexes.as_mut()?.by_deadline;
         let &(_, id) =
-            by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(ROUNDING_MS) <= now_ms)?;
+            by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(EXPIRY_MARGIN_MS) <= now_ms)?;
         by_deadline.pop_first();
         Some((id, self.by_id[&id].renewals))
     }

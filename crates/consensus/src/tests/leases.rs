@@ -72,6 +72,19 @@ fn a_renewal_writes_nothing() {
     assert!(!cluster.notes.iter().any(|note| note.contains("persist")), "{:#?}", cluster.notes);
 }
 
+/// The client sleeps for a whole TTL between renewals, so each of them arrives after the deadline.
+#[test]
+fn a_lease_outlasts_its_ttl_by_as_much_as_in_etcd() {
+    let mut cluster = with_leases(&[1, 2, 3]);
+    for at in [1, 2, 3] {
+        assert_eq!(request_lease(&mut cluster, at, 1, true), Some(Some(10_000)));
+        ticks(&mut cluster, 103);
+        assert_eq!(remaining_ms(&mut cluster, at, 1), 0);
+    }
+    ticks(&mut cluster, 2);
+    assert_eq!(request_lease(&mut cluster, 1, 1, true), Some(None));
+}
+
 #[test]
 fn a_renewal_waits_for_a_quorum() {
     let mut cluster = with_leases(&[1, 2, 3]);
@@ -214,7 +227,7 @@ fn a_renewal_comes_after_a_committed_grant_or_revocation() {
 #[test]
 fn a_lease_whose_expiry_is_proposed_is_not_renewed() {
     let mut cluster = with_leases(&[1, 2, 3]);
-    ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
+    ticks_without(&mut cluster, 104, &[1, 2, 3], Part::Disk);
     let ticket = send(&mut cluster, 1, 1, true);
     settle_without(&mut cluster, &[1, 2, 3], Part::Disk);
     assert!(cluster.member(1).lease_replies.is_empty());
@@ -226,7 +239,7 @@ fn a_lease_whose_expiry_is_proposed_is_not_renewed() {
 #[test]
 fn a_query_comes_after_a_committed_expiry() {
     let mut cluster = with_leases(&[1, 2, 3]);
-    ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
+    ticks_without(&mut cluster, 104, &[1, 2, 3], Part::Disk);
     settle_without(&mut cluster, &[1], Part::Store);
     let ticket = send(&mut cluster, 2, 1, false);
     settle_without(&mut cluster, &[1], Part::Store);
@@ -242,7 +255,7 @@ fn late_renewals_in_a_stall_keep_no_other_lease_from_being_renewed() {
     let mut cluster = with_leases(&[1, 2, 3]);
     cluster.input(1, Input::Propose(vec![grant(100, 50, 60)]));
     cluster.settle();
-    ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
+    ticks_without(&mut cluster, 104, &[1, 2, 3], Part::Disk);
 
     let late = (1..=600).map(|ticket| LeaseRequest { ticket, id: 1, renews: true });
     cluster.input(2, Input::LeaseRequests(late.collect()));

@@ -7,6 +7,7 @@ use crate::check::watch::WatchTrack;
 use crate::check::{access, durable, lease, linear, lock, watch};
 use crate::history::Violation;
 use bytes::Bytes;
+use quorate_consensus::EXPIRY_MARGIN_MS;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb;
@@ -45,7 +46,7 @@ impl World {
 
     /// How much later than its time a lease may end in a healthy cluster, us.
     fn lease_late_us_max(&self) -> u64 {
-        self.scenario.recovery_us_max()
+        self.scenario.recovery_us_max() + EXPIRY_MARGIN_MS * 1_000
     }
 
     fn settle_deadline_us(&self) -> u64 {

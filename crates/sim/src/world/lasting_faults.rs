@@ -12,6 +12,7 @@ use super::{Event, Pause, Thread, World};
 use crate::history::{Observed, Outcome, Request, Violation};
 use crate::random::Random;
 use crate::scenario::Scenario;
+use quorate_consensus::EXPIRY_MARGIN_MS;
 use quorate_consensus::api::Input;
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::quoratepb::LeaseRenew;
@@ -225,7 +226,7 @@ impl World {
 
         let restart_us = if fault == LastingFault::RestoreDirectory { self.scenario.progress_us_max() } else { 0 };
         let service_us = since_us + restart_us + self.scenario.progress_us_max();
-        let lease_us = service_us + self.scenario.lease_ttl_s_min() as u64 * 1_100_000;
+        let lease_us = service_us + self.scenario.lease_ttl_s_min() as u64 * 1_100_000 + EXPIRY_MARGIN_MS * 1_100;
         if !self.live_check.all_served() && self.now_us > service_us {
             self.report_violation(Violation::new(
                 "progress",
@@ -259,7 +260,7 @@ impl World {
             ));
         }
 
-        if self.now_us > since_us + self.scenario.lease_ttl_s_min() as u64 * 1_500_000 {
+        if self.now_us > since_us + self.scenario.lease_ttl_s_min() as u64 * 1_500_000 + EXPIRY_MARGIN_MS * 1_000 {
             return self.end_lasting_fault();
         }
         let member = self.fault_random.below(self.machines.len() as u64) as usize;

@@ -17,6 +17,7 @@ use crate::plant::Plant;
 use crate::random::Random;
 use crate::scenario::Scenario;
 use bytes::Bytes;
+use quorate_consensus::EXPIRY_MARGIN_MS;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, TxnRequest};
 use quorate_proto::quoratepb::{LeaseRenew, command::Operation};
 use quorate_store::error::Error;
@@ -33,7 +34,7 @@ const LEASES_FROM: i64 = 1_000;
 /// A usual pause between two calls, us.
 const PAUSE_US: u64 = 10_000;
 /// A paused holder sleeps for up to this long after its lease may have expired, us.
-const SLEEP_MORE_US: u64 = 300_000;
+const SLEEP_MORE_US: u64 = EXPIRY_MARGIN_MS * 1_000 + 300_000;
 /// A call is cleaned up at most so long after its end, us.
 const CLEAN_UP_US: u64 = 100_000;
 /// One in so many calls that have to wait is cleaned up.
