@@ -947,6 +947,9 @@ FieldDescriptor { number: 3, name: "window", json_name: "window", kind: FieldKin
 FieldDescriptor { number: 4, name: "notable", json_name: "notable", kind: FieldKind::Bool, repeated: false, oneof: None },
 FieldDescriptor { number: 5, name: "limits", json_name: "limits", kind: FieldKind::Bool, repeated: false, oneof: None },
 FieldDescriptor { number: 6, name: "events", json_name: "events", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 7, name: "connection", json_name: "connection", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 8, name: "lease", json_name: "lease", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 9, name: "slow_disk", json_name: "slowDisk", kind: FieldKind::Bool, repeated: false, oneof: None },
 ] };
 impl Described for crate::quoratepb::ActivityRequest { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_ACTIVITYREQUEST; }
 /// `quoratepb.ActivityResponse`.
@@ -962,8 +965,56 @@ FieldDescriptor { number: 7, name: "top", json_name: "top", kind: FieldKind::Mes
 FieldDescriptor { number: 8, name: "notable", json_name: "notable", kind: FieldKind::Message(&QUORATEPB_NOTABLECALL), repeated: true, oneof: None },
 FieldDescriptor { number: 9, name: "limits", json_name: "limits", kind: FieldKind::Message(&QUORATEPB_LIMITSTATUS), repeated: true, oneof: None },
 FieldDescriptor { number: 10, name: "events", json_name: "events", kind: FieldKind::Message(&QUORATEPB_CLUSTEREVENT), repeated: true, oneof: None },
+FieldDescriptor { number: 11, name: "watchers", json_name: "watchers", kind: FieldKind::Message(&QUORATEPB_WATCHERSTATUS), repeated: true, oneof: None },
+FieldDescriptor { number: 12, name: "leases", json_name: "leases", kind: FieldKind::Message(&QUORATEPB_LEASEACTIVITY), repeated: true, oneof: None },
+FieldDescriptor { number: 13, name: "slow_disk", json_name: "slowDisk", kind: FieldKind::Message(&QUORATEPB_SLOWDISKPERIOD), repeated: true, oneof: None },
+FieldDescriptor { number: 14, name: "started_unix_ms", json_name: "startedUnixMs", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 15, name: "leases_since_unix_ms", json_name: "leasesSinceUnixMs", kind: FieldKind::Int64, repeated: false, oneof: None },
 ] };
 impl Described for crate::quoratepb::ActivityResponse { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_ACTIVITYRESPONSE; }
+/// `quoratepb.WatcherStatus`.
+pub static QUORATEPB_WATCHERSTATUS: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.WatcherStatus", fields: &[
+FieldDescriptor { number: 1, name: "watch_id", json_name: "watchId", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 2, name: "key", json_name: "key", kind: FieldKind::Bytes, repeated: false, oneof: None },
+FieldDescriptor { number: 3, name: "range_end", json_name: "rangeEnd", kind: FieldKind::Bytes, repeated: false, oneof: None },
+FieldDescriptor { number: 4, name: "lag", json_name: "lag", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "waits_for", json_name: "waitsFor", kind: FieldKind::String, repeated: false, oneof: None },
+] };
+impl Described for crate::quoratepb::WatcherStatus { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_WATCHERSTATUS; }
+/// `quoratepb.LeaseActivity`.
+pub static QUORATEPB_LEASEACTIVITY: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.LeaseActivity", fields: &[
+FieldDescriptor { number: 1, name: "id", json_name: "id", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 2, name: "alive", json_name: "alive", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 3, name: "ttl_s", json_name: "ttlS", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 4, name: "keys", json_name: "keys", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "last_call", json_name: "lastCall", kind: FieldKind::Message(&QUORATEPB_LEASECALL), repeated: false, oneof: None },
+FieldDescriptor { number: 6, name: "end", json_name: "end", kind: FieldKind::Message(&QUORATEPB_LEASECALL), repeated: false, oneof: None },
+FieldDescriptor { number: 7, name: "expired", json_name: "expired", kind: FieldKind::Bool, repeated: false, oneof: None },
+] };
+impl Described for crate::quoratepb::LeaseActivity { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_LEASEACTIVITY; }
+/// `quoratepb.LeaseCall`.
+pub static QUORATEPB_LEASECALL: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.LeaseCall", fields: &[
+FieldDescriptor { number: 1, name: "unix_ms", json_name: "unixMs", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 2, name: "is_grant", json_name: "isGrant", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 3, name: "connection", json_name: "connection", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 4, name: "address", json_name: "address", kind: FieldKind::String, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "user", json_name: "user", kind: FieldKind::String, repeated: false, oneof: None },
+FieldDescriptor { number: 6, name: "library", json_name: "library", kind: FieldKind::String, repeated: false, oneof: None },
+] };
+impl Described for crate::quoratepb::LeaseCall { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_LEASECALL; }
+/// `quoratepb.SlowDiskPeriod`.
+pub static QUORATEPB_SLOWDISKPERIOD: MessageDescriptor = MessageDescriptor {
+full_name: "quoratepb.SlowDiskPeriod", fields: &[
+FieldDescriptor { number: 1, name: "from_unix_s", json_name: "fromUnixS", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 2, name: "until_unix_s", json_name: "untilUnixS", kind: FieldKind::Int64, repeated: false, oneof: None },
+FieldDescriptor { number: 3, name: "writes", json_name: "writes", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 4, name: "total_microseconds", json_name: "totalMicroseconds", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "longest_microseconds", json_name: "longestMicroseconds", kind: FieldKind::Uint64, repeated: false, oneof: None },
+] };
+impl Described for crate::quoratepb::SlowDiskPeriod { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_SLOWDISKPERIOD; }
 /// `quoratepb.Counts`.
 pub static QUORATEPB_COUNTS: MessageDescriptor = MessageDescriptor {
 full_name: "quoratepb.Counts", fields: &[
@@ -989,6 +1040,7 @@ FieldDescriptor { number: 10, name: "recent_ms", json_name: "recentMs", kind: Fi
 FieldDescriptor { number: 11, name: "watchers", json_name: "watchers", kind: FieldKind::Uint64, repeated: false, oneof: None },
 FieldDescriptor { number: 12, name: "leases", json_name: "leases", kind: FieldKind::Uint64, repeated: false, oneof: None },
 FieldDescriptor { number: 13, name: "unread_bytes", json_name: "unreadBytes", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 14, name: "watcher_lag", json_name: "watcherLag", kind: FieldKind::Uint64, repeated: false, oneof: None },
 ] };
 impl Described for crate::quoratepb::Connection { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_CONNECTION; }
 /// `quoratepb.Ranking`.
@@ -1103,10 +1155,18 @@ FieldDescriptor { number: 2, name: "set", json_name: "set", kind: FieldKind::Mes
 FieldDescriptor { number: 3, name: "removed", json_name: "removed", kind: FieldKind::Message(&QUORATEPB_LIMIT), repeated: true, oneof: None },
 ] };
 impl Described for crate::quoratepb::LimitResponse { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_LIMITRESPONSE; }
+/// `quoratepb.UsageRequest.Order`.
+pub static QUORATEPB_USAGEREQUEST_ORDER: EnumDescriptor = EnumDescriptor { values: &[
+(0, "SPACE"),
+(1, "BYTES"),
+(2, "VERSIONS"),
+] };
 /// `quoratepb.UsageRequest`.
 pub static QUORATEPB_USAGEREQUEST: MessageDescriptor = MessageDescriptor {
 full_name: "quoratepb.UsageRequest", fields: &[
 FieldDescriptor { number: 1, name: "prefix", json_name: "prefix", kind: FieldKind::Bytes, repeated: false, oneof: None },
+FieldDescriptor { number: 2, name: "keys", json_name: "keys", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 3, name: "order", json_name: "order", kind: FieldKind::Enum(&QUORATEPB_USAGEREQUEST_ORDER), repeated: false, oneof: None },
 ] };
 impl Described for crate::quoratepb::UsageRequest { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_USAGEREQUEST; }
 /// `quoratepb.UsageResponse`.
@@ -1116,6 +1176,8 @@ FieldDescriptor { number: 1, name: "header", json_name: "header", kind: FieldKin
 FieldDescriptor { number: 2, name: "entries", json_name: "entries", kind: FieldKind::Message(&QUORATEPB_PREFIXUSAGE), repeated: true, oneof: None },
 FieldDescriptor { number: 3, name: "total", json_name: "total", kind: FieldKind::Message(&QUORATEPB_PREFIXUSAGE), repeated: false, oneof: None },
 FieldDescriptor { number: 4, name: "omitted", json_name: "omitted", kind: FieldKind::Uint64, repeated: false, oneof: None },
+FieldDescriptor { number: 5, name: "keys", json_name: "keys", kind: FieldKind::Bool, repeated: false, oneof: None },
+FieldDescriptor { number: 6, name: "order", json_name: "order", kind: FieldKind::Enum(&QUORATEPB_USAGEREQUEST_ORDER), repeated: false, oneof: None },
 ] };
 impl Described for crate::quoratepb::UsageResponse { const DESCRIPTOR: &MessageDescriptor = &QUORATEPB_USAGERESPONSE; }
 /// `quoratepb.PrefixUsage`.

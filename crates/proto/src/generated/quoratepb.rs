@@ -25,6 +25,14 @@ pub struct ActivityRequest {
     pub limits: bool,
     #[prost(bool, tag = "6")]
     pub events: bool,
+    /// Asks for the connection with this ID in `clients`, and for its `watchers` and `leases`.
+    #[prost(uint64, tag = "7")]
+    pub connection: u64,
+    /// Asks for the lease with this ID in `leases`.
+    #[prost(int64, tag = "8")]
+    pub lease: i64,
+    #[prost(bool, tag = "9")]
+    pub slow_disk: bool,
 }
 /// Nested message and enum types in `ActivityRequest`.
 pub mod activity_request {
@@ -139,6 +147,87 @@ pub struct ActivityResponse {
     pub limits: ::prost::alloc::vec::Vec<LimitStatus>,
     #[prost(message, repeated, tag = "10")]
     pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    /// The watchers that are furthest behind come first.
+    #[prost(message, repeated, tag = "11")]
+    pub watchers: ::prost::alloc::vec::Vec<WatcherStatus>,
+    #[prost(message, repeated, tag = "12")]
+    pub leases: ::prost::alloc::vec::Vec<LeaseActivity>,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "13")]
+    pub slow_disk: ::prost::alloc::vec::Vec<SlowDiskPeriod>,
+    /// The member knows nothing about its clients or its disk before this time. Release 0.7 sends 0, and ignores the requests for
+    /// `connection`, `lease` and `slow_disk`.
+    #[prost(int64, tag = "14")]
+    pub started_unix_ms: i64,
+    /// The member has recorded every grant and renewal that it has confirmed since this time.
+    #[prost(int64, tag = "15")]
+    pub leases_since_unix_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatcherStatus {
+    #[prost(int64, tag = "1")]
+    pub watch_id: i64,
+    /// The range as in a request, with each key truncated.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub range_end: ::prost::bytes::Bytes,
+    /// The number of revisions from the first one that the member has yet to send to the newest one.
+    #[prost(uint64, tag = "4")]
+    pub lag: u64,
+    /// What the watcher waits for. It is empty if the lag is 0.
+    #[prost(string, tag = "5")]
+    pub waits_for: ::prost::alloc::string::String,
+}
+/// What one member knows about a lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseActivity {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(bool, tag = "2")]
+    pub alive: bool,
+    /// The granted TTL and the number of keys, now or at the end. Both are 0 if the lease is not alive and its end is unknown.
+    #[prost(int64, tag = "3")]
+    pub ttl_s: i64,
+    #[prost(uint64, tag = "4")]
+    pub keys: u64,
+    /// The last grant or renewal that this member has confirmed to a client.
+    #[prost(message, optional, tag = "5")]
+    pub last_call: ::core::option::Option<LeaseCall>,
+    /// The revocation or the expiry. An expiry has only a time.
+    #[prost(message, optional, tag = "6")]
+    pub end: ::core::option::Option<LeaseCall>,
+    #[prost(bool, tag = "7")]
+    pub expired: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseCall {
+    #[prost(int64, tag = "1")]
+    pub unix_ms: i64,
+    #[prost(bool, tag = "2")]
+    pub is_grant: bool,
+    #[prost(uint64, tag = "3")]
+    pub connection: u64,
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub library: ::prost::alloc::string::String,
+}
+/// A series of slow writes to the write-ahead log, each with its sync.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowDiskPeriod {
+    #[prost(int64, tag = "1")]
+    pub from_unix_s: i64,
+    #[prost(int64, tag = "2")]
+    pub until_unix_s: i64,
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+    #[prost(uint64, tag = "4")]
+    pub total_microseconds: u64,
+    #[prost(uint64, tag = "5")]
+    pub longest_microseconds: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Counts {
@@ -183,6 +272,9 @@ pub struct Connection {
     pub leases: u64,
     #[prost(uint64, tag = "13")]
     pub unread_bytes: u64,
+    /// The largest `lag` of its watchers.
+    #[prost(uint64, tag = "14")]
+    pub watcher_lag: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Ranking {
@@ -449,6 +541,54 @@ pub struct LimitResponse {
 pub struct UsageRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,
+    /// Asks for an entry for each key at any depth, instead of each folder.
+    #[prost(bool, tag = "2")]
+    pub keys: bool,
+    #[prost(enumeration = "usage_request::Order", tag = "3")]
+    pub order: i32,
+}
+/// Nested message and enum types in `UsageRequest`.
+pub mod usage_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Order {
+        /// The sum of `bytes` and `old_bytes`.
+        Space = 0,
+        Bytes = 1,
+        Versions = 2,
+    }
+    impl Order {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Space => "SPACE",
+                Self::Bytes => "BYTES",
+                Self::Versions => "VERSIONS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SPACE" => Some(Self::Space),
+                "BYTES" => Some(Self::Bytes),
+                "VERSIONS" => Some(Self::Versions),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UsageResponse {
@@ -462,6 +602,11 @@ pub struct UsageResponse {
     /// The number of entries that were left out.
     #[prost(uint64, tag = "4")]
     pub omitted: u64,
+    /// Copies of the request's fields. Release 0.7 ignores those, and leaves these unset.
+    #[prost(bool, tag = "5")]
+    pub keys: bool,
+    #[prost(enumeration = "usage_request::Order", tag = "6")]
+    pub order: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrefixUsage {

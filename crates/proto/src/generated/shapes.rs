@@ -361,7 +361,19 @@ pub static QUORATEPB_ACTIVITYREQUEST: MessageShape = MessageShape {
 full_name: "quoratepb.ActivityRequest", holds: &[] };
 /// `quoratepb.ActivityResponse`.
 pub static QUORATEPB_ACTIVITYRESPONSE: MessageShape = MessageShape {
-full_name: "quoratepb.ActivityResponse", holds: &[None, Some(&ETCDSERVERPB_RESPONSEHEADER), None, None, None, Some(&QUORATEPB_CONNECTION), None, Some(&QUORATEPB_RANKING), Some(&QUORATEPB_NOTABLECALL), Some(&QUORATEPB_LIMITSTATUS), Some(&QUORATEPB_CLUSTEREVENT)] };
+full_name: "quoratepb.ActivityResponse", holds: &[None, Some(&ETCDSERVERPB_RESPONSEHEADER), None, None, None, Some(&QUORATEPB_CONNECTION), None, Some(&QUORATEPB_RANKING), Some(&QUORATEPB_NOTABLECALL), Some(&QUORATEPB_LIMITSTATUS), Some(&QUORATEPB_CLUSTEREVENT), Some(&QUORATEPB_WATCHERSTATUS), Some(&QUORATEPB_LEASEACTIVITY), Some(&QUORATEPB_SLOWDISKPERIOD)] };
+/// `quoratepb.WatcherStatus`.
+pub static QUORATEPB_WATCHERSTATUS: MessageShape = MessageShape {
+full_name: "quoratepb.WatcherStatus", holds: &[] };
+/// `quoratepb.LeaseActivity`.
+pub static QUORATEPB_LEASEACTIVITY: MessageShape = MessageShape {
+full_name: "quoratepb.LeaseActivity", holds: &[None, None, None, None, None, Some(&QUORATEPB_LEASECALL), Some(&QUORATEPB_LEASECALL)] };
+/// `quoratepb.LeaseCall`.
+pub static QUORATEPB_LEASECALL: MessageShape = MessageShape {
+full_name: "quoratepb.LeaseCall", holds: &[] };
+/// `quoratepb.SlowDiskPeriod`.
+pub static QUORATEPB_SLOWDISKPERIOD: MessageShape = MessageShape {
+full_name: "quoratepb.SlowDiskPeriod", holds: &[] };
 /// `quoratepb.Counts`.
 pub static QUORATEPB_COUNTS: MessageShape = MessageShape {
 full_name: "quoratepb.Counts", holds: &[] };

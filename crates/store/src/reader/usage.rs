@@ -102,6 +102,6 @@ impl Directories {
         self.keep_largest();
 
         let total = Some(PrefixUsage { prefix: prefix.clone(), ..self.total });
-        UsageResponse { header: None, entries: self.largest, total, omitted: self.omitted }
+        UsageResponse { entries: self.largest, total, omitted: self.omitted, ..UsageResponse::default() }
     }
 }

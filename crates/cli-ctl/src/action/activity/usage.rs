@@ -16,8 +16,10 @@ pub(crate) async fn du(mut invocation: Invocation) -> Result<(), Failure> {
         _ => return Err(Failure::arguments("du takes at most one prefix")),
     };
     let (mut client, format) = connect(&mut invocation).await?;
-    let reply =
-        client.call_with_timeout(UsageRequest { prefix: prefix.into() }).await.map_err(explain_unknown_method)?;
+    let reply = client
+        .call_with_timeout(UsageRequest { prefix: prefix.into(), ..UsageRequest::default() })
+        .await
+        .map_err(explain_unknown_method)?;
 
     let (total, entries) =
         (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&invocation, format))]);
