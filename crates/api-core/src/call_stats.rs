@@ -32,6 +32,8 @@ const KEY_BYTES_MAX: usize = 256;
 /// divided by this constant is an estimate of how many keys the read visited.
 const KEY_WORK: u64 = 160;
 
+const FOR_QUOTA: &str = "for space, because the store is near its quota";
+
 const NOT_AUDITED: Status = Status {
     code: Code::Unavailable,
     message: Cow::Borrowed("quorate: the write was made, but this member cannot write its audit log"),
@@ -51,6 +53,10 @@ pub(super) struct CallStats {
     txn_work: AtomicU64,
     /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
+    /// The time that the call's writes have waited for space below the storage quota.
+    quota_microseconds: AtomicU64,
+    /// Whether a write is in that wait. It stays set if the call is cancelled there.
+    awaits_quota: AtomicBool,
     /// The store's revision after the call's last write. For a write of the v2 API, this is the v2 index instead.
     pub(super) revision: AtomicI64,
     /// The size of the request's only message.
@@ -170,7 +176,28 @@ impl Request {
     /// Notes that the call has granted a lease.
     pub fn note_grant(&self, lease: i64) {
         self.stats.granted.store(lease, Relaxed);
-        self.api.activity.note_lease(self.connection(), lease);
+        self.note_lease(lease, true);
+    }
+
+    /// Notes that the call has renewed a lease.
+    pub fn note_renewal(&self, lease: i64) {
+        self.note_lease(lease, false);
+    }
+
+    fn note_lease(&self, lease: i64, is_grant: bool) {
+        if let Some(client) = self.client() {
+            self.api.activity.note_lease(client, self.user(), lease, is_grant);
+        }
+    }
+
+    /// Awaits a reservation of space below the storage quota, and notes how long that takes.
+    pub(super) async fn timing_quota<T>(&self, reserving: impl Future<Output = T>) -> T {
+        let started = Instant::now();
+        self.stats.awaits_quota.store(true, Relaxed);
+        let reserved = reserving.await;
+        self.stats.awaits_quota.store(false, Relaxed);
+        self.stats.quota_microseconds.fetch_add(started.elapsed().as_micros() as u64, Relaxed);
+        reserved
     }
 
     pub(super) fn note_delay(&self, delay: Duration) {
@@ -251,21 +278,41 @@ impl Request {
             return format!("{RATE_LIMITED_CAUSE} for {}", rounded(delay));
         }
 
-        let command = self.command.load(Relaxed);
-        let keys_touched = self.keys_touched();
-        let Stages { queue, log, apply } = self.api.handle.stages(command, call.started + delay);
+        if self.stats.awaits_quota.load(Relaxed) {
+            return format!("it was waiting {FOR_QUOTA}");
+        }
+
+        let (command, keys_touched) = (self.command.load(Relaxed), self.keys_touched());
+        let quota = Duration::from_micros(self.stats.quota_microseconds.load(Relaxed));
+        let started = call.started + delay + quota;
+        let Stages { queue, log, apply } = self.api.handle.stages(command, started);
+
+        // A member applies only entries that its own disk has stored, however fast the quorum is.
+        let disk = self.api.metrics.slow_disk.busy_time(started, Instant::now());
+        let status = self.api.handle.status();
+        let for_log = match log {
+            Some(log) if disk > log / 2 => "for this member's disk",
+            _ if status.sole_voter => "for the log, or for earlier writes",
+            _ => "for the disks of a quorum, the network or earlier writes",
+        };
         let steps = [
+            (Some(quota), FOR_QUOTA),
             (queue, "in the queue for the log"),
-            (log, "for the disks of a quorum"),
+            (log, for_log),
             (apply, "for the store to apply it"),
         ];
         let longest = steps.into_iter().filter_map(|(time, step)| Some((time?, step))).max();
 
+        let is_unfinished = command != 0 && apply.is_none();
+        let is_large = keys_touched >= 1_000 || call.bytes_out >= LARGE_BYTES;
         match longest {
-            Some((time, step)) if command != 0 && time > rest / 3 => format!("it waited {} {step}", rounded(time)),
-            _ if self.api.handle.status().leader == 0 => "there was no leader".to_owned(),
-            _ if command != 0 && apply.is_none() => "the cluster had not committed it yet".to_owned(),
-            _ if keys_touched >= 1_000 || call.bytes_out >= LARGE_BYTES => {
+            Some((time, step)) if time > rest / 3 => format!("it waited {} {step}", rounded(time)),
+            _ if status.leader == 0 => "there was no leader".to_owned(),
+            _ if disk > rest / 2 && (is_unfinished || !is_large) => {
+                format!("this member's disk was slow for {} of that time", rounded(disk))
+            }
+            _ if is_unfinished => "the cluster had not committed it yet".to_owned(),
+            _ if is_large => {
                 format!("it visited {keys_touched} keys and sent {}", size_text(call.bytes_out))
             }
             _ => "it waited for other calls, the leader or its client".to_owned(),

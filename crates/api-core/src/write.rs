@@ -170,7 +170,8 @@ impl Authorized {
                 Some(permit) => permit,
                 None => self.wait_for_window(window, work).await?,
             };
-            let stored = api.quota.reserve(member, bytes, || self.ceiling(&operation)).await?;
+            let reserving = api.quota.reserve(member, bytes, || self.ceiling(&operation));
+            let stored = self.request.timing_quota(reserving).await?;
             self.send_with_permit(WritePermit { work, stored }, operation, allowance).await
         }))
     }

@@ -47,6 +47,6 @@ pub(super) async fn browse(call: &Authorized, request: BrowseRequest) -> Result<
 
 pub(super) async fn usage(call: &Authorized, request: UsageRequest) -> Result<Bytes, Status> {
     let reader = call.reader().clone();
-    let response = call.read_on_blocking_thread(false, move || reader.usage(&request.prefix)).await;
+    let response = call.read_on_blocking_thread(false, move || reader.usage(&request)).await;
     Ok(framed(&UsageResponse { header: Some(call.api().newest_header()), ..response }))
 }

@@ -211,7 +211,7 @@ async fn renew(request: &Arc<Request>, bytes: Bytes) -> Result<Bytes, Status> {
     };
     if ttl_s.is_some() {
         call.api().metrics.counts.leases_renewed.increment();
-        call.api().activity.note_lease(call.connection(), id);
+        request.note_renewal(id);
     }
 
     let header = Some(call.header(handle.reader().revision()));

@@ -31,7 +31,10 @@ fn invalid(text: &str) -> Status {
 
 pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
     let activity = &call.api().activity;
+    let (started_unix_ms, leases_since_unix_ms) = activity.recorded_since_unix_ms();
     let mut response = ActivityResponse {
+        started_unix_ms,
+        leases_since_unix_ms,
         header: Some(call.api().newest_header()),
         member_name: call.member().identity().name.clone(),
         unix_s: activity.unix_s(),
@@ -45,6 +48,15 @@ pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
         call.request().count(&Counts::default());
         response.clients = activity.clients(request.clients as usize);
         response.open_connections = activity.connections().len() as u64;
+    }
+    if request.connection != 0 {
+        activity.describe_connection(request.connection, &mut response);
+    }
+    if request.lease != 0 {
+        response.leases.push(activity.lease(request.lease));
+    }
+    if request.slow_disk {
+        response.slow_disk = call.api().metrics.slow_disk.periods(|moment| activity.unix_ms(moment) / 1_000);
     }
     if request.notable {
         response.notable = activity.notable();

@@ -90,7 +90,7 @@ struct WatchCall<B> {
     half_closed: bool,
     /// The handle through which the store's watch hub delivers this call's events. It is `None` until the first request
     /// to create a watcher has been authorized.
-    stream: Option<WatchStream>,
+    stream: Option<Arc<WatchStream>>,
     wakeup: Arc<Wakeup>,
     /// The watchers by their ids.
     watchers: BTreeMap<i64, Watcher>,
@@ -391,7 +391,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// with that revision to `chunk`. If a watcher still has events to receive, the hub delivers the notification
     /// later, after those events.
     fn request_progress(&mut self, chunk: &mut ResponseBuffer, started: Instant) {
-        self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
+        self.unsent.extend(self.stream.as_deref().and_then(WatchStream::request_progress));
         self.deliver(chunk, started);
     }
 
@@ -601,14 +601,18 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 }
 
 /// Registers a stream with the store's watch hub. The hub signals `wakeup` when it has deliveries for the stream.
-fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> WatchStream {
+fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> Arc<WatchStream> {
     let wake = Arc::new(move || {
         if !wakeup.is_signaled.swap(true, Ordering::AcqRel) {
             wakeup.waker.wake();
         }
     });
     let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: WATCHERS_MAX };
-    call.reader().watch_hub().open_stream(limits, wake)
+    let stream = Arc::new(call.reader().watch_hub().open_stream(limits, wake));
+    if let Some(client) = Client::of(call.connection()) {
+        client.note_watch_stream(&stream);
+    }
+    stream
 }
 
 /// Estimates a watcher's memory. The keys count twice, because both this module and the store's watch hub may keep a copy.

@@ -23,7 +23,7 @@ use cluster::{
 };
 use config::CONFIG;
 use keys::{COMPACTION, DEL, GET, HISTORY, PUT, QUORATE_GET, REVISION, ROLLBACK, TXN, WATCH};
-use leases::LEASE;
+use leases::{LEASE, QUORATE_LEASE};
 use members::{MEMBER, QUORATE_MEMBER};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
@@ -77,7 +77,7 @@ static QUORATE_ROOT: Command<Action> = Command {
         DEL,
         QUORATE_GET,
         HISTORY,
-        LEASE,
+        QUORATE_LEASE,
         PUT,
         REVISION,
         ROLLBACK,

@@ -38,10 +38,11 @@ use crate::mvcc::hash;
 use crate::mvcc::scan;
 use crate::mvcc::state::Core;
 use crate::watch::WatchHub;
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BrowseRequest, BrowseResponse, Caller, HistoryRequest, HistoryResponse, UsageResponse};
+use quorate_proto::quoratepb::{
+    BrowseRequest, BrowseResponse, Caller, HistoryRequest, HistoryResponse, UsageRequest, UsageResponse,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -222,8 +223,8 @@ impl StoreReader {
 
     /// Returns the largest directories below a prefix, largest first. This visits every key there, so do not call it
     /// on a network thread.
-    pub fn usage(&self, prefix: &Bytes) -> UsageResponse {
-        usage::usage(&self.core, prefix)
+    pub fn usage(&self, request: &UsageRequest) -> UsageResponse {
+        usage::usage(&self.core, request)
     }
 
     /// Estimates the cost of a write on the applied state. Returns `None` if its work exceeds `work_max`.

@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -135,6 +136,36 @@ func TestCallsThatRequireALeaderLeaveAFollowerWhoseDiskHangs(t *testing.T) {
 			t.Errorf("a call ends with %v", err)
 		}
 	}
+}
+
+func TestSlowNamesTheFollowerWhoseDiskWasSlow(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has no such command")
+	}
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{disks: true})
+	leader := f.Leader()
+	follower := f.others(leader)[0]
+	client := connect(t, f.observer, follower)
+	report := func(pattern string) error {
+		text, err := f.control(leader, "slow", "--rows=0")
+		if err == nil && !regexp.MustCompile("(?m)"+pattern).MatchString(text) {
+			err = Wanted("%q in\n%s", pattern, text)
+		}
+		return err
+	}
+
+	f.disks[follower].syncTime.Store(int64(400 * time.Millisecond))
+	Eventually(t, ReadyLimit, "the cause", func() error {
+		if _, err := client.Put(limited(t), "k", "v"); err != nil {
+			return err
+		}
+		return report(follower.Name + ` .* Put .* it waited \S+ for this member's disk$`)
+	})
+
+	f.disks[follower].syncTime.Store(0)
+	f.writesAgain("the slow disk", follower)
+	Must(t, report(`^`+follower.Name+` +\S+Z +\S+Z +\d+ +\S+ +([4-9]\d\dms|[\d.]+s)$`))
 }
 
 // Writes wait for the disks, and the members say so. Renewals through every member go on, in the release check for several TTLs.

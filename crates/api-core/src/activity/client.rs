@@ -9,10 +9,12 @@ use parking_lot::Mutex;
 use quorate_net::memory::ConnectionHandle;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::activity_request::By;
-use quorate_proto::quoratepb::{Author, Connection, Counts};
+use quorate_proto::quoratepb::{Author, Connection, Counts, LeaseCall, WatcherStatus};
+use quorate_store::watch::WatchStream;
+use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 /// The most bytes of a library's name, and of a user's name in a list.
@@ -67,6 +69,9 @@ pub struct Client {
     library: OnceLock<Box<str>>,
     state: Mutex<State>,
     author: Mutex<Option<LastAuthor>>,
+    /// The sender of the connection's newest grant or renewal.
+    sender: Mutex<Option<Arc<LeaseCall>>>,
+    watch_streams: Mutex<Vec<Weak<WatchStream>>>,
     /// The rankings that this connection adds to.
     tables: Arc<Mutex<Tables>>,
 }
@@ -108,6 +113,8 @@ impl Client {
             library: OnceLock::new(),
             state: Mutex::new(state),
             author: Mutex::new(None),
+            sender: Mutex::new(None),
+            watch_streams: Mutex::default(),
             tables,
         }
     }
@@ -135,6 +142,53 @@ impl Client {
         last.take_if(|last| last.unix_s != unix_s || last.user.as_ref() != user);
         let new = || LastAuthor { user: user.cloned(), unix_s, encoded: encode_author(user, self.socket, unix_s) };
         last.get_or_insert_with(new).encoded.clone()
+    }
+
+    /// Returns the fields that name this connection and `user` as the sender of a grant or a renewal.
+    pub(super) fn as_sender(&self, user: Option<&Arc<str>>) -> Arc<LeaseCall> {
+        let user = user.map_or("", |user| short_name(user));
+        let new = || LeaseCall {
+            connection: self.id,
+            address: self.address().to_owned(),
+            user: user.to_owned(),
+            library: self.library().to_owned(),
+            ..LeaseCall::default()
+        };
+
+        let mut last = self.sender.lock();
+        last.take_if(|last| last.user != user);
+        last.get_or_insert_with(|| Arc::new(new())).clone()
+    }
+
+    /// Lets operators see the watchers of a stream while it is open.
+    pub fn note_watch_stream(&self, stream: &Arc<WatchStream>) {
+        // Closed streams are removed only when the list would grow, so that the cost for each stream is constant.
+        let mut streams = self.watch_streams.lock();
+        if streams.len() == streams.capacity() {
+            streams.retain(|stream| stream.strong_count() > 0);
+            let open = streams.len();
+            streams.reserve(open);
+        }
+        streams.push(Arc::downgrade(stream));
+    }
+
+    fn open_watch_streams(&self) -> Vec<Arc<WatchStream>> {
+        self.watch_streams.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn watcher_lag(&self) -> u64 {
+        self.open_watch_streams().iter().map(|stream| stream.lag()).max().unwrap_or(0)
+    }
+
+    /// Returns up to `count` watchers of all streams, in descending order of their lag.
+    pub(super) fn furthest_behind(&self, count: usize) -> Vec<WatcherStatus> {
+        let mut found = Vec::new();
+        for stream in self.open_watch_streams() {
+            found.extend(stream.furthest_behind(count));
+            found.sort_by_key(|watcher| Reverse(watcher.lag));
+            found.truncate(count);
+        }
+        found
     }
 
     pub fn note_library(&self, headers: &HeaderMap) {

@@ -5,12 +5,14 @@
 
 mod client;
 mod events;
+mod leases;
 mod ranking;
 mod windows;
 
 pub use client::Client;
 pub(crate) use client::{encode_author, short_name};
 
+use leases::{LastCall, LeaseCalls};
 use parking_lot::Mutex;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
@@ -19,7 +21,9 @@ use quorate_net::memory::{ConnectionHandle, MemoryPool, Resource};
 use quorate_net::ticker;
 use quorate_proto::quoratepb::activity_request::{By, Window};
 use quorate_proto::quoratepb::notable_call::Kind;
-use quorate_proto::quoratepb::{ClusterEvent, Connection, Counts, NotableCall, Ranking};
+use quorate_proto::quoratepb::{
+    ActivityResponse, ClusterEvent, Connection, Counts, LeaseActivity, NotableCall, Ranking,
+};
 use ranking::NAME_BYTES_MAX;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -36,10 +40,8 @@ const NOTABLE_MAX: usize = 128;
 const EVENTS_MAX: usize = 64;
 /// A connection with at most this many calls counts as short-lived.
 const SHORT_LIVED_CALLS_MAX: u64 = 10;
-/// The most connections of each state in one response.
+/// The most connections of each state, watchers and leases in one response.
 const LISTED_MAX: usize = 1_024;
-/// Maximum number of leases for which the connection is recorded.
-const LEASES_MAX: usize = 100_000;
 /// The prefix of a slow call's cause if the call waited for a rate limit.
 pub(crate) const RATE_LIMITED_CAUSE: &str = "a limit delayed it";
 /// Maximum length of a cause, a close reason or an event's text. A longer text is truncated.
@@ -60,8 +62,8 @@ pub struct Activity {
     closed: Mutex<VecDeque<Connection>>,
     notable: Mutex<[VecDeque<NotableCall>; 3]>,
     events: Mutex<VecDeque<ClusterEvent>>,
-    /// For each lease, the connection that granted or renewed it last.
-    leases: Mutex<HashMap<i64, u64>>,
+    leases: LeaseCalls,
+    started: Instant,
 }
 
 impl Activity {
@@ -75,7 +77,8 @@ impl Activity {
             closed: Mutex::default(),
             notable: Mutex::default(),
             events: Mutex::default(),
-            leases: Mutex::default(),
+            leases: LeaseCalls::default(),
+            started: Instant::now(),
         }
     }
 
@@ -91,8 +94,8 @@ impl Activity {
 
             if second % TICK_S == 0 {
                 self.flush_counts(true);
-                if self.leases.lock().len() > LEASES_MAX / 2 && second % (12 * TICK_S) == 0 {
-                    self.prune_leases();
+                if second % (12 * TICK_S) == 0 && self.leases.is_half_full() {
+                    self.leases.prune(self.handle.reader().leases());
                 }
             }
         }
@@ -100,7 +103,22 @@ impl Activity {
 
     /// Returns the cluster's time of day, in seconds since 1970.
     pub fn unix_s(&self) -> i64 {
-        self.handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
+        self.now_unix_ms() / 1_000
+    }
+
+    fn now_unix_ms(&self) -> i64 {
+        self.handle.cluster_clock().now_ns(Instant::now()) / 1_000_000
+    }
+
+    /// Returns the cluster's time of day at a moment that has passed, in milliseconds since 1970.
+    pub fn unix_ms(&self, moment: Instant) -> i64 {
+        self.now_unix_ms() - moment.elapsed().as_millis() as i64
+    }
+
+    /// Returns when this member began to record, and since when its record of renewals has no gap.
+    pub fn recorded_since_unix_ms(&self) -> (i64, i64) {
+        let started = self.unix_ms(self.started);
+        (started, started.max(self.leases.dropped_unix_ms.load(Relaxed)))
     }
 
     /// Starts the statistics of a connection.
@@ -135,13 +153,13 @@ impl Activity {
     }
 
     /// Records that a connection has granted or renewed a lease.
-    pub fn note_lease(&self, connection: &ConnectionHandle, lease: i64) {
-        let mut leases = self.leases.lock();
-        if let Some(client) =
-            Client::of(connection).filter(|_| leases.len() < LEASES_MAX || leases.contains_key(&lease))
-        {
-            leases.insert(lease, client.id);
-        }
+    pub(crate) fn note_lease(&self, client: &Client, user: Option<&Arc<str>>, lease: i64, is_grant: bool) {
+        self.leases.note(lease, LastCall { sender: client.as_sender(user), unix_ms: self.now_unix_ms(), is_grant });
+    }
+
+    /// Returns what this member knows about a lease.
+    pub fn lease(&self, lease: i64) -> LeaseActivity {
+        self.leases.describe(self.handle.reader().leases(), lease)
     }
 
     /// Adds a call to the list of notable calls. A client's refusals with the same cause share one entry, and so do its calls
@@ -183,27 +201,54 @@ impl Activity {
     /// Returns the busiest open connections and the newest closed ones, at most `count` of each.
     pub fn clients(&self, count: usize) -> Vec<Connection> {
         let (count, now, connections) = (count.min(LISTED_MAX), Instant::now(), self.connections());
-        self.prune_leases();
-        let mut leases = HashMap::<u64, u64>::new();
-        self.leases.lock().values().for_each(|id| *leases.entry(*id).or_default() += 1);
+        let (mut leases, store) = (HashMap::<u64, u64>::new(), self.handle.reader().leases());
+        for (_, id) in self.leases.holders().into_iter().filter(|&(lease, _)| store.ttl(lease).is_some()) {
+            *leases.entry(id).or_default() += 1;
+        }
 
-        // Memory counts too, so that an idle connection that holds much memory appears in a short list.
-        let weight = |connection: &ConnectionHandle, client: &Client| {
-            client.rate(now) + (connection.unread() + connection.held(Resource::Watchers)) as f64 / 65_536.0
-        };
-        let open = connections.iter().filter_map(|connection| Some((connection, Client::of(connection)?)));
-        let mut open: Vec<_> =
-            open.map(|(connection, client)| (weight(connection, client), connection, client)).collect();
+        // Memory and lag count too, so that an idle connection that holds much memory or is far behind appears in a short list.
+        let mut open: Vec<_> = connections
+            .iter()
+            .filter_map(|connection| {
+                let client = Client::of(connection)?;
+                let (bytes, lag) = (connection.unread() + connection.held(Resource::Watchers), client.watcher_lag());
+                Some((client.rate(now) + bytes as f64 / 65_536.0 + lag as f64 / 10.0, connection, client, lag))
+            })
+            .collect();
         open.sort_by(|one, other| other.0.total_cmp(&one.0));
 
-        let described = open.into_iter().take(count).map(|(_, connection, client)| Connection {
+        let described = open.into_iter().take(count).map(|(_, connection, client, watcher_lag)| Connection {
             leases: leases.get(&client.id).copied().unwrap_or(0),
             unread_bytes: connection.unread() as u64,
+            watcher_lag,
             ..client.describe(now)
         });
         let mut listed: Vec<Connection> = described.collect();
         listed.extend(self.closed.lock().iter().rev().take(count).cloned());
         listed
+    }
+
+    /// Adds one connection to a response, open or closed, with its watchers and the leases that it granted or renewed last.
+    pub fn describe_connection(&self, id: u64, response: &mut ActivityResponse) {
+        // The leases that exist come first.
+        let store = self.handle.reader().leases();
+        let held = self.leases.holders().into_iter().filter(|&(_, holder)| holder == id);
+        let mut leases: Vec<_> = held.map(|(lease, _)| (store.ttl(lease).is_none(), lease)).collect();
+        leases.sort_unstable();
+        response.leases.extend(leases.iter().take(LISTED_MAX).map(|&(_, lease)| self.lease(lease)));
+
+        let connections = self.connections();
+        let mut open = connections.iter().filter_map(|connection| Some((connection, Client::of(connection)?)));
+        let Some((connection, client)) = open.find(|(_, client)| client.id == id) else {
+            return response.clients.extend(self.closed.lock().iter().find(|closed| closed.id == id).cloned());
+        };
+        response.watchers = client.furthest_behind(LISTED_MAX);
+        response.clients.push(Connection {
+            leases: leases.partition_point(|&(has_ended, _)| !has_ended) as u64,
+            unread_bytes: connection.unread() as u64,
+            watcher_lag: response.watchers.first().map_or(0, |watcher| watcher.lag),
+            ..client.describe(Instant::now())
+        });
     }
 
     pub fn ranking(&self, by: By, window: Window) -> Ranking {
@@ -230,17 +275,6 @@ impl Activity {
         for shard in self.shards.iter() {
             let tables = std::mem::take(&mut *shard.lock());
             windows.add(Instant::now(), &tables);
-        }
-    }
-
-    fn prune_leases(&self) {
-        // The store's lock may take a while, and renewals must not wait for it.
-        let mut known: Vec<i64> = self.leases.lock().keys().copied().collect();
-        known.retain(|&lease| self.handle.reader().leases().ttl(lease).is_none());
-
-        let mut leases = self.leases.lock();
-        for ended in known {
-            leases.remove(&ended);
         }
     }
 }

@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::action::activity;
 use crate::client::{Client, KeepAlive, NO_LEASE};
 use crate::invocation::{Invocation, QUORATE_PROGRAM};
 use quorate_cli_common::failure::{self, CallError, Failure};
@@ -50,6 +51,18 @@ pub(crate) async fn time_to_live(mut invocation: Invocation) -> Result<(), Failu
         .await
         .map_err(connection_failure)?;
     printer.print(Printable::LeaseTimeToLive { with_keys, reply: &reply })
+}
+
+/// `lease timetolive` of `quorate ctl`
+pub(crate) async fn time_to_live_or_explain(invocation: Invocation) -> Result<(), Failure> {
+    if !invocation.values.is_set("explain") {
+        return time_to_live(invocation).await;
+    }
+    match lease_argument(&invocation, "lease timetolive command needs lease ID as argument")? {
+        0 => Err(Failure::arguments("0 is not the ID of a lease")),
+        _ if invocation.values.is_set("keys") => Err(Failure::arguments("--explain cannot be combined with --keys")),
+        lease => activity::lease::explain(lease, invocation).await,
+    }
 }
 
 /// `lease list`

@@ -10,21 +10,27 @@ const ROWS: Flag = Flag::new("rows", Kind::Uint, "Maximum number of rows; 0 for 
 pub(super) const CLIENTS: Command<Action> = Command {
     words: Hint::OneOf(&["kill"]),
     ..leaf(
-        "clients [kill <ID|user:NAME|address:IP>] [options]",
-        "Lists the client connections of all members, or disconnects or blocks a client",
+        "clients [ID | kill <ID|user:NAME|address:IP>] [options]",
+        "Lists the client connections, or the watchers and leases of one, or disconnects or blocks a client",
         &clients::clients,
     )
     .group(CLUSTER)
     .flags(&[ROWS, Flag::new("for", Kind::Duration, "With kill: also block that user or address for this time")])
-    .example("PROGRAM clients\nPROGRAM clients kill address:10.0.0.7 --for=10m")
+    .example("PROGRAM clients\nPROGRAM clients 9c41d07e55a2\nPROGRAM clients kill address:10.0.0.7 --for=10m")
 };
 
 pub(super) const DU: Command<Action> =
-    leaf("du [prefix] [options]", "Shows the space that keys and their history use, by prefix", &usage::du)
+    leaf("du [prefix] [options]", "Shows the space that keys and their history use, by prefix or by key", &usage::du)
         .completing(Lookup::Key)
         .group(CLUSTER)
-        .flags(&[ROWS])
-        .example("PROGRAM du\nPROGRAM du /registry/");
+        .flags(&[
+            ROWS,
+            Flag::new("keys", Kind::Bool, "List single keys at any depth instead of folders"),
+            Flag::new("sort", Kind::Text, "Sort by space (with history), bytes (without history) or versions")
+                .or("space")
+                .with_hint(Hint::OneOf(&["space", "bytes", "versions"])),
+        ])
+        .example("PROGRAM du\nPROGRAM du /registry/\nPROGRAM du --keys --sort=versions");
 
 pub(super) const LIMIT: Command<Action> = Command::parent("limit", "Manages rate limits for clients and storage quotas for prefixes", &[])
     .group(CLUSTER)
@@ -43,9 +49,12 @@ pub(super) const LIMIT: Command<Action> = Command::parent("limit", "Manages rate
             .example("PROGRAM limit set user:batch --requests=100 --for=1h\nPROGRAM limit set prefix:jobs/ --keys=100000 --bytes=1GB"),
     ]);
 
-pub(super) const SLOW: Command<Action> =
-    leaf("slow [options]", "Shows recent slow, large and refused requests, with their causes", &slow::slow)
-        .group(CLUSTER)
-        .flags(&[Flag::new("rows", Kind::Uint, "Maximum number of rows of each kind; 0 for all").or("10")])
-        .newer()
-        .example("PROGRAM slow\nPROGRAM slow -w json");
+pub(super) const SLOW: Command<Action> = leaf(
+    "slow [options]",
+    "Shows recent slow, large and refused requests, with their causes, and slow disks",
+    &slow::slow,
+)
+.group(CLUSTER)
+.flags(&[Flag::new("rows", Kind::Uint, "Maximum number of rows of each kind; 0 for all").or("10")])
+.newer()
+.example("PROGRAM slow\nPROGRAM slow -w json");

@@ -76,9 +76,11 @@ pub(crate) fn run(
             let number = last.number;
             let started = Instant::now();
             let failure = "cannot write the log: this member stops, since a failed write leaves nothing certain";
+            metrics.slow_disk.begin(started);
             or_die(wal.append(&batch), failure);
 
             let took = started.elapsed();
+            metrics.slow_disk.end(started + took);
             metrics.wal_latest_microseconds.set(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
             if took > SYNC_EXPECTED_MAX {
                 tracing::warn!(

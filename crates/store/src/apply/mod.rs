@@ -23,6 +23,7 @@ use crate::kv::range::KeyRange;
 use crate::meta::admissions::Admission;
 use crate::meta::command::Footprint;
 use crate::meta::downgrade;
+use crate::meta::ended_leases::EndedLease;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::{DigestTag, Verdict};
 use crate::meta::lease::Renewal;
@@ -287,6 +288,7 @@ impl<'a> Applier<'a> {
     /// Ends a lease and deletes its keys. Each deletion is stored with an `Author` message that says who deleted the
     /// key and why. That message is the command's author, extended by the lease's id and by the fields set in `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
+        let (ttl_s, renewals) = self.state.leases.get(id).map(|it| (it.ttl_s, it.renewals)).unwrap_or_default();
         let keys = self.state.leases.end(id)?;
         self.state.digest_tagged(DigestTag::LeaseEnd, &[&id.to_be_bytes()]);
 
@@ -300,6 +302,7 @@ impl<'a> Applier<'a> {
             Ok(())
         })?;
 
+        self.core.ended_leases.lock().add(id, cause.expired, EndedLease { renewals, ttl_s, keys: keys.len(), author });
         self.core.counters.leases_revoked.fetch_add(1, Relaxed);
         self.outcome.leases.push(LeaseChange::Ended { id });
         Ok(ReplyBody::Done)

@@ -5,6 +5,7 @@ pub mod admissions;
 pub mod backup;
 pub mod command;
 pub mod downgrade;
+pub(crate) mod ended_leases;
 pub mod feature_level;
 pub(crate) mod integrity;
 pub mod lease;

@@ -10,6 +10,7 @@ use crate::kv::kubernetes::is_of_kubernetes;
 use crate::kv::range::KeyRange;
 use crate::meta::admissions::Admissions;
 use crate::meta::backup::{BackupTracker, Boundary};
+use crate::meta::ended_leases::EndedLeases;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::{DigestTag, Round};
 use crate::meta::lease::Leases;
@@ -143,6 +144,7 @@ pub(crate) struct Core {
     pub(crate) installs: AtomicU64,
     /// The HashKV results that recent compactions computed, so that members can be compared at those revisions.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
+    pub(crate) ended_leases: parking_lot::Mutex<EndedLeases>,
     /// The revision up to which compaction has removed old versions from the key index.
     ///
     /// The value can be too high after the store is opened or a snapshot is installed. It then starts at the compact

@@ -45,9 +45,6 @@ pub(super) fn history(core: &Core, request: &HistoryRequest) -> Result<HistoryRe
 fn describe(record: Record) -> Result<KeyVersion, Error> {
     let pair = decode_key_value(record.key_value)?;
     let author = Author::decode(record.author).unwrap_or_default();
-
-    let ip = <[u8; 4]>::try_from(&author.ip[..]).map(IpAddr::from);
-    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&author.ip[..]).map(IpAddr::from));
     Ok(KeyVersion {
         revision: record.revision.main,
         deleted: record.deletion,
@@ -56,9 +53,16 @@ fn describe(record: Record) -> Result<KeyVersion, Error> {
         version: pair.version,
         lease: pair.lease,
         unix_s: author.unix_s,
+        address: address_of(&author),
         user: author.user,
-        address: ip.map(|ip| SocketAddr::new(ip, author.port as u16).to_string()).unwrap_or_default(),
         ended_lease: author.ended_lease,
         expired: author.expired,
     })
+}
+
+/// Returns an author's IP address and port, or an empty text if it has none.
+pub(super) fn address_of(author: &Author) -> String {
+    let ip = <[u8; 4]>::try_from(&author.ip[..]).map(IpAddr::from);
+    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&author.ip[..]).map(IpAddr::from));
+    ip.map(|ip| SocketAddr::new(ip, author.port as u16).to_string()).unwrap_or_default()
 }

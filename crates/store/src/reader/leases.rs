@@ -1,8 +1,11 @@
 //! Read access to the leases and their keys.
 
+use super::history::address_of;
 use crate::mvcc::state::Core;
 use bytes::Bytes;
+use prost::Message;
 use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::quoratepb::{Author, LeaseActivity, LeaseCall};
 
 /// Reads the leases and their keys. Each call sees the newest applied state.
 #[derive(Clone, Copy)]
@@ -19,6 +22,26 @@ impl LeaseReader<'_> {
     /// Returns a lease's granted TTL in seconds, or `None` if the lease does not exist.
     pub fn ttl(&self, id: i64) -> Option<i64> {
         self.core.state.read().leases.get(id).map(|lease| lease.ttl_s)
+    }
+
+    /// Returns whether a lease exists, or has ended so recently that [`Self::describe`] knows how.
+    pub fn is_known(&self, id: i64) -> bool {
+        self.ttl(id).is_some() || self.core.ended_leases.lock().get(id).is_some()
+    }
+
+    /// Describes a lease or its end. The store does not know its renewals.
+    pub fn describe(&self, id: i64) -> LeaseActivity {
+        let unknown = LeaseActivity { id, ..LeaseActivity::default() };
+        if let Some(lease) = self.core.state.read().leases.get(id) {
+            return LeaseActivity { alive: true, ttl_s: lease.ttl_s, keys: lease.keys.len() as u64, ..unknown };
+        }
+
+        let ended = self.core.ended_leases.lock();
+        let Some(lease) = ended.get(id) else { return unknown };
+        let author = Author::decode(&lease.author[..]).unwrap_or_default();
+        let (unix_ms, address) = (author.unix_s.saturating_mul(1_000), address_of(&author));
+        let end = Some(LeaseCall { unix_ms, address, user: author.user, ..LeaseCall::default() });
+        LeaseActivity { ttl_s: lease.ttl_s, keys: lease.keys as u64, end, expired: author.expired, ..unknown }
     }
 
     /// Returns the keys attached to a lease, in sorted order.

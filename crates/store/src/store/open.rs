@@ -112,6 +112,7 @@ impl Store {
             health: Health::default(),
             installs: AtomicU64::new(0),
             compaction_hashes: Mutex::new(CompactionHashes::default()),
+            ended_leases: Mutex::default(),
             pruned_revision: AtomicI64::new(compact_revision),
             limits_generation: AtomicU64::new(0),
             v2_hub: v2::Hub::default(),

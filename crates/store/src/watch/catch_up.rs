@@ -63,7 +63,7 @@ struct SharedReader<'a> {
 #[derive(Default)]
 pub(super) struct SharedScan {
     /// The next revision that the scan reads.
-    at: i64,
+    pub(super) at: i64,
     /// The keys and previous values that the watchers of this scan need.
     wanted: Wanted,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.

@@ -20,6 +20,7 @@ mod event;
 mod history;
 mod history_cache;
 mod interests;
+mod lag;
 mod large;
 mod lists;
 mod outbox;

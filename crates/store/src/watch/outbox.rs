@@ -52,7 +52,7 @@ pub(super) struct Queued {
     pub(super) watch_id: i64,
     /// The value of `Watcher::generation` when the item was queued. The hub discards a watcher's items by changing
     /// `Watcher::generation`, so `Stream::take` skips an item if the two values differ.
-    generation: u64,
+    pub(super) generation: u64,
     pub(super) item: Item,
 }
 
@@ -123,7 +123,7 @@ pub(super) struct Stream {
     limits: StreamLimits,
     wake: Wake,
     pub(super) watchers: BTreeMap<i64, Watcher>,
-    queue: VecDeque<Queued>,
+    pub(super) queue: VecDeque<Queued>,
     /// Number of discarded items that are still in `queue`.
     discarded: usize,
     held: Held,

@@ -17,8 +17,8 @@ const ENCODED_BYTES_MAX: usize = 1 << 20;
 
 /// The watchers of one client stream. Dropping the stream ends all of them.
 pub struct WatchStream {
-    hub: WatchHub,
-    id: u64,
+    pub(super) hub: WatchHub,
+    pub(super) id: u64,
 }
 
 impl Drop for WatchStream {

@@ -4,9 +4,9 @@ use crate::member::{Member, put};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
-use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
+use quorate_proto::quoratepb::{Limit, UsageRequest};
 use quorate_store::error::Error;
 use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_testing::SeededRandom;
@@ -69,7 +69,7 @@ fn exactly_the_writes_that_grow_beyond_a_limit_are_refused() {
                 reader.access().limits().iter().zip(used).all(|(status, used)| status.used == used),
                 "seed {seed}, step {step}"
             );
-            let total = reader.usage(&"a/".into()).total.unwrap();
+            let total = reader.usage(&UsageRequest { prefix: "a/".into(), ..UsageRequest::default() }).total.unwrap();
             assert_eq!([total.bytes, total.keys], used);
         }
     }

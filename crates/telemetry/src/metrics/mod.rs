@@ -13,12 +13,14 @@ mod histogram;
 pub mod history;
 mod peers;
 mod promotions;
+mod slow_disk;
 mod v2;
 
 pub use appends::{Appends, Rate, SelfStats};
 pub use counts::{Counts, DiskTimes, RepairCounters, ScrubCounters, SpanCounters};
 pub use histogram::Histogram;
 pub use peers::{PeerCounters, RoundTrips, Transfers};
+pub use slow_disk::SlowDisk;
 pub use v2::{V2Method, V2Requests};
 
 use cluster_versions::ClusterVersions;
@@ -206,6 +208,8 @@ pub struct Metrics {
     pub spans: SpanCounters,
     /// The latest write and sync of the log, microseconds.
     pub wal_latest_microseconds: Gauge,
+    /// The times at which such writes were slow.
+    pub slow_disk: SlowDisk,
     /// Promotions through this member that were refused.
     pub refused_promotions: RefusedPromotions,
     /// The dashboard's time series of the last hour.
@@ -275,6 +279,7 @@ impl Metrics {
             scrapes: Counter::default(),
             spans: SpanCounters::default(),
             wal_latest_microseconds: Gauge::default(),
+            slow_disk: SlowDisk::default(),
             history: history::MetricsHistory::default(),
             health_checks: Mutex::default(),
         }

@@ -1,4 +1,4 @@
-//! `clients` lists the connections of all members, and `clients kill` closes some of them.
+//! `clients` lists the connections of all members, `clients ID` shows one, and `clients kill` closes some of them.
 
 use quorate_go_compat::{count, counted, escape, size_text, word};
 use quorate_proto::quoratepb::limit::{Kind, Scope};
@@ -8,9 +8,16 @@ use quorate_proto::quoratepb::{
 use serde_json::{Value, json};
 
 use super::broadcast::Broadcaster;
-use super::{OutputFormat, age_text, columns, connect, explain_unknown_method, limit, rows_max, time_text};
+use super::connection::Details;
+use super::{
+    OutputFormat, age_text, columns, connect, explain_unknown_method, is_outdated, limit, outdated_text, rows_max,
+    time_text,
+};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
+
+/// A lag of fewer revisions is normal for a watcher of busy keys.
+const NOTABLE_LAG_MIN: u64 = 100;
 
 /// A connection with the reply of its member.
 struct Row<'a> {
@@ -25,10 +32,13 @@ pub(crate) async fn clients(mut invocation: Invocation) -> Result<(), Failure> {
             return Err(Failure::arguments("--for is only valid with `clients kill`"));
         }
         [] => {}
+        [id] if id != "kill" && !invocation.values.is_given("for") => {
+            return show_connection(id.clone(), invocation).await;
+        }
         [kill, target] if kill == "kill" => return kill_clients(target.clone(), invocation).await,
         _ => {
             return Err(Failure::arguments(
-                "clients takes no arguments, or kill and one of ID, user:NAME and address:IP",
+                "clients takes no arguments, a connection ID, or kill and one of ID, user:NAME and address:IP",
             ));
         }
     }
@@ -45,19 +55,52 @@ pub(crate) async fn clients(mut invocation: Invocation) -> Result<(), Failure> {
     let weight = |row: &Row<'_>| (row.rates().calls, row.connection.unread_bytes, row.connection.watchers);
     open.sort_by_key(|row| std::cmp::Reverse(weight(row)));
     closed.sort_by_key(|row| std::cmp::Reverse(row.connection.closed_unix_s));
+    let lagging = open.iter().map(|row| row.connection).max_by_key(|connection| connection.watcher_lag);
+    let lagging = lagging.filter(|connection| connection.watcher_lag >= NOTABLE_LAG_MIN);
     open.truncate(rows_max(&invocation, format));
     closed.truncate(rows_max(&invocation, format).div_ceil(4));
 
     let open_count: u64 = responses.replies.iter().map(|member| member.open_connections).sum();
     let as_json = |rows: &[Row<'_>]| rows.iter().map(Row::json).collect::<Value>();
     format.print(
-        || text(&open, open_count, &closed),
+        || text(&open, open_count, lagging, &closed),
         || json!({ "open_count": open_count, "open": as_json(&open), "closed": as_json(&closed), "missing": responses.missing }),
     )?;
     responses.ensure_complete()
 }
 
-fn text(open: &[Row<'_>], open_count: u64, closed: &[Row<'_>]) -> String {
+async fn show_connection(id: String, mut invocation: Invocation) -> Result<(), Failure> {
+    let Ok(connection @ 1..) = u64::from_str_radix(&id, 16) else {
+        return Err(Failure::arguments(format!("{id:?} is not a connection ID; `clients` lists them")));
+    };
+    let (client, format) = connect(&mut invocation).await?;
+    let responses =
+        Broadcaster::new(client).broadcast(ActivityRequest { connection, ..ActivityRequest::default() }).await?;
+
+    // A member keeps the leases of a connection for longer than the closed connection itself.
+    let found = responses.replies.iter().find(|member| !member.clients.is_empty() || !member.leases.is_empty());
+    let Some(member) = found else {
+        let outdated = responses.replies.iter().filter(|member| is_outdated(member));
+        let mut lines = vec![format!("no member reports the connection {connection:x}")];
+        lines.extend(
+            outdated.map(|member| outdated_text(member, "single connections")).chain(responses.missing.clone()),
+        );
+        return Err(Failure::failed(lines.join("\n")));
+    };
+
+    let rows = member.clients.iter().map(|connection| Row { member, connection });
+    let (open, closed): (Vec<Row<'_>>, Vec<Row<'_>>) = rows.partition(|row| row.connection.closed_unix_s == 0);
+    let details = Details::new(member, rows_max(&invocation, format));
+    format.print(
+        || match open.is_empty() {
+            true => closed_text(&closed) + &details.text(),
+            false => text(&open, 0, None, &[]) + &details.text(),
+        },
+        || details.json(open.iter().chain(&closed).next().map(Row::json)),
+    )
+}
+
+fn text(open: &[Row<'_>], open_count: u64, lagging: Option<&Connection>, closed: &[Row<'_>]) -> String {
     let titles = [
         "ID",
         "MEMBER",
@@ -69,6 +112,7 @@ fn text(open: &[Row<'_>], open_count: u64, closed: &[Row<'_>]) -> String {
         ">WATCHERS",
         ">LEASES",
         ">UNREAD",
+        ">LAG",
         ">AGE",
         "LIBRARY",
     ];
@@ -76,12 +120,23 @@ fn text(open: &[Row<'_>], open_count: u64, closed: &[Row<'_>]) -> String {
     if (open.len() as u64) < open_count {
         text += &format!("These are the busiest {} of {}.\n", open.len(), counted(open_count, "open connection"));
     }
+    if let Some(Connection { id, watcher_lag, .. }) = lagging {
+        text += &format!("A watcher is {} behind. `clients {id:x}` shows it.\n", counted(*watcher_lag, "revision"));
+    }
 
     if !closed.is_empty() {
-        let titles = ["CLOSED", "MEMBER", "ADDRESS", "USER", ">CALLS", ">IN", ">OUT", ">LASTED", "LIBRARY", "REASON"];
-        text += &format!("\n{}", columns::draw(&titles, closed.iter().map(Row::closed_cells)));
+        text += &format!("\n{}", closed_text(closed));
     }
     text
+}
+
+fn closed_text(closed: &[Row<'_>]) -> String {
+    let titles = ["CLOSED", "MEMBER", "ADDRESS", "USER", ">CALLS", ">IN", ">OUT", ">LASTED", "LIBRARY", "REASON"];
+    if closed.is_empty() {
+        "The connection is closed.\n".to_owned()
+    } else {
+        columns::draw(&titles, closed.iter().map(Row::closed_cells))
+    }
 }
 
 impl Row<'_> {
@@ -98,10 +153,15 @@ impl Row<'_> {
         [&self.member.member_name, address, user, library].map(|name| escape(name.as_bytes()))
     }
 
+    fn watcher_lag(&self) -> Option<u64> {
+        (!is_outdated(self.member)).then_some(self.connection.watcher_lag)
+    }
+
     fn open_cells(&self) -> Vec<String> {
         let ([member, address, user, library], rates, it) = (self.names(), self.rates(), self.connection);
         let traffic = [count(rates.calls), size_text(rates.bytes_in), size_text(rates.bytes_out)];
-        let held = [count(it.watchers), count(it.leases), size_text(it.unread_bytes)];
+        let lag = self.watcher_lag().map_or_else(|| "?".to_owned(), count);
+        let held = [count(it.watchers), count(it.leases), size_text(it.unread_bytes), lag];
         let age = age_text(self.member.unix_s - it.opened_unix_s);
         [&[format!("{:x}", it.id), member, address, user][..], &traffic, &held, &[age, library]].concat()
     }
@@ -122,7 +182,10 @@ impl Row<'_> {
         });
 
         let state = if it.closed_unix_s == 0 {
-            json!({ "per_second": counts_json(self.rates()), "watchers": it.watchers, "leases": it.leases, "unread_bytes": it.unread_bytes })
+            json!({
+                "per_second": counts_json(self.rates()), "watchers": it.watchers, "leases": it.leases,
+                "unread_bytes": it.unread_bytes, "watcher_lag": self.watcher_lag(),
+            })
         } else {
             json!({ "closed": time_text(it.closed_unix_s), "reason": escape(it.close_reason.as_bytes()) })
         };

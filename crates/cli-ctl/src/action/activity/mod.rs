@@ -1,16 +1,19 @@
-//! The commands that find a client and stop it: `clients`, `top --by`, `slow`, `du` and `limit`.
+//! The commands that find a client and stop it: `clients`, `top --by`, `slow`, `du`, `limit` and `lease timetolive --explain`.
 //!
 //! Clients choose the names that these commands show, so every name passes through `escape`.
 
 mod broadcast;
 pub(crate) mod clients;
 mod columns;
+mod connection;
+pub(super) mod lease;
 pub(crate) mod limit;
 pub(super) mod ranking;
 pub(crate) mod slow;
 pub(crate) mod usage;
 
-use quorate_go_compat::Timestamp;
+use quorate_go_compat::{Timestamp, escape};
+use quorate_proto::quoratepb::ActivityResponse;
 use serde_json::Value;
 
 use crate::action::server_error;
@@ -54,6 +57,19 @@ fn explain_unknown_method(error: CallError) -> Failure {
         return Failure::failed("this command needs a server of Quorate 0.3 or later");
     }
     error.into()
+}
+
+/// Returns whether a member runs release 0.7, which ignores the requests for watchers, leases and its disk.
+fn is_outdated(member: &ActivityResponse) -> bool {
+    member.started_unix_ms == 0
+}
+
+/// Returns a sentence for a member that cannot report `subject`.
+fn outdated_text(member: &ActivityResponse, subject: &str) -> String {
+    format!(
+        "member {} runs a release before 0.8, which does not report {subject}",
+        escape(member.member_name.as_bytes())
+    )
 }
 
 fn time_text(unix_s: i64) -> String {

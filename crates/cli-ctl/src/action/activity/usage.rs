@@ -1,6 +1,7 @@
-//! `du`: the keys, bytes and history of each path segment below a prefix.
+//! `du`: the keys, bytes and history of each path segment, or of each key, below a prefix.
 
 use quorate_go_compat::{count, counted, escape, size_text, word};
+use quorate_proto::quoratepb::usage_request::Order;
 use quorate_proto::quoratepb::{PrefixUsage, UsageRequest};
 use serde_json::{Value, json};
 
@@ -15,27 +16,36 @@ pub(crate) async fn du(mut invocation: Invocation) -> Result<(), Failure> {
         [prefix] => word::bytes(prefix),
         _ => return Err(Failure::arguments("du takes at most one prefix")),
     };
+    let order = match invocation.values.text("sort") {
+        "space" => Order::Space,
+        "bytes" => Order::Bytes,
+        "versions" => Order::Versions,
+        _ => return Err(Failure::arguments("--sort must be space, bytes or versions")),
+    };
+    let keys = invocation.values.is_set("keys");
+
     let (mut client, format) = connect(&mut invocation).await?;
-    let reply = client
-        .call_with_timeout(UsageRequest { prefix: prefix.into(), ..UsageRequest::default() })
-        .await
-        .map_err(explain_unknown_method)?;
+    let request = UsageRequest { prefix: prefix.into(), keys, order: order as i32 };
+    let reply = client.call_with_timeout(request).await.map_err(explain_unknown_method)?;
+    if (reply.keys, reply.order()) != (keys, order) {
+        return Err(Failure::failed(
+            "--keys and --sort need Quorate 0.8 or later: name an upgraded member in --endpoints",
+        ));
+    }
 
     let (total, entries) =
         (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&invocation, format))]);
     let omitted = reply.omitted + (reply.entries.len() - entries.len()) as u64;
+    let (noun, title) = if keys { ("key", "KEY") } else { ("folder", "PREFIX") };
     let text = || {
-        let name = |entry: &PrefixUsage| match entry.prefix == total.prefix {
+        let name = |entry: &PrefixUsage| match !keys && entry.prefix == total.prefix {
             true => "(keys in no further folder)".to_owned(),
             false => escape(&entry.prefix),
         };
         let rows = entries.iter().map(|entry| cells(entry, name(entry))).chain([cells(&total, "(total)".to_owned())]);
-        let rest = if omitted > 0 {
-            format!("The total includes {} more.\n", counted(omitted, "folder"))
-        } else {
-            String::new()
-        };
-        columns::draw(&[">KEYS", ">BYTES", ">OLD VERSIONS", ">OLD BYTES", "PREFIX"], rows) + &rest
+        let rest =
+            if omitted > 0 { format!("The total includes {} more.\n", counted(omitted, noun)) } else { String::new() };
+        columns::draw(&[">KEYS", ">BYTES", ">OLD VERSIONS", ">OLD BYTES", title], rows) + &rest
     };
     format.print(text, || json!({ "entries": entries.iter().map(object).collect::<Value>(), "total": object(&total), "omitted": omitted }))
 }
