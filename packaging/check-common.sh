@@ -40,3 +40,29 @@ first_process() {
   done
   return 1
 }
+
+# control_groups MACHINE: prints a machine's own control groups. In a common one, the services of all machines would be mixed up, and
+# systemd-nspawn would change the group of the shell that has started it.
+control_groups() {
+  local controller path top
+  while IFS=: read -r _ controller path; do
+    case $controller in
+      '') top=$(findmnt --noheadings --first-only --output=TARGET --types=cgroup2) ;;
+      name=systemd) top=$(findmnt --noheadings --first-only --output=TARGET --types=cgroup --options=name=systemd) ;;
+      *) continue ;;
+    esac
+    [ -z "$top" ] || echo "$top${path%/}/quorate-check-$$-$1"
+  done < /proc/$$/cgroup
+}
+
+# enter_control_groups MACHINE: moves the calling subshell there.
+enter_control_groups() {
+  local group
+  for group in $(control_groups "$1"); do mkdir -p "$group" && echo "$BASHPID" > "$group/cgroup.procs"; done
+}
+
+# remove_control_groups MACHINE
+remove_control_groups() {
+  local group
+  for group in $(control_groups "$1"); do [ ! -d "$group" ] || find "$group" -type d -delete; done
+}

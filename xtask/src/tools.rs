@@ -66,7 +66,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             command!("helm", ""),
         ],
     ),
-    ("migration", &[OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
+    ("migration", &[ROOT, OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),

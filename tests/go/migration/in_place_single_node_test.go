@@ -188,9 +188,9 @@ func TestALogOnAnotherDiskMustBeNamed(t *testing.T) {
 	PutKey(t, s, "key", "value")
 	want := state(t, s)
 	Stop(s)
-	disk, err := os.MkdirTemp("/dev/shm", "quorate-test-")
-	Must(t, err)
-	t.Cleanup(func() { os.RemoveAll(disk) })
+	disk := t.TempDir()
+	Must(t, syscall.Mount("none", disk, "tmpfs", 0, ""))
+	t.Cleanup(func() { syscall.Unmount(disk, syscall.MNT_DETACH) })
 	link := filepath.Join(s.DataDir, "member", "wal")
 	Succeed(t, "", "sh", "-c", `cp "$0"/*.wal "$1" && rm -r "$0" && ln -s "$1" "$0"`, link, disk)
 
