@@ -11,14 +11,15 @@ use crate::history_digest::HistoryDigest;
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::restore::{HashCheck, checkpoint_of, open_backup};
+use crate::tenant::Tenant;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
+use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::meta::timeline::TimelineStart;
-use quorate_store::store::builder::StoreBuilder;
 use std::path::Path;
 
 /// The source of a directory's data. The methods are called in this order, and may wait.
@@ -60,7 +61,7 @@ pub struct FinalState {
     pub term: u64,
     /// The revision of the last compaction.
     pub compact_revision: i64,
-    /// The number of keys, which the directory must have, too.
+    /// The number of keys with the prefix, which the directory must have, too.
     pub keys: u64,
     /// The leases; their `renewals` are ignored.
     pub leases: Vec<LeaseRecord>,
@@ -68,20 +69,34 @@ pub struct FinalState {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Builds the directory from `feed`, and returns when the feed has ended.
-pub fn follow(directories: &DataDirectories, cluster: &NewCluster, feed: &mut dyn Feed) -> anyhow::Result<Built> {
+/// Builds the directory from `feed`, and returns when the feed has ended. The feed has the whole cluster, of which the directory
+/// gets only the part that belongs to `prefix`.
+pub fn follow(
+    directories: &DataDirectories,
+    cluster: &NewCluster,
+    prefix: &[u8],
+    feed: &mut dyn Feed,
+) -> anyhow::Result<Built> {
     let position = Some((cluster.members.len() as u64, 1));
     build(directories, cluster, |builder| {
-        let mut history = HistoryDigest::default();
-        let backup = copy(&directories.download(), feed, builder, &mut history)?;
+        let (mut history, mut tenant) = (HistoryDigest::default(), Tenant::new(prefix));
+        let mut append = |revision: Revision, deletion: bool, key_value: &[u8]| {
+            if tenant.takes(key_value) {
+                builder.append(revision, deletion, key_value)?;
+                history.add(revision, deletion, key_value);
+            }
+            Ok::<(), DiskError>(())
+        };
+        let backup = copy(&directories.download(), feed, &mut append)?;
         feed.copied(&backup);
 
+        let mut last = backup.revision;
         let end = loop {
             match feed.next()? {
                 FeedEvent::Changes(changes) => {
                     for Change { revision, deletion, key_value } in changes {
-                        builder.append(revision, deletion, &key_value)?;
-                        history.add(revision, deletion, &key_value);
+                        append(revision, deletion, &key_value)?;
+                        last = revision.main;
                     }
                 }
                 FeedEvent::End(end) => break end,
@@ -91,14 +106,16 @@ pub fn follow(directories: &DataDirectories, cluster: &NewCluster, feed: &mut dy
         // The feed may have used the file again.
         let _ = std::fs::remove_file(directories.download());
 
-        let last = builder.last_revision().main.max(backup.revision);
         ensure!(last == end.revision, "the changes end at revision {last}, and etcd's at {}", end.revision);
         if history.keys() != end.keys {
             let (found, wanted) = (history.keys(), end.keys);
             bail!("etcd has {wanted} keys at revision {last}, but its changes lead to {found}: begin again");
         }
         let timeline_start = TimelineStart { parent_term: end.term, ..TimelineStart::default() };
-        Ok((checkpoint_at(end, backup, &history), BuildPlan { position, timeline_start, ..BuildPlan::default() }))
+        Ok((
+            tenant.narrow(checkpoint_at(end, backup, &history)),
+            BuildPlan { position, timeline_start, ..BuildPlan::default() },
+        ))
     })
 }
 
@@ -111,18 +128,13 @@ pub fn read_backup(file: &Path) -> anyhow::Result<Checkpoint> {
 fn copy(
     file: &Path,
     feed: &mut dyn Feed,
-    builder: &mut StoreBuilder,
-    history: &mut HistoryDigest,
+    append: impl FnMut(Revision, bool, &[u8]) -> Result<(), DiskError>,
 ) -> anyhow::Result<Checkpoint> {
     feed.download(file)?;
     let (reader, content) = open_backup(file, HashCheck::Required)?;
     std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
 
-    let taken = take_records(&reader, &mut |_| {}, |revision, deletion, key_value| {
-        builder.append(revision, deletion, key_value)?;
-        history.add(revision, deletion, key_value);
-        Ok(())
-    })?;
+    let taken = take_records(&reader, &mut |_| {}, append)?;
     Ok(checkpoint_of(content, taken))
 }
 

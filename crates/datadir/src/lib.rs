@@ -23,3 +23,4 @@ pub mod reading_disk;
 pub mod recover;
 pub mod restore;
 pub mod switch;
+mod tenant;

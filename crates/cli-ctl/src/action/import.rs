@@ -2,7 +2,8 @@
 //! changes until the user types `cut over`.
 //!
 //! `quorate_datadir::follow` writes the directory. Invariants: revisions stay those of etcd. The directory either has every
-//! change that etcd acknowledged before the import's last request, or does not exist.
+//! change that etcd acknowledged before the import's last request, or does not exist. With `--prefix`, that holds for
+//! the keys with the prefix, and the other keys may keep changing.
 
 mod builder;
 mod changes;
@@ -24,6 +25,7 @@ use self::changes::Progress;
 use self::source::Source;
 use self::users::AuthMonitor;
 use super::line::read_line;
+use super::pages::with_slash;
 use super::revision;
 use crate::client::Client;
 use crate::invocation::Invocation;
@@ -32,7 +34,7 @@ use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::new_member::{cluster, directories, fingerprint_note, next_step};
 use quorate_cli_common::print::write_out;
-use quorate_go_compat::counted;
+use quorate_go_compat::{counted, quote, word};
 
 /// The line that the user types to finish the import.
 const CUT_OVER: &str = "cut over";
@@ -60,6 +62,10 @@ pub(crate) async fn import(mut invocation: Invocation) -> Result<(), Failure> {
     let cluster = cluster(&invocation.values).map_err(Failure::failed)?;
     let directories = directories(&invocation.values, &format!("{}.quorate", invocation.values.text("name")));
     let cut_over = if invocation.values.is_set("now") { CutOver::Now } else { CutOver::OnCommand };
+    let prefix = word::bytes(&with_slash(invocation.values.text("prefix")));
+    if prefix.is_empty() && invocation.values.is_given("prefix") {
+        return Err(Failure::arguments("--prefix is empty: to import all keys, leave the flag out"));
+    }
     ensure_vacant(&directories)?;
 
     // The first connection is not retried forever, because the address or a certificate may be wrong.
@@ -71,36 +77,56 @@ pub(crate) async fn import(mut invocation: Invocation) -> Result<(), Failure> {
     });
     let mut client = Client::new(&settings).await?;
     client.connection(client.command_deadline()).await?;
+    if !prefix.is_empty() && final_state::count_keys(&mut client, &prefix).await? == 0 {
+        return Err(Failure::failed(format!("no key begins with {}; check --prefix", quote(&prefix))));
+    }
     let mut source = Source::new(client);
 
     let mut interrupt = Interrupt::listen()?;
-    let mut builder = Builder::start(directories.clone(), cluster.clone());
+    let mut builder = Builder::start(directories.clone(), cluster.clone(), prefix.clone());
     let end = tokio::select! {
-        end = copy_and_follow(&mut source, &mut builder, cut_over) => end,
+        end = copy_and_follow(&mut source, &mut builder, &prefix, cut_over) => end,
         () = interrupt.wait() => Err(interrupted()),
     };
+    let (revision, keys) = end.as_ref().map_or((0, 0), |end| (end.revision, end.keys));
     // A second signal exits at once. The next import removes the leftover files.
     let built = tokio::select! {
         built = builder.finish(end) => built?,
         () = interrupt.wait() => return Err(interrupted()),
     };
 
-    let (revision, data) = (built.checkpoint.revision, directories.data.display());
+    let data = directories.data.display();
     let (note, next) = (fingerprint_note(&cluster, &built), next_step(&invocation.values, &directories));
-    write_out(format!("Cut over at revision {revision}: {data} is ready.\n{note}{next}\n").as_bytes())?;
+    let part = match built.checkpoint.revision {
+        _ if prefix.is_empty() => String::new(),
+        first => {
+            format!("It has {} below {}, and continues at revision {first}.\n", counted(keys, "key"), quote(&prefix))
+        }
+    };
+    write_out(format!("Cut over at revision {revision}: {data} is ready.\n{part}{note}{next}\n").as_bytes())?;
 
     // A client may have written at the last moment. If etcd is stopped by now, there is nothing to check.
-    match revision::newest(source.client()).await {
-        Ok(newest) if newest > revision => Err(Failure::failed(format!(
-            "a client still wrote to the old cluster: {data} lacks {}. Stop the client, remove the directory and import again",
-            revisions(newest - revision)
-        ))),
-        _ => Ok(()),
-    }
+    let lacking = match revision::newest(source.client()).await {
+        Ok(newest) if newest > revision && prefix.is_empty() => revisions(newest - revision),
+        Ok(newest)
+            if newest > revision && final_state::has_changed(source.client(), &prefix, revision, keys).await? =>
+        {
+            format!("changes below {}", quote(&prefix))
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::failed(format!(
+        "a client still wrote to the old cluster: {data} lacks {lacking}. Stop the client, remove the directory and import again"
+    )))
 }
 
 /// Feeds the builder until the cut-over, and returns the state of etcd at that time.
-async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: CutOver) -> Result<FinalState, Failure> {
+async fn copy_and_follow(
+    source: &mut Source,
+    builder: &mut Builder,
+    prefix: &[u8],
+    cut_over: CutOver,
+) -> Result<FinalState, Failure> {
     let download = builder.claimed().await?;
     let cluster_id = source.download(&download).await?;
     let backup = builder.copy().await?;
@@ -108,11 +134,16 @@ async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: C
 
     let advice = match cut_over {
         CutOver::Now => String::new(),
-        CutOver::OnCommand => format!(" When all clients have stopped writing to etcd, type: {CUT_OVER}"),
+        CutOver::OnCommand if prefix.is_empty() => {
+            format!(" When all clients have stopped writing to etcd, type: {CUT_OVER}")
+        }
+        CutOver::OnCommand => {
+            format!(" When all clients have stopped writing below {}, type: {CUT_OVER}", quote(prefix))
+        }
     };
     write_out(format!("Copied revision {}, and following.{advice}\n", backup.revision).as_bytes())?;
 
-    let progress = Progress::new(cluster_id, backup.revision);
+    let progress = Progress::new(cluster_id, backup.revision, prefix);
     let (watch_source, monitor_source) = (source.clone(), source.clone());
     let final_state = async {
         if cut_over == CutOver::OnCommand {

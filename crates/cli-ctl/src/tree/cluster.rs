@@ -63,6 +63,11 @@ pub(super) const IMPORT: Command<Action> =
             PEER_URLS,
             NAME,
             Flag::new(
+                "prefix",
+                Kind::Text,
+                "Import only the keys below this directory, with their leases, users and quotas",
+            ),
+            Flag::new(
                 "now",
                 Kind::Bool,
                 "Cut over as soon as the copy has caught up, without waiting for a confirmation",

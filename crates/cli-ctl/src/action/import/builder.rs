@@ -44,13 +44,13 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    pub(super) fn start(directories: DataDirectories, cluster: NewCluster) -> Self {
+    pub(super) fn start(directories: DataDirectories, cluster: NewCluster, prefix: Vec<u8>) -> Self {
         let (commands, command_receiver) = mpsc::channel(REPLIES_WAITING_MAX);
         let (report_sender, reports) = mpsc::unbounded_channel();
         let (result, built) = oneshot::channel();
         std::thread::spawn(move || {
             let mut feed = Channels { commands: command_receiver, reports: report_sender };
-            let _ = result.send(follow(&directories, &cluster, &mut feed));
+            let _ = result.send(follow(&directories, &cluster, &prefix, &mut feed));
         });
         Self { commands, reports, built, has_seen_exit: Cell::new(false) }
     }

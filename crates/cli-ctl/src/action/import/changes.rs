@@ -32,20 +32,26 @@ const CHANGES: &str = "its changes";
 /// The revisions that the new directory and etcd have reached.
 pub(super) struct Progress {
     cluster_id: u64,
+    /// The prefix of the keys that are imported. The watch covers all keys, since only then a lost event leaves a gap.
+    prefix: Vec<u8>,
     /// The newest revision that was passed on.
     copied: watch::Sender<i64>,
     /// The newest revision that etcd has reported.
     newest: Cell<i64>,
-    /// The newest revision with a put that was passed on.
+    /// The newest revision that was passed on with a change of an imported key.
+    last_change: Cell<i64>,
+    /// The same for a put.
     last_put: Cell<i64>,
     /// The last revision that was received, and the hashes of its events at their first delivery.
     last_events: RefCell<(i64, BTreeSet<u64>)>,
 }
 
 impl Progress {
-    pub(super) fn new(cluster_id: u64, revision: i64) -> Self {
+    pub(super) fn new(cluster_id: u64, revision: i64, prefix: &[u8]) -> Self {
         Self {
             cluster_id,
+            prefix: prefix.to_vec(),
+            last_change: Cell::new(0),
             copied: watch::Sender::new(revision),
             newest: Cell::new(revision),
             last_put: Cell::new(0),
@@ -56,6 +62,25 @@ impl Progress {
     /// The newest revision of the directory.
     pub(super) fn copied(&self) -> i64 {
         *self.copied.borrow()
+    }
+
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    /// Returns the revision of the last change of an imported key.
+    pub(super) fn last_change(&self) -> i64 {
+        self.last_change.get()
+    }
+
+    fn note_changes(&self, events: &[Event]) {
+        for event in events.iter().filter(|event| event.kv.as_ref().is_some_and(|kv| kv.key.starts_with(&self.prefix)))
+        {
+            self.last_change.set(self.last_change().max(revision_of(event)));
+            if event.r#type() == EventType::Put {
+                self.last_put.set(self.last_put().max(revision_of(event)));
+            }
+        }
     }
 
     /// Returns the revision of the last put. It advances while clients write, but not when leases expire.
@@ -153,10 +178,9 @@ async fn watch_once(
         }
 
         progress.check_replayed_events(&reply.events)?;
+        progress.note_changes(&reply.events);
         let changes = changes_after(copied, reply.events)?;
         if let Some(last) = changes.last().map(|change| change.revision.main) {
-            let last_put = changes.iter().rfind(|change| !change.deletion).map(|change| change.revision.main);
-            progress.last_put.set(last_put.unwrap_or(progress.last_put()));
             builder.apply(changes).await?;
             progress.copied.send_replace(last);
         }

@@ -1,6 +1,6 @@
 //! Reads the state of etcd at the cut-over that no watch delivers: leases, compaction and alarms.
 //!
-//! Invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the
+//! Invariant: all of it is read while no imported key changes, but for the TTLs of leases. Those are read after the
 //! last put, since a lease that is granted again under its old id leaves no other trace. Keys may expire meanwhile, or
 //! a cut-over with many leases would never end.
 
@@ -44,24 +44,40 @@ pub(super) async fn read(
         let leases = leases(client, backup, &mut known).await?;
         let alarms = client.call_with_timeout(pb::AlarmRequest::default()).await?.alarms;
         let compact_revision = compact_revision(client, backup.compact_revision, revision).await?;
-        let keys = keys(client).await?;
+        let keys = count_keys(client, progress.prefix()).await?;
         users.check(client).await?;
 
         ensure_still_at(revision, progress, client).await?;
-        Ok(FinalState { revision, term, compact_revision, keys, leases, alarms })
+        Ok(FinalState { revision: progress.copied(), term, compact_revision, keys, leases, alarms })
     };
     source.retry("its final state", attempt).await
 }
 
+/// Fails if an imported key has changed after `revision`.
 async fn ensure_still_at(revision: i64, progress: &Progress, client: &mut Client) -> Result<(), AttemptError> {
-    if progress.poll(client).await?.revision != revision || progress.copied() != revision {
+    progress.wait_for_revision(progress.poll(client).await?.revision).await;
+    if progress.last_change() > revision {
         return Err(AttemptError::Transient("clients still write, or keys expire with their leases".to_owned()));
     }
     Ok(())
 }
 
-async fn keys(client: &mut Client) -> Result<u64, CallError> {
-    let (key, range_end) = range_of(b"");
+/// Returns whether a key with the prefix was written or deleted after the cut-over, at which there were `keys` of them.
+pub(super) async fn has_changed(
+    client: &mut Client,
+    prefix: &[u8],
+    revision: i64,
+    keys: u64,
+) -> Result<bool, CallError> {
+    let (key, range_end) = range_of(prefix);
+    let min_mod_revision = revision + 1;
+    let newer = pb::RangeRequest { key, range_end, min_mod_revision, keys_only: true, limit: 1, ..Default::default() };
+    let reply = client.call_without_deadline(newer).await?;
+    Ok(!reply.kvs.is_empty() || reply.count.unsigned_abs() != keys)
+}
+
+pub(super) async fn count_keys(client: &mut Client, prefix: &[u8]) -> Result<u64, CallError> {
+    let (key, range_end) = range_of(prefix);
     let all = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
     Ok(client.call_without_deadline(all).await?.count.unsigned_abs())
 }
