@@ -75,18 +75,24 @@ pub struct BackupReader<'a> {
     key: Option<Key>,
     plan: &'a RestorePlan,
     accepts_differences: bool,
+    before_compaction: &'a dyn Fn(&Store),
 }
 
 impl<'a> BackupReader<'a> {
     /// Creates a reader for `plan`.
     pub fn new(storage: &'a dyn ObjectStorage, key: Option<Key>, plan: &'a RestorePlan) -> Self {
-        Self { storage, key, plan, accepts_differences: false }
+        Self { storage, key, plan, accepts_differences: false, before_compaction: &|_| {} }
     }
 
     /// Sets whether a restore continues when its digest differs from the uploader's. The uploader's store may have been
     /// the corrupt one.
     pub fn accepting_differences(self, accepts_differences: bool) -> Self {
         Self { accepts_differences, ..self }
+    }
+
+    /// Shows the store to `before_compaction` each time before old versions are removed from it, and at the restore point.
+    pub fn observed_by(self, before_compaction: &'a dyn Fn(&Store)) -> Self {
+        Self { before_compaction, ..self }
     }
 
     /// Returns the base from which the restore starts.
@@ -191,7 +197,7 @@ impl<'a> BackupReader<'a> {
         if is_short || !is_reached && replay.position(store) < self.plan.range.last {
             return Err(ReadError::TooShort(revision));
         }
-        compact_and_checkpoint(store)?;
+        self.compact_and_checkpoint(store)?;
         Ok(replay.finish(store))
     }
 
@@ -220,7 +226,7 @@ impl<'a> BackupReader<'a> {
         self.read(&objects, bytes_read, progress, |header, body| {
             replay.apply_chunk(header, body, store)?;
             if store.bytes_since_checkpoint() > CHECKPOINT_BYTES {
-                compact_and_checkpoint(store)?;
+                self.compact_and_checkpoint(store)?;
             }
             Ok(())
         })
@@ -257,11 +263,12 @@ impl<'a> BackupReader<'a> {
         }
         Ok(false)
     }
-}
 
-/// Frees the space of compacted revisions, and makes the store durable.
-fn compact_and_checkpoint(store: &mut Store) -> Result<(), DiskError> {
-    while store.maintain(MAINTAIN_BYTES)? {}
-    store.free_garbage(usize::MAX);
-    store.checkpoint().map(drop)
+    /// Frees the space of compacted revisions, and makes the store durable.
+    fn compact_and_checkpoint(&self, store: &mut Store) -> Result<(), DiskError> {
+        (self.before_compaction)(store);
+        while store.maintain(MAINTAIN_BYTES)? {}
+        store.free_garbage(usize::MAX);
+        store.checkpoint().map(drop)
+    }
 }

@@ -118,6 +118,28 @@ pub struct RestorePlan {
 }
 
 impl RestorePlan {
+    /// Returns a plan for each base of the lineage up to this plan's own, oldest first. Each leads as far towards this plan's
+    /// restore point as the log after its base does.
+    pub fn for_each_base<'a>(&'a self, lineage: impl Iterator<Item = &'a StoredSeries>) -> impl Iterator<Item = Self> {
+        let earlier =
+            lineage.filter(|series| series.directory < self.series.directory).map(StoredSeries::without_damaged);
+        earlier.chain([self.series.clone()]).flat_map(move |series| {
+            let is_own = series.directory == self.series.directory;
+            let (ranges, mut bases) = (series.restorable_ranges(), series.bases.clone());
+            bases.retain(|base| !is_own || *base <= self.base);
+            bases.into_iter().filter_map(move |base| {
+                let range = *ranges.iter().rfind(|range| range.from.index <= base.index)?;
+                let plan = Self { base, ..self.clone() };
+                let is_last = is_own && range == self.range;
+                Some(if is_last {
+                    plan
+                } else {
+                    Self { series: series.clone(), range, target: Target::End, cutoff: None, ..plan }
+                })
+            })
+        })
+    }
+
     /// Whether the wanted revision is only guessed to be in the open end of the range, and a later recovery has begun
     /// below it. A recovery begins beyond every revision before it, so the guess is then wrong.
     fn is_overtaken(&self, all_series: &[&StoredSeries]) -> bool {

@@ -72,6 +72,14 @@ pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> Result
     find_with(url, Selector { series_prefix: series.to_owned(), ..Selector::new(target, now_s()) }, key)
 }
 
+/// Works like [`find`], with the flags of `ctl`'s commands.
+pub async fn find_by_flags(target: Target, values: &Values) -> anyhow::Result<RestorePoint> {
+    let (url, key) = (values.text("backup").to_owned(), key(values)?);
+    let series_prefix = values.text("backup-order").to_owned();
+    let selector = Selector { series_prefix, series_flag: "--backup-order", ..Selector::new(target, now_s()) };
+    Ok(tokio::task::spawn_blocking(move || find_with(&url, selector, key)).await??)
+}
+
 fn find_with(url: &str, selector: Selector, key: Option<Key>) -> Result<RestorePoint, RestoreError> {
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
@@ -92,10 +100,8 @@ pub struct Restored {
 impl Restored {
     /// Restores a point in time for one of `ctl`'s commands.
     pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, RestoreOutcome)> {
-        let (url, key) = (values.text("backup").to_owned(), key(values)?);
-        let series_prefix = values.text("backup-order").to_owned();
-        let selector = Selector { series_prefix, series_flag: "--backup-order", ..Selector::new(target, now_s()) };
-        Ok(tokio::task::spawn_blocking(move || Self::of(&mut find_with(&url, selector, key)?)).await??)
+        let mut found = find_by_flags(target, values).await?;
+        Ok(tokio::task::spawn_blocking(move || Self::of(&mut found)).await??)
     }
 
     /// Restores what was found.
@@ -106,7 +112,8 @@ impl Restored {
         })
     }
 
-    fn restore_into_temp(
+    /// Restores the plan of one reader, and tries no other objects.
+    pub fn restore_into_temp(
         source: &BackupReader<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(Self, ReachedPoint), ReadError> {

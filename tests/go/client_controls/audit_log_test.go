@@ -40,15 +40,15 @@ func TestAuthorsSurviveRestartsAndAreInTheBackup(t *testing.T) {
 	expired, _ := PutExpiring(t, anna, 4, "3", "app/k")
 
 	lines := []string{
-		`^revision 2: "1" \(` + stamp + `, by anna, from 127.0.0.2:\d+\)$`,
-		`^revision 3: deleted \(` + stamp + `, by ben, from 127.0.0.3:\d+\)$`,
-		fmt.Sprintf(`^revision 5: deleted \(%s, lease %016x was revoked, by ben, from `, stamp, revoked.ID),
-		fmt.Sprintf(`^revision 7: deleted \(%s, lease %016x expired\)$`, stamp, expired),
+		`^` + stamp + `, by anna, from 127.0.0.2:\d+, revision 2: "1"$`,
+		`^` + stamp + `, by ben, from 127.0.0.3:\d+, revision 3: deleted$`,
+		fmt.Sprintf(`^%s, lease %016x was revoked, by ben, from \S+, revision 5: deleted$`, stamp, revoked.ID),
+		fmt.Sprintf(`^%s, lease %016x expired, revision 7: deleted$`, stamp, expired),
 	}
 	d.await("history app/k", lines...)
 	d.run("backup stop")
 	whole := d.run("history app/k")
-	d.as("ben").run("history app/k", `by anna\)$`)
+	d.as("ben").run("history app/k", `by anna, revision 2: `)
 	d.as("ben").ends(1, "history other", "permission denied")
 	d.run("history app/k -w json", `"Events":\[`, `"Authors":\[\{.*"user":"anna"`)
 

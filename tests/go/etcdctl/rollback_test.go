@@ -33,7 +33,7 @@ func TestRollback(t *testing.T) {
 			}
 			// Only Quorate knows the authors.
 			history := func(key string) string {
-				return regexp.MustCompile(`(?m) \(\S+Z, from 127\S+\)$`).ReplaceAllString(ctl("history", key), "")
+				return regexp.MustCompile(`(?m)^\S+Z, from 127\S+, `).ReplaceAllString(ctl("history", key), "")
 			}
 			expect := func(got, expected string) {
 				t.Helper()

@@ -1,26 +1,31 @@
-//! `history`: the changes of one key since the last compaction, with their authors.
+//! `history`: the changes of one key since the last compaction, or in a backup, with their authors.
 //!
 //! A server without the method `History` is asked with a watch, which gives the same changes without authors.
+
+mod backup;
+mod value;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::target::Target;
+use quorate_go_compat::flags::Values;
 use quorate_go_compat::{Timestamp, escape, lease_text, quote, word};
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{HistoryRequest, HistoryResponse, KeyVersion};
 use serde_json::{Value, json};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, mpsc};
 use tokio::time::sleep;
 
+use self::value::{Differences, decode};
 use crate::client::{Client, Watch};
 use crate::invocation::{Invocation, printer};
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::point::Point;
 use quorate_cli_common::print::{Format, Printable, Printer, write_out};
-use quorate_cli_common::restored::Restored;
+use quorate_cli_common::restored::find_by_flags;
 use quorate_cli_common::watch_reply::WatchReply;
 
 /// The interval between progress requests. The server does not answer them while the watch is still catching up.
@@ -38,10 +43,22 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
     }
 
     let (mut client, printer) = invocation.client().await?;
-    match read_pages(&key, async |request| client.call_with_timeout(request).await).await {
-        Err(CallError { code: Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
-        history => print(printer, &key, &history?),
+    let history = match read_pages(&mut client, &key).await {
+        Err(CallError { code: Code::Unimplemented, .. }) => by_watch(client, &key).await?,
+        history => history?,
+    };
+    if printer.format == Format::Simple && history.versions.is_empty() && history.compact_revision > 0 {
+        let revision = history.compact_revision;
+        eprintln!(
+            "No change since the compaction at revision {revision}. For earlier ones, see the audit log or --backup."
+        );
     }
+
+    let mut output = Output::new(printer, &invocation.values);
+    for version in history.versions {
+        output.add(version).await?;
+    }
+    output.finish(&key, history.header)
 }
 
 async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failure> {
@@ -52,23 +69,27 @@ async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failu
         .transpose()
         .map_err(|error| Failure::arguments(error.to_string()))?;
     let printer = printer(&*invocation.settings()?);
-    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &invocation.values).await?;
-    quorate_cli_common::restored::print_notes(&outcome);
+    let found = find_by_flags(at.map_or(Target::End, Target::from), &invocation.values).await?;
 
-    let reader = restored.store().reader();
-    let history = read_pages(&key, async |request| reader.history(&request)).await.map_err(anyhow::Error::from)?;
-    print(printer, &key, &history)
+    // The versions are printed as they are found, because a backup may hold more of them than fit into memory.
+    let (sender, mut versions) = mpsc::channel(1);
+    let wanted = key.clone();
+    let reading = std::thread::spawn(move || backup::read(&found, &wanted, &sender));
+    let mut output = Output::new(printer, &invocation.values);
+    while let Some(version) = versions.recv().await {
+        output.add(version).await?;
+    }
+
+    let revision = reading.join().map_err(|_| Failure::failed("the backup was not read to its end"))??;
+    output.finish(&key, Some(pb::ResponseHeader { revision, ..Default::default() }))
 }
 
 /// Reads all pages, and returns the versions in the order of their revisions.
-async fn read_pages<E>(
-    key: &Bytes,
-    mut fetch: impl AsyncFnMut(HistoryRequest) -> Result<HistoryResponse, E>,
-) -> Result<HistoryResponse, E> {
+async fn read_pages(client: &mut Client, key: &Bytes) -> Result<HistoryResponse, CallError> {
     let request = HistoryRequest { key: key.clone(), ..HistoryRequest::default() };
-    let mut history = fetch(request.clone()).await?;
+    let mut history = client.call_with_timeout(request.clone()).await?;
     while let Some(before) = history.versions.last().map(|oldest| oldest.revision).filter(|_| history.more) {
-        let page = fetch(HistoryRequest { before, ..request.clone() }).await?;
+        let page = client.call_with_timeout(HistoryRequest { before, ..request.clone() }).await?;
         history.versions.extend(page.versions);
         history.more = page.more;
     }
@@ -141,27 +162,57 @@ async fn read(
     }
 }
 
-fn print(printer: Printer, key: &Bytes, history: &HistoryResponse) -> Result<(), Failure> {
-    if printer.format == Format::Simple {
-        if history.versions.is_empty() && history.compact_revision > 0 {
-            let revision = history.compact_revision;
-            eprintln!(
-                "No change since the compaction at revision {revision}. For earlier ones, see the audit log or --backup."
-            );
+/// Prints versions, oldest first.
+struct Output<'a> {
+    printer: Printer,
+    /// The command of `--decode`, or empty.
+    decoder: &'a str,
+    /// `None` with `--whole`.
+    differences: Option<Differences>,
+    /// The versions so far, in the formats that are one document.
+    versions: Vec<KeyVersion>,
+}
+
+impl<'a> Output<'a> {
+    fn new(printer: Printer, values: &'a Values) -> Self {
+        let differences = (!values.is_set("whole")).then(Differences::default);
+        Self { printer, decoder: values.text("decode"), differences, versions: Vec::new() }
+    }
+
+    async fn add(&mut self, mut version: KeyVersion) -> Result<(), Failure> {
+        if !self.decoder.is_empty() && !version.deleted {
+            let failure =
+                |error| Failure::failed(format!("--decode failed for revision {}: {error}", version.revision));
+            version.value = decode(self.decoder, &version.value).await.map_err(failure)?.into();
         }
-        return write_out(history.versions.iter().map(line).collect::<String>().as_bytes());
+        if self.printer.format != Format::Simple {
+            self.versions.push(version);
+            return Ok(());
+        }
+
+        let change = match &mut self.differences {
+            _ if version.deleted => "deleted".to_owned(),
+            Some(differences) => differences.describe(&version.value),
+            None => quote(&version.value),
+        };
+        write_out(format!("{}revision {}: {change}\n", author_text(&version), version.revision).as_bytes())
     }
 
-    let events = history.versions.iter().map(|version| event(key, version)).collect();
-    let mut text =
-        printer.render(Printable::Watch(&WatchReply { header: history.header, events, ..Default::default() }))?;
+    fn finish(self, key: &Bytes, header: Option<pb::ResponseHeader>) -> Result<(), Failure> {
+        let Self { printer, versions, .. } = self;
+        if printer.format == Format::Simple {
+            return Ok(());
+        }
+        let events = versions.iter().map(|version| event(key, version)).collect();
+        let mut text = printer.render(Printable::Watch(&WatchReply { header, events, ..Default::default() }))?;
 
-    // The JSON is that of a watch, with one more field.
-    if let Some(end) = text.iter().rposition(|&byte| byte == b'}').filter(|_| printer.format == Format::Json) {
-        let authors: Value = history.versions.iter().filter(|version| has_author(version)).map(author_json).collect();
-        text.splice(end..end, format!(",\"Authors\":{authors}").into_bytes());
+        // The JSON is that of a watch, with one more field.
+        if let Some(end) = text.iter().rposition(|&byte| byte == b'}').filter(|_| printer.format == Format::Json) {
+            let authors: Value = versions.iter().filter(|version| has_author(version)).map(author_json).collect();
+            text.splice(end..end, format!(",\"Authors\":{authors}").into_bytes());
+        }
+        write_out(&text)
     }
-    write_out(&text)
 }
 
 fn event(key: &Bytes, it: &KeyVersion) -> Event {
@@ -178,8 +229,8 @@ fn time_of(version: &KeyVersion) -> Option<String> {
     (version.unix_s != 0).then(|| Timestamp::of_unix_s(version.unix_s).to_seconds())
 }
 
-fn line(version: &KeyVersion) -> String {
-    let change = if version.deleted { "deleted".to_owned() } else { quote(&version.value) };
+/// Returns the known facts about a version's origin, each followed by a comma.
+fn author_text(version: &KeyVersion) -> String {
     let end = if version.expired { "expired" } else { "was revoked" };
     let author = [
         time_of(version),
@@ -187,10 +238,7 @@ fn line(version: &KeyVersion) -> String {
         (!version.user.is_empty()).then(|| format!("by {}", escape(version.user.as_bytes()))),
         (!version.address.is_empty()).then(|| format!("from {}", escape(version.address.as_bytes()))),
     ];
-
-    let author = author.into_iter().flatten().collect::<Vec<_>>().join(", ");
-    let author = if author.is_empty() { author } else { format!(" ({author})") };
-    format!("revision {}: {change}{author}\n", version.revision)
+    author.into_iter().flatten().map(|fact| fact + ", ").collect()
 }
 
 fn author_json(version: &KeyVersion) -> Value {

@@ -13,7 +13,7 @@ pub(crate) const PASS_LOGIN: Flag = Flag::new(
 );
 
 /// `ETCDCTL_USER` and its v2 form `ETCDCTL_USERNAME` may have the password after a colon.
-const LOGIN_VARIABLES: [&str; 6] =
+pub(super) const LOGIN_VARIABLES: [&str; 6] =
     ["ETCDCTL_USER", "ETCDCTL_USERNAME", "ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
 /// Returns the variables that `command` must not inherit. Another of our commands needs the login, and decides about its own command.

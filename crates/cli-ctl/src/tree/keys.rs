@@ -127,18 +127,29 @@ pub(super) const COMPACTION: Command<Action> = Command {
         .example("PROGRAM compaction 1234")
 };
 
-pub(super) const HISTORY: Command<Action> =
-    leaf("history <key>", "Shows the earlier values of a key", &history::history)
-        .completing(Lookup::Key)
-        .group(KEY_VALUE)
-        .long("Shows each value that a key has had since the last compaction, with its revision and its author.")
-        .flags(&[
-            BACKUP,
-            KEY_FILE,
-            BACKUP_SERIES,
-            Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
-        ])
-        .example("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
+pub(super) const HISTORY: Command<Action> = leaf(
+    "history <key>",
+    "Shows the earlier values of a key",
+    &history::history,
+)
+.completing(Lookup::Key)
+.group(KEY_VALUE)
+.long(
+    "Shows each value that a key has had since the last compaction, with its time, author and revision. A long value
+is shown as its difference from the previous one. With --backup, the list reaches back as far as the backup.",
+)
+.flags(&[
+    BACKUP,
+    KEY_FILE,
+    BACKUP_SERIES,
+    Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
+    Flag::new("decode", Kind::Text, "shell command that reads a value and prints it as text, such as \"auger decode\""),
+    Flag::new("whole", Kind::Bool, "print each value whole and on one line, instead of differences"),
+])
+.example(
+    "PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod\n\
+             PROGRAM history /registry/deployments/shop/web --decode=\"auger decode\"",
+);
 
 pub(super) const REVISION: Command<Action> =
     leaf("revision [options]", "Shows the current revision, or the revision at a point in time", &revision::revision)

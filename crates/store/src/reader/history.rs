@@ -1,5 +1,6 @@
 //! Lists the versions of one key with their authors.
 
+use super::StoreReader;
 use crate::error::Error;
 use crate::mvcc::state::{Core, decode_key_value};
 use crate::storage::key_index::Version;
@@ -40,6 +41,20 @@ pub(super) fn history(core: &Core, request: &HistoryRequest) -> Result<HistoryRe
         |version: &Version| describe(view.read(version.location).map_err(|error| core.report_corruption(&error))?);
     let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
     Ok(HistoryResponse { header, versions, more: wanted.len() < kept.len(), compact_revision })
+}
+
+impl StoreReader {
+    /// Returns the versions of a key after a revision, oldest first. It includes compacted versions that
+    /// [`crate::store::Store::maintain`] has not removed yet, so it must not answer a client.
+    pub fn stored_versions(&self, key: &[u8], after: i64) -> impl Iterator<Item = Result<KeyVersion, Error>> {
+        let state = self.core.state.read();
+        let all = state.index.get(key);
+        let wanted: Vec<Version> = all.range(all.partition_point(|version| version.main <= after)..all.len()).collect();
+        let view = state.view.clone();
+        wanted.into_iter().map(move |version| {
+            describe(view.read(version.location).map_err(|error| self.core.report_corruption(&error))?)
+        })
+    }
 }
 
 fn describe(record: Record) -> Result<KeyVersion, Error> {

@@ -1,0 +1,60 @@
+//! Collects the versions of a key while a backup is replayed from its oldest base, so that no compaction hides one.
+//!
+//! Invariant: the user is told of every span of revisions whose changes could not be read.
+
+use std::cell::{Cell, RefCell};
+
+use quorate_backup::restore::BackupReader;
+use quorate_backup::restore_plan::format_time;
+use quorate_cli_common::restored::{Restored, print_notes};
+use quorate_datadir::from_backup::{RestoreOutcome, RestorePoint};
+use quorate_go_compat::io_text::with_causes;
+use quorate_proto::quoratepb::KeyVersion;
+use quorate_store::store::Store;
+use tokio::sync::mpsc;
+
+/// Sends the versions up to the restore point, oldest first, and returns the revision of that point. It blocks.
+pub(super) fn read(found: &RestorePoint, key: &[u8], versions: &mpsc::Sender<KeyVersion>) -> anyhow::Result<i64> {
+    // The revision up to which all versions were sent, and the first error of reading one.
+    let (seen, unreadable) = (Cell::new(0), RefCell::new(None));
+    let collect = |store: &Store| {
+        let reader = store.reader();
+        for version in reader.stored_versions(key, seen.get()) {
+            match version {
+                Ok(version) => drop(versions.blocking_send(version)),
+                Err(error) => drop(unreadable.borrow_mut().get_or_insert(error)),
+            }
+        }
+        seen.set(seen.get().max(reader.revision()));
+    };
+
+    // The series and the log index that the last replay has reached.
+    let mut covered = (String::new(), 0);
+    for plan in found.plan.for_each_base(found.lineage("")) {
+        let (base, directory) = (plan.base, &plan.series.directory);
+        if *directory == covered.0 && base.index <= covered.1 {
+            continue;
+        }
+        let (revision, time) = (base.revision, format_time(base.unix_s));
+        match seen.get() {
+            0 => eprintln!("Reading the backup from revision {revision} at {time}."),
+            seen if seen < revision => {
+                eprintln!("Warning: changes between revision {seen} and revision {revision} at {time} may be missing.")
+            }
+            _ => {}
+        }
+
+        let source = BackupReader::new(&*found.storage, found.key.clone(), &plan).observed_by(&collect);
+        let is_last = *directory == found.plan.series.directory;
+        match Restored::restore_into_temp(&source, &mut |_| {}) {
+            Ok((_, reached)) if is_last && plan.range == found.plan.range => {
+                print_notes(&RestoreOutcome { plan: plan.clone(), reached });
+                break;
+            }
+            Ok((_, reached)) => covered = (directory.clone(), reached.index),
+            Err(error) if is_last && base == found.plan.base => return Err(error.into()),
+            Err(error) => eprintln!("{}; trying a later copy of the store", with_causes(&error)),
+        }
+    }
+    unreadable.take().map_or(Ok(seen.get()), |error| Err(error.into()))
+}
