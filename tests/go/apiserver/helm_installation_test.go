@@ -44,16 +44,22 @@ type controlPlane struct {
 	kubeconfig string
 }
 
-func startControlPlane(t *testing.T) controlPlane {
-	// No controller here would release a deleted claim. The other two flags save CPU time.
-	k := start(t, []*Server{Single(t, Programs(t).Server)}, "--disable-admission-plugins=StorageObjectInUseProtection",
-		"--etcd-compaction-interval=0", "--enable-priority-and-fairness=false")
+// withControllers runs these controllers on an API server.
+func withControllers(t *testing.T, k *kubernetes, controllers string) controlPlane {
 	c := controlPlane{k, filepath.Join(t.TempDir(), "kubeconfig")}
 	Must(t, os.WriteFile(c.kubeconfig, fmt.Appendf(nil, `{apiVersion: v1, kind: Config, current-context: tests,
 contexts: [{name: tests, context: {cluster: tests, user: admin}}], users: [{name: admin, user: {token: %q}}],
 clusters: [{name: tests, cluster: {server: %q, insecure-skip-tls-verify: true}}]}`, token, c.url), 0o600))
 	Beside(t, "kube-controller-manager", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0",
-		"--controllers=statefulset,disruption,job,garbagecollector")
+		"--controllers="+controllers)
+	return c
+}
+
+func startControlPlane(t *testing.T) controlPlane {
+	// No controller here would release a deleted claim. The other two flags save CPU time.
+	k := start(t, []*Server{Single(t, Programs(t).Server)}, "--disable-admission-plugins=StorageObjectInUseProtection",
+		"--etcd-compaction-interval=0", "--enable-priority-and-fairness=false")
+	c := withControllers(t, k, "statefulset,disruption,job,garbagecollector")
 
 	class := object{"provisioner": "tests", "allowVolumeExpansion": true,
 		"metadata": object{"name": "growing", "annotations": object{"storageclass.kubernetes.io/is-default-class": "true"}}}

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -119,6 +118,37 @@ func (k *kubernetes) watchAdditions(t *testing.T, path string) (expect func(name
 	}
 }
 
+// move imports the cluster behind a gate into a new one, and leads the gate there. It calls meanwhile while the import follows.
+func move(t *testing.T, g *gate, old *Server, meanwhile func(), flags ...string) *Server {
+	moved := NewServer(t, Programs(t).Server, "default")
+	command := exec.Command(Programs(t).Control, append([]string{"ctl", "--endpoints", old.ClientURL, "import", "--data-dir", moved.DataDir,
+		"--initial-cluster", "default=" + moved.PeerURL, "--initial-advertise-peer-urls", moved.PeerURL}, flags...)...)
+	command.Args[0] = "quorate"
+	words, err := command.StdinPipe()
+	Must(t, err)
+	told, err := command.StdoutPipe()
+	Must(t, err)
+	command.Stderr = os.Stderr
+	Must(t, command.Start())
+	t.Cleanup(func() { command.Process.Kill() })
+	lines := bufio.NewScanner(told)
+	if !lines.Scan() || !strings.Contains(lines.Text(), "following") {
+		t.Fatal(lines.Text())
+	}
+	meanwhile()
+
+	// From here on the API server reaches nobody, so it writes nothing.
+	g.lead("127.0.0.1:1")
+	fmt.Fprintln(words, "cut over")
+	for lines.Scan() {
+	}
+	Must(t, command.Wait())
+	moved.Start("", "new")
+	moved.AwaitReady()
+	g.lead(moved.Endpoint())
+	return moved
+}
+
 // An API server moves from etcd to Quorate while it runs: its own clients' watches go on, and nobody has to list anything again.
 func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
 	programs := Programs(t)
@@ -134,32 +164,10 @@ func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
 	Must(t, k.ask("POST", maps, configMap("still-in-etcd", 10), nil))
 	expect("still-in-etcd")
 
-	moved := NewServer(t, programs.Server, "default")
-	link := filepath.Join(t.TempDir(), "quorate")
-	Must(t, os.Symlink(programs.Control, link))
-	command := exec.Command(link, "ctl", "--endpoints", old.ClientURL, "import", "--data-dir", moved.DataDir,
-		"--initial-cluster", "default="+moved.PeerURL, "--initial-advertise-peer-urls", moved.PeerURL)
-	words, err := command.StdinPipe()
-	Must(t, err)
-	told, err := command.StdoutPipe()
-	Must(t, err)
-	command.Stderr = os.Stderr
-	Must(t, command.Start())
-	lines := bufio.NewScanner(told)
-	if !lines.Scan() || !strings.Contains(lines.Text(), "following") {
-		t.Fatal(lines.Text())
-	}
-	Must(t, k.ask("POST", maps, configMap("while-it-follows", 10), nil))
-	expect("while-it-follows")
-	// From here on the API server reaches nobody, so nobody writes.
-	g.lead("127.0.0.1:1")
-	fmt.Fprintln(words, "cut over")
-	for lines.Scan() {
-	}
-	Must(t, command.Wait())
-	moved.Start("", "new")
-	moved.AwaitReady()
-	g.lead(moved.Endpoint())
+	move(t, g, old, func() {
+		Must(t, k.ask("POST", maps, configMap("while-it-follows", 10), nil))
+		expect("while-it-follows")
+	})
 	Eventually(t, startLimit, "a write through the API server", func() error {
 		return k.ask("POST", maps, configMap("in-quorate", 10), nil)
 	})

@@ -1,7 +1,9 @@
 package backup
 
 import (
+	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,4 +59,53 @@ func TestARollbackWritesOnlyKeysThatWereClearlyNamed(t *testing.T) {
 	p.expect(p.ctl(s, "rollback", "app/db", "--prefix", to), 0, "Rolled back 2 keys")
 	p.expect(p.ctl(s, "rollback", "orders", to, "--dry-run"), 0, "1 key to write")
 	p.expect(p.ctl(s, "rollback", "", "--prefix", to), 0, "Rolled back 1 key")
+}
+
+func TestOneRollbackTakesSeveralNamesOrPatternsOrANamespace(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	own := []string{"/r/namespaces/shop", "/r/pods/shop/a", "/r/services/specs/shop/a", "/r/x.io/widgets/shop/a"}
+	others := []string{"/r/clusterroles/shop", "/r/namespaces/shop2", "/r/pods/a/shop", "/r/pods/shop2/a", "/r/x.io/widgets/shop", "/r2/pods/shop/a"}
+	for _, key := range slices.Concat(own, others) {
+		PutKey(t, s, key, "secret")
+	}
+	to := "--to=" + p.write(s, "uploaded")
+
+	for _, line := range []string{
+		"/r/namespaces/shop /r/pods/shop /r/pods/shop/ /r/services/specs/shop/ /r/x.io/widgets/shop/",
+		"--pattern /r/namespaces/shop /r/*/shop/* /r/*/*/shop/*",
+		"/r --kubernetes-namespace=shop",
+		"/r --kubernetes-namespace=shop --backup=" + p.path,
+	} {
+		p.expect(p.ctl(s, "del", "/r", "--prefix"), 0, "")
+		got := p.ctl(s, append([]string{"rollback", to, "-w", "json"}, strings.Fields(line)...)...)
+		var report struct {
+			Changes   []struct{ Action, Key string }
+			Written   int
+			Revisions []int64 `json:"written_revisions"`
+		}
+		Must(t, json.Unmarshal([]byte(got.Stdout), &report))
+		if got.Code != 0 || len(report.Changes) != 4 || report.Written != 4 || len(report.Revisions) != 1 || strings.Contains(got.Stdout, "secret") {
+			t.Errorf("%s: %+v", line, got)
+		}
+		p.expect(got, 0, "4 keys to write")
+		if keys := strings.Fields(p.ctl(s, "get", "/r", "--prefix", "--keys-only").Stdout); !slices.Equal(keys, own) {
+			t.Errorf("%s restored %v", line, keys)
+		}
+	}
+	p.expect(p.ctl(s, "rollback", "/r/*/shop/", to), 0, "only with --pattern")
+	p.expect(p.ctl(s, "rollback", "/r", "--kubernetes-namespace=", to), 128, "one namespace")
+	p.expect(p.ctl(s, "rollback", "/r", "", "--prefix", to), 128, "the name is empty")
+}
+
+func TestARollbackNeedsNoLargeResponseForTheValuesThatItLeavesAlone(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	for number := range 40 {
+		PutKey(t, s, fmt.Sprint("app/", number), strings.Repeat("v", 50_000))
+	}
+	to := fmt.Sprint("--to=", PutKey(t, s, "app/small", "good"))
+	PutKey(t, s, "app/small", "bad")
+	p.expect(p.ctl(s, "rollback", "app/", to, "--max-recv-bytes=20000"), 0, "Rolled back 1 key")
 }

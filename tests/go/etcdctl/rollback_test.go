@@ -97,7 +97,7 @@ func TestRollback(t *testing.T) {
 			expect(ctl("get", "config/a", "--print-value-only"), "2\nline\n")
 
 			written := ctl("rollback", "config/", to)
-			expect(written[strings.Index(written, "303 keys"):], fmt.Sprintf(end, "")+"Rolled back 303 keys in 4 transactions.\n")
+			expect(written[strings.Index(written, "303 keys"):], fmt.Sprintf(end, "")+"Rolled back 303 keys in 1 transaction.\n")
 			then, err := client.Get(t.Context(), "config/", clientv3.WithPrefix(), clientv3.WithRev(good))
 			Must(t, err)
 			now, err := client.Get(t.Context(), "config/", clientv3.WithPrefix())
@@ -113,6 +113,16 @@ func TestRollback(t *testing.T) {
 			expect(strings.Join(values(now), "\n"), strings.Join(values(then), "\n"))
 			expect(ctl("get", "other", "--print-value-only"), "2\n")
 			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
+
+			// A key that has changed after --until is a conflict, also among more keys than one list of comparisons holds.
+			deleted, err := client.Delete(t.Context(), "config/many/", clientv3.WithPrefix())
+			Must(t, err)
+			put("config/many/200", "later")
+			if said := ctl("rollback", "config/many/", to, fmt.Sprint("--until=", deleted.Header.Revision)); !strings.Contains(said, "Rolled back 299 keys") ||
+				!strings.Contains(said, `so not written: "config/many/200"`) {
+				t.Error(said)
+			}
+			expect(ctl("get", "config/many/200", "--print-value-only"), "later\n")
 
 			Must(t, second(client.Compact(t.Context(), changed)))
 			expect(history("config/a"), fmt.Sprintf("revision %d: \"2\\nline\"\nrevision %d: \"1\"\n", changed, now.Kvs[0].ModRevision))

@@ -47,13 +47,22 @@ impl Change {
 
     /// Describes the change. `creation` is the verb for a key that does not exist.
     pub(super) fn line(&self, creation: &str, shows_values: bool) -> String {
-        let (verb, values) = match (&self.wanted, &self.current_preview) {
-            (Some(wanted), Some(current)) => ("change", format!("{current} -> {}", preview(wanted))),
-            (Some(wanted), None) => (creation, preview(wanted)),
-            (None, current) => ("delete", current.clone().unwrap_or_default()),
-        };
-        let key = quote(&self.key);
+        let (verb, key, values) = (self.verb(creation), quote(&self.key), self.values());
         if shows_values { format!("{verb:7} {key}: {values}\n") } else { format!("{verb:7} {key}\n") }
+    }
+
+    pub(super) fn verb<'a>(&self, creation: &'a str) -> &'a str {
+        match (&self.wanted, &self.current_preview) {
+            (Some(_), Some(_)) => "change",
+            (Some(_), None) => creation,
+            (None, _) => "delete",
+        }
+    }
+
+    /// Returns the beginnings of the current and the desired value, as far as they exist.
+    pub(super) fn values(&self) -> String {
+        let values = [self.current_preview.clone(), self.wanted.as_deref().map(preview)];
+        values.into_iter().flatten().collect::<Vec<_>>().join(" -> ")
     }
 
     pub(super) fn bytes(&self) -> usize {

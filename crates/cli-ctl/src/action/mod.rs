@@ -28,6 +28,7 @@ pub(crate) mod maintenance;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod member_keep;
+mod nested;
 pub(crate) mod only_cluster;
 pub(crate) mod pages;
 pub(crate) mod queue;

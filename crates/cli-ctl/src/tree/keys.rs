@@ -159,7 +159,7 @@ pub(super) const REVISION: Command<Action> =
         .example("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
 pub(super) const ROLLBACK: Command<Action> = leaf(
-    "rollback <key or prefix> --to=<revision or time>",
+    "rollback <key or prefix>... --to=<revision or time>",
     "Restores a key, or the keys below a prefix, to an earlier point in time",
     &rollback::rollback,
 )
@@ -168,7 +168,7 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
 .group(KEY_VALUE)
 .long(
     "Does a point-in-time restore of keys, to an earlier revision or time, and shows what it changes. A name that could mean
-one key as well as a prefix needs --exact or --prefix.
+one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
 Keys that did not exist then are deleted. The command skips and reports keys that have leases, and keys that another
 client changes at the same time. `history` shows the revisions of a key. For compacted revisions, use --backup.
@@ -178,6 +178,8 @@ client changes at the same time. `history` shows the revisions of a key. For com
     Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
     Flag::new("prefix", Kind::Bool, "restore all keys that begin with the name"),
     Flag::new("exact", Kind::Bool, "restore only the key with this name"),
+    Flag::new("pattern", Kind::Bool, "read * in a name as any text without a slash; a final slash includes all keys below"),
+    Flag::new("kubernetes-namespace", Kind::Text, "restore this namespace; the name is the API server's --etcd-prefix (repeatable)"),
     Flag::new("until", Kind::Int, "undo only the changes up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     SHOW_VALUES,
@@ -186,7 +188,8 @@ client changes at the same time. `history` shows the revisions of a key. For com
     KEY_FILE,
     BACKUP_SERIES,
 ])
-.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234");
+.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234\n\
+     PROGRAM rollback /registry --kubernetes-namespace=shop --to=\"10m ago\"");
 
 /// `watch`; also a line of its own interactive form.
 pub(super) const WATCH: Command<Action> = leaf(

@@ -2,8 +2,7 @@
 //!
 //! The complete guard compares every key of the plan. With `--prune`, it also requires that each gap between two keys is
 //! empty or holds only keys with leases, so locks never disturb it. A list of comparisons can express neither this "or"
-//! nor more than `--max-txn-ops` conditions. Each condition is therefore a nested transaction that reads at a future
-//! revision if it fails. The server checks for such a read before it writes, and rejects the whole request.
+//! nor more than `--max-txn-ops` conditions. Each condition is therefore a nested transaction.
 //!
 //! If the complete guard does not fit into a request, one comparison covers the whole range. That comparison notices every
 //! write but no deletion, so the caller must read the keys again afterwards.
@@ -13,16 +12,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::action::change::{Change, transaction};
+use crate::action::nested::{FAN_OUT, OPERATIONS_MAX, abort, conditions, group, nest, or_else};
 
-/// The default of `--max-txn-ops`.
-const OPERATIONS_MAX: usize = 128;
-/// The most entries of a nested transaction. The server adds up the longest lists of a transaction and of those around
-/// it, and applies `--max-txn-ops` to that sum, so a tree of short lists holds far more than one long list.
-const FAN_OUT: usize = 16;
 /// The most keys for which the complete guard is built. This bounds its memory.
 const KEYS_MAX: usize = 32_768;
 
@@ -51,7 +45,7 @@ impl Guard {
         let changed = changes.iter().map(|change| (&change.key, change.revision));
         let unchanged = self.unchanged.iter().map(|kv| (&kv.key, kv.mod_revision));
         let keys: Vec<_> = changed.chain(unchanged).map(key_is_unmodified).collect();
-        let mut conditions: Vec<_> = keys.chunks(FAN_OUT).map(|some| or_else(some.to_vec(), self.abort())).collect();
+        let mut conditions = conditions(&keys, &self.range.0);
         conditions.extend(self.gaps().map(|(first, end)| self.no_configuration(&first, &end)));
 
         let conditions = group(nest(conditions));
@@ -95,32 +89,8 @@ impl Guard {
             target_union: Some(TargetUnion::Lease(0)),
             ..empty.clone()
         };
-        or_else(vec![empty], or_else(vec![leased], self.abort()))
+        or_else(vec![empty], or_else(vec![leased], abort(&self.range.0)))
     }
-
-    /// Returns the read that makes the server reject the request. Its key is one that the user may read.
-    fn abort(&self) -> pb::RequestOp {
-        let read = pb::RangeRequest { key: self.range.0.clone(), revision: i64::MAX, ..Default::default() };
-        pb::RequestOp { request: Some(Request::RequestRange(read)) }
-    }
-}
-
-/// Groups operations into a tree of transactions, until at most [`FAN_OUT`] are left at its top.
-fn nest(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
-    while operations.len() > FAN_OUT {
-        operations = operations.chunks(FAN_OUT).map(|some| group(some.to_vec())).collect();
-    }
-    operations
-}
-
-fn group(success: Vec<pb::RequestOp>) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestTxn(pb::TxnRequest { success, ..Default::default() })) }
-}
-
-/// Returns a transaction that runs an operation unless all comparisons hold.
-fn or_else(compare: Vec<pb::Compare>, operation: pb::RequestOp) -> pb::RequestOp {
-    let request = pb::TxnRequest { compare, failure: vec![operation], ..Default::default() };
-    pb::RequestOp { request: Some(Request::RequestTxn(request)) }
 }
 
 fn key_is_unmodified((key, revision): (&Bytes, i64)) -> pb::Compare {
