@@ -318,3 +318,7 @@ func TestManual(t *testing.T) {
 		t.Error("the manual has no command that could be run")
 	}
 }
+
+func TestAThrowAwayMember(t *testing.T) {
+	withPrograms(t, Programs(t).Control).followSection("recipes.md", "A throw-away member for tests")
+}
