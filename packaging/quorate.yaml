@@ -21,6 +21,10 @@ initial-advertise-peer-urls: http://localhost:2380
 # Bytes of data, history included, before writes that need more space are refused.
 # quota-backend-bytes: 2147483648
 
-# How much history to keep. Kubernetes compacts by itself.
+# How much history a new cluster keeps. This does not apply to older, migrated or restored data, or to a member that joins.
+quorate-new-data-retention: 24h
+
+# These lines take precedence and apply to any data, so use them in a cluster of several members. A retention of 0 keeps all
+# history, until a client such as Kubernetes compacts.
 # auto-compaction-mode: periodic
 # auto-compaction-retention: 24h

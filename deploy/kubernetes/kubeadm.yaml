@@ -14,3 +14,7 @@ etcd:
     caFile: /etc/quorate/pki/ca.crt
     certFile: /etc/quorate/pki/client.crt
     keyFile: /etc/quorate/pki/client.key
+apiServer:
+  extraArgs:
+    # The members compact, because the API server does not have the role root.
+    - {name: etcd-compaction-interval, value: "0"}

@@ -176,6 +176,33 @@ groups:
             Use the dashboard at `/dashboard` on a member to find the keys that are growing. Delete the keys that you do
             not need and compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
 
+      # While authentication is on, the client port has only the metric that names no prefix.
+      - alert: QuoratePrefixQuotaWarning
+        expr: >-
+          max by (job, prefix, kind) ((quorate_prefix_quota_used{job=~"quorate.*"}
+          > 0.8 * quorate_prefix_quota_limit{job=~"quorate.*"})
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1)
+          or on (job) max by (job) (quorate_prefix_quota_warning{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: {{ or $labels.prefix "a prefix" }} exceeds 80 % of its quota'
+          description: >-
+            Run `quorate ctl limit list` to see the use of each quota. Delete keys below the prefix, or raise its quota with
+            `quorate ctl limit set`.
+
+      - alert: QuorateHistoryShortened
+        expr: sum by (job) (increase(quorate_early_compactions_total{job=~"quorate.*"}[1h])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: the history was compacted before its retention had passed'
+          description: >-
+            Writes go on. Run `quorate ctl du` to find the keys that fill the history, raise `--quota-backend-bytes` on all
+            members, or lower `--auto-compaction-retention`.
+
       - alert: QuorateBackupUnsafe
         expr: >-
           max by (job) (quorate_backup_problem{job=~"quorate.*"}

@@ -236,6 +236,46 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quorate_prefix_quota_used{job="quorate",instance="a",kind="bytes",prefix="full/"}'
+        values: 90x10
+      - series: 'quorate_prefix_quota_limit{job="quorate",instance="a",kind="bytes",prefix="full/"}'
+        values: 100x10
+      - series: 'quorate_prefix_quota_used{job="quorate",instance="a",kind="bytes",prefix="good/"}'
+        values: 70x10
+      - series: 'quorate_prefix_quota_limit{job="quorate",instance="a",kind="bytes",prefix="good/"}'
+        values: 100x10
+      - series: 'quorate_prefix_quota_warning{job="quorate",instance="a"}'
+        values: 1x10
+      - series: 'quorate_prefix_quota_warning{job="quorate-unnamed",instance="b"}'
+        values: 1x10
+      - series: 'quorate_prefix_quota_warning{job="quorate-good",instance="c"}'
+        values: 0x10
+      - series: 'quorate_early_compactions_total{job="quorate",instance="a"}'
+        values: 0x4 1x5
+      - series: 'quorate_early_compactions_total{job="quorate-good",instance="c"}'
+        values: 3x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuoratePrefixQuotaWarning", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuoratePrefixQuotaWarning", alertstate="firing",
+              severity="warning", job="quorate", kind="bytes", prefix="full/"}
+            value: 1
+          - labels: >-
+              ALERTS{alertname="QuoratePrefixQuotaWarning", alertstate="firing",
+              severity="warning", job="quorate-unnamed"}
+            value: 1
+      - expr: ALERTS{alertname="QuorateHistoryShortened", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateHistoryShortened", alertstate="firing",
+              severity="warning", job="quorate"}
+            value: 1
+
+  - interval: 1m
+    input_series:
       - series: 'quorate_quota_warning{job="quorate",instance="bad"}'
         values: 1x10
       - series: 'quorate_quota_warning{job="quorate",instance="good"}'

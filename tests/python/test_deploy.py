@@ -36,8 +36,13 @@ VOTERS = ["m0", "m1", "m2"]
 
 MEMBERS = [*VOTERS, "replica"]
 
-RARE_METRICS = {"etcd_debugging_server_alarms", "etcd_network_snapshot_send_failures"}
-"""Members show these only after something went wrong."""
+RARE_METRICS = {
+    "etcd_debugging_server_alarms",
+    "etcd_network_snapshot_send_failures",
+    "quorate_prefix_quota_limit",
+    "quorate_prefix_quota_used",
+}
+"""Members show these only after something went wrong, or once a prefix has a quota."""
 
 PAGES_WITH_OTHER_NAMES = {"formats.md", "rust-library.md", "testing.md"}
 """These name crates and buckets that look like metrics."""

@@ -60,6 +60,8 @@ const PARTS: [(&str, &[Tool]); 20] = [
             OPENSSL,
             OLD_SERVER,
             HISTORY,
+            IP,
+            command!("unshare", "util-linux"),
             command!("kube-apiserver", ""),
             command!("kube-controller-manager", ""),
             command!("kubectl", ""),

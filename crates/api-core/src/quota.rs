@@ -1,9 +1,11 @@
 //! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store until it is applied, so that concurrent
 //! writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it also raises the quota alarm.
+//! If an early compaction is about to make room, the write waits for that instead.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota. [`quorate_store::reader::space`] recognizes them.
 
+use futures::future::{Either, select};
 use quorate_consensus::api::Refusal;
 use quorate_member::{CallError, MemberHandle, PendingBytes};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -14,6 +16,7 @@ use quorate_store::error::Error;
 use quorate_store::meta::quota::{Admission, QUOTA_ALARM, Quota};
 use quorate_store::reader::space::Ceiling;
 use std::cell::LazyCell;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -26,6 +29,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// A write up to this size may overtake the writes that are waiting for space, provided that it can reserve its own
 /// space at once.
 const SMALL_BYTES: u64 = 4 << 10;
+
+/// A write that has waited this long for an early compaction raises the alarm. That tells a leader with a larger quota.
+const ALARM_AFTER: Duration = Duration::from_secs(1);
+/// It is refused if no compaction has begun after this much more, as happens under a leader without a retention.
+const REFUSAL_AFTER: Duration = Duration::from_secs(3);
 
 /// Tracks how much of the storage quota is reserved for this member's writes in flight.
 #[derive(Default)]
@@ -69,7 +77,7 @@ impl QuotaReservations {
         }
 
         let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
-        let mut attempt = move || {
+        let reserve_now = move || {
             if may_grow(member, bytes) {
                 return self.reserve_within(member, limits.quota, bytes);
             }
@@ -77,6 +85,15 @@ impl QuotaReservations {
                 Ceiling::Quota => Err(Admission::Never),
                 Ceiling::Reserve => self.reserve_within(member, limits.quota.with_reserve(), bytes),
                 Ceiling::Unlimited => self.reserve_within(member, Quota { bytes: 0 }, bytes),
+            }
+        };
+
+        let mut attempt = move || {
+            // Look before and after the attempt, because a compaction may end or become due meanwhile.
+            let expected_room = expects_room(member);
+            match reserve_now() {
+                Err(Admission::Never) if expected_room || expects_room(member) => Err(Admission::Later),
+                outcome => outcome,
             }
         };
 
@@ -90,7 +107,14 @@ impl QuotaReservations {
             member.read_barrier().await?;
             Ok::<_, CallError>(self.wait_in_queue(bytes, &mut attempt).await)
         };
-        match timeout(member.call_timeout(), reserving).await {
+        let (reserving, in_vain) = (pin!(reserving), pin!(until_waiting_is_in_vain(member, bytes)));
+        let waiting = async {
+            match select(reserving, in_vain).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right(_) => Ok(None),
+            }
+        };
+        match timeout(member.call_timeout(), waiting).await {
             Ok(Ok(Some(reserved))) => Ok(reserved),
             Ok(Ok(None)) => Err(raise_quota_alarm(member).await.into()),
             Ok(Err(error)) => Err(error),
@@ -134,6 +158,38 @@ impl QuotaReservations {
         match quota.admits(member.reader().space().live_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(reserved),
             not_now => Err(not_now),
+        }
+    }
+}
+
+/// Returns whether an early compaction is due or under way, or has made room so that the alarm is about to be cleared.
+fn expects_room(member: &MemberHandle) -> bool {
+    let (limits, reader) = (member.limits(), member.reader());
+    let space = reader.space().parts();
+    if limits.history_to_keep(space).is_some() {
+        return reader.pruned_revision() < reader.revision();
+    }
+    limits.compacts_early && space.has_alarm && limits.quota.has_headroom(space.current_bytes + space.history_bytes)
+}
+
+/// Returns once a write of `bytes` has waited for a compaction that the leader does not begin.
+async fn until_waiting_is_in_vain(member: &MemberHandle, bytes: u64) {
+    let reader = member.reader();
+    loop {
+        let pruned = reader.pruned_revision();
+        let is_stuck = || expects_room(member) && !may_grow(member, bytes) && reader.compact_revision() <= pruned;
+        sleep(ALARM_AFTER).await;
+        if !is_stuck() {
+            continue;
+        }
+
+        // An alarm that stays would stop the writes even if the compaction is only late.
+        if !member.limits().sticky_nospace && !reader.space().has_quota_alarm() {
+            raise_quota_alarm(member).await;
+        }
+        sleep(REFUSAL_AFTER).await;
+        if is_stuck() {
+            return;
         }
     }
 }

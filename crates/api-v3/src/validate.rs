@@ -71,11 +71,19 @@ macro_rules! by_method {
 by_method!(Applied: pb::MemberListRequest, pb::MemberRemoveRequest, pb::MemberUpdateRequest, pb::MemberPromoteRequest);
 by_method!(Applied: pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest);
 by_method!(Applied: pb::MoveLeaderRequest, pb::DowngradeRequest, BackupRequest, pb::AuthenticateRequest);
-by_method!(Applied: own::ActivityRequest, own::KillRequest, own::UsageRequest, own::LimitRequest, own::MemberAllowRequest);
+by_method!(Applied: own::KillRequest, own::UsageRequest, own::LimitRequest, own::MemberAllowRequest);
 by_method!(Linearizable: pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest);
 by_method!(Provisional: pb::CompactionRequest, pb::AuthEnableRequest, pb::AuthDisableRequest);
 by_method!(Provisional: pb::AuthUserDeleteRequest, pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest);
 by_method!(Provisional: pb::AuthRoleDeleteRequest, pb::AuthRoleGrantPermissionRequest, pb::AuthRoleRevokePermissionRequest);
+
+impl RequestMessage for own::ActivityRequest {
+    fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {
+        // Any user may ask for the limits alone, as for the status. The handler leaves out those of other users' prefixes.
+        let wants_only_limits = *self == Self { limits: true, ..Self::default() };
+        Ok((AuthAction::Call(if wants_only_limits { Method::Status } else { incoming.method }), Freshness::Applied))
+    }
+}
 
 impl RequestMessage for RangeRequest {
     fn validate(&self, incoming: &IncomingRequest<'_>) -> Validated<'_> {

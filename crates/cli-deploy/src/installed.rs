@@ -26,7 +26,8 @@ pub(crate) fn salvage(bytes: &[u8], wanted: &Document) -> Document {
 /// Returns whether a configuration has just the settings that the package gave it.
 pub(crate) fn is_example(installed: &Document) -> bool {
     let example = Document::read(EXAMPLE).expect("the package's file is valid");
-    installed.differences(&example).is_empty()
+    // An upgrade of the package leaves the file as it is, so it may lack the retention.
+    installed.differences(&example).iter().all(|&key| key == "quorate-new-data-retention" && !installed.has(key))
 }
 
 /// Returns every reason not to replace a configuration, because one flag overrides them all.
@@ -95,4 +96,15 @@ fn foreign_settings(
             directory.show(&format!("{name}/{OWN_FILE}")),
         )
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_an_upgraded_package_is_still_its_example() {
+        let with = |line| Document::read(&EXAMPLE.replace("quorate-new-data-retention: 24h", line)).unwrap();
+        assert!(is_example(&with("")) && !is_example(&with("quorate-new-data-retention: 1h")));
+    }
 }

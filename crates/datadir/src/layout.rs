@@ -105,6 +105,21 @@ impl DataDirectories {
         Ok(())
     }
 
+    fn new_data_marker(&self) -> PathBuf {
+        self.member().join("new-data-retention")
+    }
+
+    /// Returns whether `--quorate-new-data-retention` applies to this directory.
+    pub fn is_new_data(&self) -> bool {
+        self.new_data_marker().exists()
+    }
+
+    /// Records that `--quorate-new-data-retention` applies to this directory.
+    pub fn mark_new_data(&self) -> anyhow::Result<()> {
+        let marker = self.new_data_marker();
+        create_marker(&marker).map(drop).with_context(|| format!("cannot write {}", marker.display()))
+    }
+
     /// The marker file that says that a recovery has set the member's data aside. It means nothing once the member has begun.
     pub(crate) fn set_aside(&self) -> PathBuf {
         self.member().join("set-aside")

@@ -2,7 +2,7 @@
 //!
 //! This module chooses the revision and the time, and proposes the compaction as a client would. As in etcd, every member
 //! keeps the schedule and only the leader compacts, so that a new leader can continue it. Revisions within the retention
-//! are never compacted.
+//! are left to [`crate::early_compaction`].
 
 use crate::call_error::CallError;
 use crate::handle::MemberHandle;

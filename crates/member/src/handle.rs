@@ -90,12 +90,21 @@ pub struct Limits {
     pub quota: quorate_store::meta::quota::Quota,
     /// `--quorate-sticky-nospace`: the NOSPACE alarm stays until an operator disarms it.
     pub sticky_nospace: bool,
+    /// Whether the member has a retention, so that its history gives way to writes.
+    pub compacts_early: bool,
     /// `--watch-progress-notify-interval`: the time between progress notifications to watchers that ask for them.
     pub progress_interval: Duration,
     /// `--warning-unary-request-duration`: a unary call that takes longer is logged as slow.
     pub slow_request: Duration,
     /// `--warning-apply-duration`: a warning is logged if applying an entry or looking up a range takes longer.
     pub slow_apply: Duration,
+}
+
+impl Limits {
+    /// Returns how many bytes of history an early compaction keeps, or `None` if none is due under these limits.
+    pub fn history_to_keep(&self, space: quorate_store::meta::quota::Space) -> Option<u64> {
+        self.quota.history_to_keep(space, self.request_bytes_max as u64).filter(|_| self.compacts_early)
+    }
 }
 
 /// A handle to the running member. All client connections share it, and clones are cheap.

@@ -11,6 +11,7 @@ mod cluster_version;
 mod command_times;
 mod compactor;
 mod config;
+mod early_compaction;
 mod feature_level;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]

@@ -1,4 +1,4 @@
-//! Warns before the store reaches its quota, and clears the NOSPACE alarm once there is space again.
+//! Warns before the store or a prefix reaches its quota, and clears the NOSPACE alarm once there is space again.
 //!
 //! [`quorate_store::meta::quota`] defines the stages, and `api-core/quota.rs` raises the alarm. Only alarms that the quota
 //! raised are cleared: an alarm that an operator raised stays until it is disarmed. A member that is down or lags cannot see
@@ -7,11 +7,14 @@
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
+use quorate_go_compat::escape;
 use quorate_net::ticker;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
+use quorate_store::meta::limits::{self, is_same_limit};
 use quorate_store::meta::quota::QUOTA_ALARM;
 use std::time::Duration;
 
@@ -20,9 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks the store's size for as long as the member runs.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
-    let mut is_warned = false;
+    let (mut is_warned, mut warned_prefixes) = (false, Vec::new());
     loop {
         ticker::tick(POLL_INTERVAL).await;
+        warned_prefixes = warn_of_prefixes(&handle, &warned_prefixes);
         let quota = handle.limits().quota;
         let live_bytes = handle.reader().space().live_bytes();
         if quota.should_warn(live_bytes) != is_warned {
@@ -61,6 +65,25 @@ fn clearable_alarms(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember
         [AlarmType::Nospace as i32, QUOTA_ALARM].contains(&alarm.alarm) && is_mine
     });
     alarms
+}
+
+/// Returns the quotas of prefixes that are nearly used, and logs those that are not in `warned`.
+fn warn_of_prefixes(handle: &MemberHandle, warned: &[Limit]) -> Vec<Limit> {
+    let mut nearly_used = Vec::new();
+    for status in handle.reader().access().limits().iter().filter(|status| limits::should_warn(status)) {
+        let Some((limit, kind)) = limits::prefix_quota(status) else { continue };
+        if !warned.iter().any(|known| is_same_limit(known, limit)) {
+            tracing::warn!(
+                prefix = escape(&limit.name),
+                kind,
+                used = status.used,
+                quota = limit.amount,
+                "a prefix is near or above its quota: delete keys there, or raise it with `quorate ctl limit set`"
+            );
+        }
+        nearly_used.push(limit.clone());
+    }
+    nearly_used
 }
 
 fn log_usage(is_warned: bool, live_bytes: u64, quota_bytes: u64) {

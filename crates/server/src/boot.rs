@@ -114,7 +114,7 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
     }
 }
 
-fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
+fn serve(mut config: Config, greeting: Greeting) -> anyhow::Result<()> {
     if config.operations.reports_next_release {
         quorate_net::version::report_next();
     }
@@ -143,6 +143,9 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
 
     let data = open_data(&config, start, &held, &runtime, &prepared.tls.dialer, &ports)
         .map_err(|error| with_advice(&config, error))?;
+    if config.directories.is_new_data() {
+        config.operations.auto_compaction = config.operations.auto_compaction.or(config.operations.new_data_compaction);
+    }
     let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 

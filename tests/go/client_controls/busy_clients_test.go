@@ -56,7 +56,7 @@ func TestTheHeaviestAreNamedAcrossMembersAfterTheyHaveGone(t *testing.T) {
 		d.json(line, new(map[string]any))
 	}
 
-	for _, line := range []string{"clients", "top --by=keys --once", "slow", "du app/", "limit list", "limit set user:web --requests=1", "clients kill user:batch"} {
+	for _, line := range []string{"clients", "top --by=keys --once", "slow", "du app/", "limit set user:web --requests=1", "clients kill user:batch"} {
 		d.as("web").ends(1, line, "permission denied")
 	}
 	c.Members[2].Kill()

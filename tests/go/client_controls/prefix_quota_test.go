@@ -47,3 +47,29 @@ func TestAWriteBeyondAPrefixQuotaIsRefusedAtEveryMember(t *testing.T) {
 		d.ends(1, "limit set "+wrong, "quorate: ")
 	}
 }
+
+func TestATenantSeesOnlyItsOwnQuota(t *testing.T) {
+	metrics := "http://" + Address(t)
+	d := single(t, "--listen-metrics-urls="+metrics)
+	d.run("put app/a 12345")
+	for _, limit := range []string{"prefix:app/ --bytes=11", "prefix:other/ --keys=7", "prefix:a --keys=7", "user:other --requests=7"} {
+		d.run("limit set " + limit)
+	}
+	d.ends(1, "put app/b "+strings.Repeat("v", 100), "would exceed that limit")
+	d.addUsers("web")
+	if listed := d.as("web").run("limit list", `prefix:app/ +11 B +10 B +1 `); strings.Contains(listed, "7") {
+		t.Errorf("the tenant sees the limits of others:\n%s", listed)
+	}
+
+	_, page := Page(t, d.server.ClientURL+"/metrics")
+	if strings.Contains(page, "app/") || Samples(page)["quorate_prefix_quota_warning"] != "1" {
+		t.Error("the client port must show the warning, and no prefix")
+	}
+	_, page = Page(t, metrics+"/metrics")
+	for name, wanted := range map[string]string{"limit": "11", "used": "10", "refusals_total": "1"} {
+		if line := fmt.Sprintf(`quorate_prefix_quota_%s{kind="bytes",prefix="app/"} %s`, name, wanted); !strings.Contains(page, line+"\n") {
+			t.Errorf("the metrics lack %s", line)
+		}
+	}
+	d.server.AwaitLog("a prefix is near or above its quota: delete keys there, or raise it with `quorate ctl limit set`")
+}

@@ -11,8 +11,7 @@ const newControlPlane = "Set up a new control plane"
 // deploy/kubernetes/kubeadm.yaml.
 func (c *cluster) initExternal() {
 	// The members connect from the workstation's first address, so their certificates must name it.
-	c.run(`quorate init prod m1=10.0.0.1,%s m2=10.0.0.2,%[1]s m3=10.0.0.3,%[1]s --config-dir=. --data-dir=data
-		sed -i /^auto-compaction-/d prod/*/quorate.yaml`, workstationAddress)
+	c.run(`quorate init prod m1=10.0.0.1,%s m2=10.0.0.2,%[1]s m3=10.0.0.3,%[1]s --config-dir=. --data-dir=data`, workstationAddress)
 	c.run("%s", kubernetesPage.inline(c.t, "cert user prod"))
 	c.run("mkdir -p nodes/node1/root/etc/quorate/pki; cp prod/kubernetes/* nodes/node1/root/etc/quorate/pki")
 	for number := 1; number <= 3; number++ {
@@ -21,8 +20,7 @@ func (c *cluster) initExternal() {
 	}
 
 	c.await("", ". prod/env; quorate ctl endpoint health")
-	c.run(". prod/env; quorate ctl auth apply prod/users.json; %s; %s", kubernetesPage.inline(c.t, "user add kubernetes"),
-		kubernetesPage.inline(c.t, "user grant-role kubernetes"))
+	c.run(". prod/env; quorate ctl auth apply prod/users.json; %s", kubernetesPage.block(c.t, newControlPlane, "user add kubernetes"))
 
 	c.configure(read(c.t, "../../../deploy/kubernetes/kubeadm.yaml"))
 	c.onFirstNode(kubernetesPage.block(c.t, newControlPlane, "kubeadm init"))

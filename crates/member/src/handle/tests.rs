@@ -16,6 +16,7 @@ fn handle() -> MemberHandle {
         lease_ttl_s_min: 2,
         quota: Quota { bytes: 0 },
         sticky_nospace: false,
+        compacts_early: false,
         progress_interval: Duration::MAX,
         slow_request: Duration::MAX,
         slow_apply: Duration::MAX,

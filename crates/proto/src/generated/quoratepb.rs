@@ -2327,6 +2327,9 @@ pub struct Checkpoint {
     /// The limits that operators have set, oldest first.
     #[prost(message, repeated, tag = "52")]
     pub limits: ::prost::alloc::vec::Vec<Limit>,
+    /// From feature level 6 on: for the first of the `limits`, in their order, what the prefix holds apart from its use of the reserve.
+    #[prost(uint64, repeated, tag = "56")]
+    pub limit_bases: ::prost::alloc::vec::Vec<u64>,
     /// Absent: the cluster was bootstrapped without data, and has not reached feature level 4.
     #[prost(message, optional, tag = "53")]
     pub timeline: ::core::option::Option<Timeline>,

@@ -241,6 +241,10 @@ pub(super) fn open_data(
     if !has_wal {
         remove_unused_store(&directories)?;
         (identity, bootstrap) = start.map_or_else(|| find_start(config, runtime, dialer, ports), Ok)?;
+        // Only a member that bootstraps an empty cluster knows voters. One that joins must not compact a history that others kept.
+        if config.operations.new_data_compaction.is_some() && !has_store && !bootstrap.conf_state.voters.is_empty() {
+            directories.mark_new_data()?;
+        }
     } else if !has_store {
         bail!(
             "there is a log in {}, but no store in {}. Is this the --data-dir that the member ran with, and its disk mounted? Only if the \

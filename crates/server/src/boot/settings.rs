@@ -22,6 +22,7 @@ pub(super) fn of_member(config: &Config, etcd_may_lead: bool) -> MemberConfig {
         lease_ttl_s_min: i64::try_from(lease_ttl_s_min).expect("bounded by the longest election timeout"),
         quota: Quota { bytes: config.limits.quota_bytes },
         sticky_nospace: config.integrity.sticky_nospace,
+        compacts_early: config.operations.auto_compaction.is_some(),
         progress_interval: config.limits.progress_interval,
         slow_request: config.operations.warning_unary_request_duration,
         slow_apply: config.operations.warning_apply_duration,

@@ -156,7 +156,7 @@ async fn page(
     path: &str,
     query: &str,
 ) -> Response<ReplyBody> {
-    let found = match respond_monitoring(server, method, headers, path, query).await {
+    let found = match respond_monitoring(server, method, headers, path, query, true).await {
         Some(response) => Some(response),
         None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => {
             Some(method_not_allowed(Some("GET")))
@@ -179,9 +179,10 @@ async fn respond_monitoring(
     headers: &HeaderMap,
     path: &str,
     query: &str,
+    is_client_port: bool,
 ) -> Option<Response<ReplyBody>> {
     if path == "/metrics" {
-        return Some(metrics_page(headers, metrics_page::page(server)));
+        return Some(metrics_page(headers, metrics_page::page(server, is_client_port)));
     }
     let probe = health::Probe::find(path);
     if probe.is_none() && path != "/health" {

@@ -38,6 +38,7 @@ pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped:
 
 async fn respond(server: Arc<ServerState>, request: Request<Incoming>) -> Response<ReplyBody> {
     let query = request.uri().query().unwrap_or("");
-    let found = respond_monitoring(&server, request.method(), request.headers(), request.uri().path(), query).await;
+    let found =
+        respond_monitoring(&server, request.method(), request.headers(), request.uri().path(), query, false).await;
     found.unwrap_or_else(not_found)
 }

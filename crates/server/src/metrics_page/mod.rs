@@ -4,6 +4,7 @@ mod calls;
 mod disk;
 mod network;
 mod node;
+mod prefix_quotas;
 mod process;
 mod store;
 
@@ -12,11 +13,12 @@ use quorate_telemetry::metrics::Histogram;
 use quorate_telemetry::metrics::exposition::Exposition;
 
 /// The text of `/metrics`.
-pub(crate) fn page(server: &ServerState) -> String {
+pub(crate) fn page(server: &ServerState, is_client_port: bool) -> String {
     let mut out = Exposition::default();
     server.metrics.show(&mut out);
     calls::grpc(&mut out, server);
     store::store(&mut out, server);
+    prefix_quotas::prefix_quotas(&mut out, server, is_client_port);
     node::node(&mut out, server);
     disk::disk(&mut out, server);
     network::network(&mut out, server);

@@ -64,6 +64,8 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
         "Total size of the underlying database logically in use in bytes.",
     )
     .show(shown_size(stats.live_bytes));
+    out.gauge("quorate_store_history_bytes", "The part of the live data that a compaction can free.")
+        .show(server.handle.reader().space().parts().history_bytes);
     out.gauge("quorate_store_file_bytes", "Size of the store on disk after compression.").show(stats.file_bytes);
     out.gauge("quorate_store_compression_pending_segments", "Segments that compression has yet to look at.")
         .show(stats.pending_compressions);

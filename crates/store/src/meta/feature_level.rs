@@ -18,8 +18,8 @@ impl FeatureLevel {
     pub const V0_4: Self = Self(4);
     /// Releases 0.5.0 to 0.7.0: snapshots in which compressed segments travel as they are stored.
     pub const V0_5: Self = Self(5);
-    /// Release 0.8.0: the names of removed members, the revision that a restored cluster raises at its first start, and
-    /// limits that suspend a permanent one.
+    /// Release 0.8.0: the names of removed members, the revision that a restored cluster raises at its first start,
+    /// limits that suspend a permanent one, and the reserve of a prefix's quota.
     pub const V0_8: Self = Self(6);
     /// The level of the previous release.
     pub const PREVIOUS: Self = Self::V0_5;

@@ -5,11 +5,17 @@
 
 use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
+use crate::meta::quota::Quota;
 use quorate_proto::quoratepb::limit::Kind;
 use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
 
 /// The most limits in a cluster. While there are any, each call is compared with all of them.
 pub const LIMITS_MAX: usize = 256;
+
+/// The smallest reserve of a prefix, so that one maintenance write fits above any quota.
+const RESERVE_BYTES_MIN: u64 = 4 << 10;
+/// The `base` of a limit that has seen no write.
+const NO_BASE: u64 = u64::MAX;
 
 /// Returns whether two limits differ at most in their amount and their end.
 pub fn is_same_limit(one: &Limit, other: &Limit) -> bool {
@@ -33,6 +39,21 @@ pub fn permanent_amount(old: &Limit, new: &Limit) -> Option<u64> {
     amount.filter(|_| new.until_unix_s != 0 && is_same_limit(old, new))
 }
 
+/// Returns a limit with its kind's name if it is an enforced quota of a prefix.
+pub fn prefix_quota(status: &LimitStatus) -> Option<(&Limit, &'static str)> {
+    let limit = status.limit.as_ref().filter(|limit| !limit.dry_run)?;
+    match limit.kind() {
+        Kind::Bytes => Some((limit, "bytes")),
+        Kind::Keys => Some((limit, "keys")),
+        Kind::Requests | Kind::Block => None,
+    }
+}
+
+/// Returns whether operators should be warned of a prefix's use of its quota. Unlike the store's, a quota of 0 is a limit.
+pub fn should_warn(status: &LimitStatus) -> bool {
+    prefix_quota(status).is_some_and(|(limit, _)| Quota { bytes: limit.amount.max(1) }.should_warn(status.used))
+}
+
 fn has_same_target(one: &Limit, other: &Limit) -> bool {
     one.scope == other.scope && one.name == other.name
 }
@@ -42,6 +63,9 @@ pub(crate) struct Tracked {
     pub(crate) limit: Limit,
     /// The keys or bytes that the prefix holds; 0 for other kinds of limits.
     pub(crate) used: u64,
+    /// What the prefix holds apart from its use of the reserve. That is more than the quota if an operator has set the quota
+    /// below the use. The reserve then begins here, and follows the use down, but never up.
+    base: u64,
     /// The number of writes that exceeded the limit since this store was opened. It is not part of the replicated state.
     pub(crate) hits: u64,
 }
@@ -49,7 +73,19 @@ pub(crate) struct Tracked {
 impl Tracked {
     fn new(limit: &Limit) -> Self {
         // The name may be a slice of a whole log entry, which must not stay in memory.
-        Self { limit: Limit { name: limit.name.to_vec().into(), ..*limit }, used: 0, hits: 0 }
+        Self { limit: Limit { name: limit.name.to_vec().into(), ..*limit }, used: 0, base: NO_BASE, hits: 0 }
+    }
+
+    /// Brings `base` up to date. It must run between commands, because a transaction may free space that it then fills again.
+    pub(crate) fn settle(&mut self) {
+        self.base = self.used.min(self.base.max(self.limit.amount));
+    }
+
+    /// Returns how many bytes the prefix may hold after a maintenance write that may use this many quarters of the reserve.
+    pub(crate) fn ceiling(&self, quarters: u64) -> u64 {
+        let bytes = self.base.max(self.limit.amount);
+        let reserve = (Quota { bytes }.with_reserve().bytes - bytes).max(RESERVE_BYTES_MIN);
+        bytes.saturating_add(reserve / 4 * quarters)
     }
 
     /// Returns whether the limit bounds what its prefix stores.
@@ -73,8 +109,15 @@ pub(crate) struct Limits(pub(crate) Vec<Tracked>);
 
 impl Limits {
     /// Loads the limits of a checkpoint. The caller must count their prefixes.
-    pub(crate) fn load(records: &[Limit]) -> Self {
-        Self(records.iter().map(Tracked::new).collect())
+    pub(crate) fn load(records: &[Limit], bases: &[u64]) -> Self {
+        let bases = bases.iter().copied().chain(std::iter::repeat(NO_BASE));
+        Self(records.iter().zip(bases).map(|(limit, base)| Tracked { base, ..Tracked::new(limit) }).collect())
+    }
+
+    /// Returns the bases for a checkpoint, without the unset ones at the end.
+    pub(crate) fn record_bases(&self) -> Vec<u64> {
+        let count = self.0.iter().rposition(|tracked| tracked.base != NO_BASE).map_or(0, |last| last + 1);
+        self.0[..count].iter().map(|tracked| tracked.base).collect()
     }
 
     pub(crate) fn record(&self) -> Vec<Limit> {
@@ -82,7 +125,7 @@ impl Limits {
     }
 
     pub(crate) fn statuses(&self) -> Vec<LimitStatus> {
-        let status = |Tracked { limit, used, hits }: &Tracked| LimitStatus {
+        let status = |Tracked { limit, used, hits, .. }: &Tracked| LimitStatus {
             limit: Some(limit.clone()),
             used: *used,
             hits: *hits,
@@ -105,6 +148,9 @@ impl Limits {
             return Err(Error::TooManyLimits);
         }
 
+        if level >= FeatureLevel::V0_8 {
+            self.0.iter_mut().for_each(Tracked::settle);
+        }
         for Tracked { limit, .. } in &mut self.0 {
             if has_ended(limit.until_unix_s, change.now_unix_s)
                 && let Some(amount) = limit.permanent_amount.take()
@@ -114,12 +160,16 @@ impl Limits {
         }
 
         let gone = self.0.extract_if(.., |tracked| goes(&tracked.limit));
-        let removed: Vec<Limit> = gone.map(|tracked| tracked.limit).filter(|old| !is_over(old)).collect();
+        let (removed, bases): (Vec<Limit>, Vec<u64>) =
+            gone.filter(|old| !is_over(&old.limit)).map(|old| (old.limit, old.base)).unzip();
         for new in &change.set {
             // Earlier releases drop the permanent limit, and all members must do the same.
             let mut suspended = removed.iter().filter(|old| level >= FeatureLevel::V0_8 && !is_removed(old));
             let permanent_amount = suspended.find_map(|old| permanent_amount(old, new));
-            self.0.push(Tracked::new(&Limit { permanent_amount, ..new.clone() }));
+
+            // A tool that sets the same quota again and again must not renew the reserve each time.
+            let base = removed.iter().position(|old| is_same_limit(old, new)).map_or(NO_BASE, |old| bases[old]);
+            self.0.push(Tracked { base, ..Tracked::new(&Limit { permanent_amount, ..new.clone() }) });
         }
         Ok(removed)
     }

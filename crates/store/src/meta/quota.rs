@@ -4,7 +4,12 @@
 //! and such writes are refused at the limit. This module raises no alarm; the member whose store is full proposes that
 //! as a command. The alarm is cleared only at 90 percent or less. This hysteresis keeps the alarm from flapping when
 //! the store is near the limit.
+//!
+//! The store and a prefix share one rule at their quotas: *maintenance writes* may use a reserve on top of it. These are the small
+//! writes that keep applications alive, such as a heartbeat, the key of a leader election, or the mark on an object that
+//! Kubernetes is about to delete.
 
+use crate::kv::kubernetes::is_kubernetes_object;
 use crate::meta::command::Footprint;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -39,6 +44,26 @@ pub const QUOTA_ALARM: i32 = 0x101;
 const RESERVE_PART: u64 = 16;
 const SMALL_RESERVE_PART: u64 = 4;
 const SMALL_RESERVE_BYTES_MAX: u64 = 4 << 20;
+
+/// A maintenance write makes an existing value at most this many bytes longer.
+const GROWTH_BYTES_MAX: u64 = 256;
+/// The same for an object of Kubernetes, which writes a longer status before it deletes a pod or a namespace.
+const KUBERNETES_GROWTH_BYTES_MAX: u64 = 2_048;
+/// The most that a maintenance write counts for if it creates a key with a lease. Such a key is deleted when its lease ends.
+const LEASED_BYTES_MAX: u64 = 1_024;
+/// The most that a maintenance write counts for if it creates a key without a lease.
+pub(crate) const MARKER_BYTES_MAX: u64 = 320;
+
+/// Returns whether a put is a maintenance write. `old_bytes` is the size of the key with its value, or `None` for a new key.
+pub(crate) fn is_maintenance_put(request: &PutRequest, old_bytes: Option<u64>) -> bool {
+    let bytes_max = match old_bytes {
+        Some(old) if is_kubernetes_object(&request.value) => CHANGE_BYTES + old + KUBERNETES_GROWTH_BYTES_MAX,
+        Some(old) => CHANGE_BYTES + old + GROWTH_BYTES_MAX,
+        None if request.lease != 0 => LEASED_BYTES_MAX,
+        None => MARKER_BYTES_MAX,
+    };
+    put_bytes(request) <= bytes_max
+}
 
 /// Returns the bytes that a put counts for. [`crate::apply::cost`] accounts for the old value that `ignore_value` keeps.
 pub fn put_bytes(request: &PutRequest) -> u64 {
@@ -94,6 +119,17 @@ pub enum Admission {
     Never,
 }
 
+/// What fills a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    /// The live bytes that no compaction frees.
+    pub current_bytes: u64,
+    /// The live bytes of replaced versions and of deletions.
+    pub history_bytes: u64,
+    /// Whether any member has raised [`QUOTA_ALARM`].
+    pub has_alarm: bool,
+}
+
 /// A limit on the size of the store's live data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
@@ -146,9 +182,33 @@ impl Quota {
         if self.has_headroom(live_bytes) {
             return 0;
         }
-        let begin = (u128::from(self.bytes) * PRESSURE_PERCENT / 100) as u64;
+        let begin = self.pressure_bytes();
         let span = (self.bytes - begin).max(1);
         (u128::from(DELAY_MS_MAX) * u128::from((live_bytes - begin).min(span)) / u128::from(span)) as u64
+    }
+
+    /// Returns how many bytes of history an early compaction keeps, or `None` if none is due.
+    ///
+    /// History may take most of the room between the current data and the next threshold at which writes suffer. A compaction
+    /// frees half of that room, so that watchers and readers keep the newest revisions, and the next one is not due at once.
+    pub fn history_to_keep(self, space: Space, request_bytes_max: u64) -> Option<u64> {
+        let below = |threshold: u64| threshold.saturating_sub(space.current_bytes);
+        let (below_pressure, below_quota) = (below(self.pressure_bytes()), below(self.bytes));
+        let room = if !space.has_alarm && below_quota > 0 {
+            below_pressure.max(below_quota / 2)
+        } else if below_pressure > 0 {
+            below_pressure
+        } else {
+            below(self.with_reserve().bytes) / 2
+        };
+
+        // Under a small quota, the last tenth is too little for the largest write.
+        let room = below_quota.checked_sub(request_bytes_max).map_or(room, |rest| room.min(rest));
+        (self.bytes != 0 && space.history_bytes > room - room / 8).then_some(room / 2)
+    }
+
+    fn pressure_bytes(self) -> u64 {
+        (u128::from(self.bytes) * PRESSURE_PERCENT / 100) as u64
     }
 
     fn exceeds_percent(self, live_bytes: u64, percent: u128) -> bool {
@@ -219,6 +279,23 @@ mod tests {
         let reserve = |bytes| Quota { bytes }.with_reserve().bytes - bytes;
         assert_eq!([2 << 20, 48 << 20, 2 << 30].map(reserve), [512 << 10, 4 << 20, 128 << 20]);
         assert_eq!(Quota { bytes: 0 }.with_reserve(), Quota { bytes: 0 });
+    }
+
+    #[test]
+    fn history_gives_way_before_it_reaches_the_next_threshold() {
+        let kept = |current_bytes, history_bytes, has_alarm| {
+            Quota { bytes: 10_000 }.history_to_keep(Space { current_bytes, history_bytes, has_alarm }, 100)
+        };
+        assert_eq!([7_000, 7_001].map(|history| kept(1_000, history, false)), [None, Some(4_000)]);
+        assert_eq!(kept(8_990, 400, false), None, "a tenth of the quota is free");
+        assert_eq!(kept(8_990, 400, true), Some(5), "the alarm ends only at 90 percent");
+        assert_eq!([100, 200].map(|history| kept(9_600, history, false)), [None, Some(100)]);
+        assert_eq!([800, 900].map(|history| kept(10_500, history, true)), [None, Some(500)]);
+        assert_eq!(kept(20_000, 0, true), None);
+
+        let space = Space { current_bytes: 7_000, history_bytes: 1_700, has_alarm: false };
+        let due = |bytes, largest| Quota { bytes }.history_to_keep(space, largest);
+        assert_eq!([due(10_000, 100), due(10_000, 1_400), due(0, 100)], [None, Some(800), None]);
     }
 
     #[test]

@@ -209,6 +209,8 @@ pub(crate) struct Counters {
     pub(crate) leases_expired: AtomicU64,
     pub(crate) disk_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
+    /// The part of `live_bytes` that is not history.
+    pub(crate) current_bytes: AtomicU64,
     pub(crate) file_bytes: AtomicU64,
     pub(crate) pending_compressions: AtomicU64,
     /// Whether any member's store has reached the quota, that is, whether a [`crate::meta::quota::QUOTA_ALARM`] alarm is

@@ -1,23 +1,25 @@
-//! Recognizes maintenance writes: the small writes that a cluster's applications need even when the store is full.
+//! Reads what fills the store, and how far a write may fill it.
 //!
-//! Examples are a heartbeat that replaces a value with one of about the same size, the key of a leader election, and
-//! the marker that Kubernetes writes before a compaction. [`crate::meta::quota`] reserves space for such writes. Each member
-//! decides for itself whether to propose a write; the apply loop treats all writes alike.
+//! [`crate::meta::quota`] reserves space for maintenance writes. Each member decides for itself whether to propose a write; the
+//! apply loop does not know the store's quota.
 
-use crate::meta::quota::{QUOTA_ALARM, put_bytes};
-use crate::mvcc::state::Core;
+use crate::kv::range::KeyRange;
+use crate::meta::quota::{self, QUOTA_ALARM, Space};
+use crate::mvcc::state::{Core, TURN_WORK, key_work};
+use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A put to an existing key counts as a maintenance write if it makes the key's record at most this many bytes larger.
-const GROWTH_BYTES_MAX: u64 = 256;
-/// A put that creates a key with a lease counts as a maintenance write if it stores at most this many bytes (see `put_bytes`). Such
-/// a key is deleted when its lease ends.
-const LEASED_BYTES_MAX: u64 = 1024;
-/// A put that creates a key without a lease counts as a maintenance write if it stores at most this many bytes.
-const MARKER_BYTES_MAX: u64 = 320;
+/// The most versions of one key that [`SpaceReader::revision_keeping`] reads, so that it holds the lock only briefly.
+const SAMPLES_MAX: usize = 1_024;
+/// The cost of reading one of them, in the unit of [`TURN_WORK`].
+const SAMPLE_WORK: u64 = 256;
+/// That function groups versions by this many leading bits of their age.
+const AGE_BITS: u32 = 5;
 /// The key that Kubernetes must write before each compaction.
 const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
 /// The most versions of that key that are admitted beyond the reserve. The API server leaves two after each compaction.
@@ -47,6 +49,59 @@ impl SpaceReader<'_> {
         self.core.counters.live_bytes.load(Relaxed)
     }
 
+    /// Returns the parts of the live bytes. Takes no lock.
+    pub fn parts(&self) -> Space {
+        let current_bytes = self.core.counters.current_bytes.load(Relaxed);
+        let history_bytes = self.live_bytes().saturating_sub(current_bytes);
+        Space { current_bytes, history_bytes, has_alarm: self.has_quota_alarm() }
+    }
+
+    /// Returns the revision at which a compaction leaves about `history_bytes` of history, or `None` if the compactions so far
+    /// leave no more than that. This visits every key, so do not call it on a network thread.
+    pub fn revision_keeping(&self, history_bytes: u64) -> Option<i64> {
+        let (newest, compacted) = {
+            let state = self.core.state.read();
+            (state.revision, state.compact_revision)
+        };
+
+        // A histogram of the history's bytes, by the number of revisions since they were replaced or deleted.
+        let mut by_age = BTreeMap::<i64, u64>::new();
+        let mut rest = Some(KeyRange::all());
+        while let Some(range) = rest.take() {
+            let mut work = 0;
+            self.core.state.read().index.walk(&range, &mut |key, versions| {
+                if work >= TURN_WORK {
+                    rest = Some(KeyRange { start: Bytes::copy_from_slice(key), ..range.clone() });
+                    return ControlFlow::Break(());
+                }
+                work += key_work(key);
+
+                let stride = versions.len().div_ceil(SAMPLES_MAX).max(1);
+                for number in (0..versions.len()).step_by(stride) {
+                    let version = versions.get(number);
+                    let last = if version.is_deletion() { number } else { number + 1 };
+                    let Some(ended) = (last < versions.len()).then(|| versions.get(last).main) else { break };
+
+                    let age = (newest - ended).max(0);
+                    let shift = (age.max(1).ilog2() + 1).saturating_sub(AGE_BITS);
+                    let bytes = u64::from(version.location.length) * stride as u64;
+                    *by_age.entry(age >> shift << shift).or_default() += bytes;
+                    work += SAMPLE_WORK;
+                }
+                ControlFlow::Continue(())
+            });
+        }
+
+        let mut kept = 0;
+        let (age, _) = by_age.into_iter().find(|(_, bytes)| {
+            kept += bytes;
+            kept > history_bytes
+        })?;
+
+        // A compaction keeps the deletions of its own revision, so go one further.
+        Some((newest - age + 1).min(newest)).filter(|&revision| revision > compacted)
+    }
+
     /// Returns how far an operation may fill the store. A key for which `may_read` returns false is treated as new, so that
     /// the result reveals nothing about that key.
     pub fn ceiling(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
@@ -59,21 +114,15 @@ impl SpaceReader<'_> {
     }
 
     fn is_maintenance_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
-        let wanted = put_bytes(request);
         let newest = self.core.state.read().index.get(&request.key).last();
-        match newest.filter(|newest| newest.version > 0 && may_read(&request.key)) {
-            Some(newest) => {
-                wanted <= crate::meta::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX
-            }
-            None if request.lease != 0 => wanted <= LEASED_BYTES_MAX,
-            None => wanted <= MARKER_BYTES_MAX,
-        }
+        let newest = newest.filter(|newest| newest.version > 0 && may_read(&request.key));
+        quota::is_maintenance_put(request, newest.map(|newest| u64::from(newest.location.length)))
     }
 
     fn ceiling_of_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
         let precedes_compaction = request.key == COMPACTOR_KEY
             && !request.ignore_value
-            && put_bytes(request) <= MARKER_BYTES_MAX
+            && quota::put_bytes(request) <= quota::MARKER_BYTES_MAX
             && may_read(COMPACTOR_KEY)
             && self.core.state.read().index.get(COMPACTOR_KEY).len() < COMPACTOR_VERSIONS_MAX;
         if precedes_compaction {

@@ -141,6 +141,7 @@ impl Store {
             time_marks: state.times.record(),
             backup: state.backup.record(),
             limits: state.limits.record(),
+            limit_bases: state.limits.record_bases(),
             feature_level: state.feature_level.0,
             cluster_version: state.cluster_version.clone(),
             downgrade_target: state.downgrade_target.clone(),

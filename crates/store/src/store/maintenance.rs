@@ -117,9 +117,10 @@ impl Store {
         let counters = &self.core.counters;
         // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
         // both as disk bytes and as live bytes.
-        let (beside_log, has_quota_alarm) = {
+        let (beside_log, current_bytes, has_quota_alarm) = {
             let state = self.core.state.read();
-            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == QUOTA_ALARM))
+            let has_quota_alarm = state.alarms.iter().any(|alarm| alarm.kind == QUOTA_ALARM);
+            (state.bytes_beside_log(), state.index.current_bytes(), has_quota_alarm)
         };
         let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
 
@@ -130,6 +131,7 @@ impl Store {
         let pending = if self.may_compress() { self.log.pending_compressions() } else { 0 };
         counters.pending_compressions.store(pending as u64, Relaxed);
         counters.has_quota_alarm.store(has_quota_alarm, Relaxed);
+        counters.current_bytes.store(current_bytes + beside_log, Relaxed);
         counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
     }
 }

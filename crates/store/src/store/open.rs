@@ -240,7 +240,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         digest_round: Round::load(checkpoint.digest_round.as_ref()),
         times: Times::load(&checkpoint.time_marks),
         backup: BackupTracker::load(checkpoint.backup.as_ref()),
-        limits: Limits::load(&checkpoint.limits),
+        limits: Limits::load(&checkpoint.limits, &checkpoint.limit_bases),
         entry_begun: None,
         members: Membership::load(checkpoint),
         admissions: Admissions::load(&checkpoint.admissions),

@@ -3,10 +3,10 @@
 use crate::member::{Member, put};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
-use quorate_proto::quoratepb::{Limit, UsageRequest};
+use quorate_proto::quoratepb::{FeatureLevelSet, Limit, UsageRequest};
 use quorate_store::error::Error;
 use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_testing::SeededRandom;
@@ -90,4 +90,92 @@ fn a_dry_run_counts_and_lifts_no_real_limit() {
     assert_eq!(member.store.reader().access().limits().len(), 1);
     let many = (0..LIMITS_MAX).map(|number| limit(&number.to_string(), Kind::Keys, 1)).collect();
     assert_eq!(member.limit(many), Err(Error::TooManyLimits));
+}
+
+/// Returns a member whose prefix `a/` holds ten times its quota.
+fn far_above_its_quota(level: u32) -> Member {
+    let mut member = Member::new();
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level, timeline: 0 })).unwrap();
+    for (key, bytes) in [("a/large", 98_000), ("a/lease", 600), ("a/pod", 600), ("a/grows", 600)] {
+        write(&mut member, key, bytes).unwrap();
+    }
+    member.limit(vec![limit("a/", Kind::Bytes, 10_000)]).unwrap();
+    member
+}
+
+fn write(member: &mut Member, key: &str, bytes: u64) -> Result<(), Error> {
+    member.apply(Operation::Put(put(key, bytes)))
+}
+
+fn used(member: &Member) -> u64 {
+    member.store.reader().access().limits()[0].used
+}
+
+/// Makes a value longer by `step` bytes at a time, until the quota refuses that.
+fn grow(member: &mut Member, step: u64) {
+    let first = member.sizes()[&b"a/grows"[..]] - 7;
+    assert!(
+        (1..1_000).any(|count| write(member, "a/grows", first + count * step).is_err()),
+        "it grows without a bound"
+    );
+}
+
+#[test]
+fn maintenance_writes_use_a_bounded_reserve() {
+    let mut member = far_above_its_quota(6);
+    let before = used(&member);
+    assert_eq!(write(&mut member, "a/new", 100), Err(Error::OverLimit));
+    assert_eq!(write(&mut member, "a/pod", 900), Err(Error::OverLimit));
+
+    let created = (0..1_000).take_while(|number| write(&mut member, &format!("a/{number}"), 50).is_ok()).count();
+    assert!((1..1_000).contains(&created), "{created}");
+    let status = PutRequest { value: [&b"k8s\0"[..], &[0; 2_000]].concat().into(), ..put("a/pod", 0) };
+    assert_eq!(member.apply(Operation::Put(status)), Ok(()), "new keys leave room for updates");
+    grow(&mut member, 100);
+    assert_eq!(write(&mut member, "a/lease", 660), Ok(()), "updates leave room for renewals");
+    grow(&mut member, 50);
+    let full = used(&member);
+    assert!(full <= before + before / 4, "{full}");
+
+    // Neither a restart nor the same quota, set again, renews the reserve.
+    member = member.restarted();
+    member.limit(vec![limit("a/", Kind::Bytes, 10_000)]).unwrap();
+    grow(&mut member, 50);
+    assert_eq!(used(&member), full);
+
+    // Space that the tenant frees above its quota is not its to fill again.
+    write(&mut member, "a/large", 0).unwrap();
+    let shrunk = used(&member);
+    grow(&mut member, 50);
+    assert!((shrunk + 1..=shrunk + shrunk / 4).contains(&used(&member)));
+}
+
+#[test]
+fn a_log_of_the_previous_level_has_no_reserve() {
+    let mut member = far_above_its_quota(5);
+    assert_eq!(write(&mut member, "a/lease", 601), Err(Error::OverLimit));
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 6, timeline: 0 })).unwrap();
+    assert_eq!(write(&mut member, "a/lease", 601), Ok(()));
+}
+
+#[test]
+fn an_early_compaction_keeps_the_newest_history() {
+    let mut member = Member::new();
+    // Many small changes precede a few large ones, so the number of revisions says nothing about the bytes.
+    (0..2_000).for_each(|_| write(&mut member, "small", 1).unwrap());
+    (0..40).for_each(|_| write(&mut member, "large", 1_000).unwrap());
+    let space = member.store.reader().space().parts();
+    assert!((1_000..1_200).contains(&space.current_bytes), "{space:?}");
+    member = member.restarted();
+    let reader = member.store.reader();
+    assert_eq!(reader.space().parts(), space);
+
+    for kept in [90_000, 20_000, 0] {
+        let revision = reader.space().revision_keeping(kept).unwrap();
+        member.apply(Operation::Compact(CompactionRequest { revision, physical: false })).unwrap();
+        while member.store.maintain(1 << 20).unwrap() {}
+        let left = reader.space().parts().history_bytes;
+        assert!((kept * 3 / 4..=kept).contains(&left), "{left} bytes are left in place of {kept}");
+    }
+    assert_eq!(reader.space().revision_keeping(0), None);
 }

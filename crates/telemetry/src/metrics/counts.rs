@@ -54,6 +54,8 @@ counted! {
             "Client connections that are open.";
         calls_limited: Counter, "quorate_limited_calls_total",
             "Calls that a limit on requests has delayed, or that a block has refused.";
+        early_compactions: Counter, "quorate_early_compactions_total",
+            "Compactions that this member began before the retention had passed, because the history was filling the quota.";
         flood_writes: Counter, "quorate_flood_writes_total",
             "Writes that had to wait for their turn, because many others were in progress.";
         audit_lines_dropped: Counter, "quorate_audit_dropped_lines_total",

@@ -37,6 +37,7 @@ pub struct KeyIndex {
     root: Node,
     keys: u64,
     live: u64,
+    current_bytes: u64,
     versions: u64,
     appended: u64,
     compacted: u64,
@@ -51,6 +52,11 @@ impl KeyIndex {
     /// Returns the number of keys that currently exist, that is, whose newest version is not a deletion.
     pub fn live(&self) -> u64 {
         self.live
+    }
+
+    /// Returns the size of the records that hold the present values of these keys.
+    pub(crate) fn current_bytes(&self) -> u64 {
+        self.current_bytes
     }
 
     /// Returns the number of keys, including deleted keys that are not yet compacted.
@@ -85,6 +91,8 @@ impl KeyIndex {
         }
 
         self.live = changed(self.live, appended.live_change);
+        self.current_bytes =
+            (self.current_bytes + value_bytes(Some(version))).saturating_sub(value_bytes(appended.previous));
         self.versions += 1;
         if appended.previous.is_none() {
             self.keys += 1;
@@ -225,6 +233,7 @@ impl KeyIndex {
 
         let live = leaf.live_before(leaf.len());
         self.live += live;
+        self.current_bytes += (0..leaf.len()).map(|position| value_bytes(leaf.versions(position).last())).sum::<u64>();
         self.keys += leaf.len() as u64;
         self.versions += leaf.histories.iter().fold(leaf.len(), |sum, history| sum + history.len()) as u64;
 
@@ -518,6 +527,11 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns the length of a version's record, or 0 if it holds no value.
+fn value_bytes(version: Option<Version>) -> u64 {
+    version.filter(|version| !version.is_deletion()).map_or(0, |version| u64::from(version.location.length))
 }
 
 fn append_to_leaf(leaf: &mut Leaf, key: &[u8], version: Version, edge: Edge) -> Appended {

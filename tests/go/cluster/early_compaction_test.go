@@ -1,0 +1,159 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+const (
+	smallQuota     = "--quota-backend-bytes=4000000"
+	compactedEarly = "compacted early"
+)
+
+// rewrite replaces a value of 100 kB until that fails, or has written more than twice the small quota.
+func rewrite(t *testing.T, client *clientv3.Client, key string) error {
+	for range 90 {
+		if _, err := client.Put(within(t), key, strings.Repeat("r", 100_000)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepsEverything wants the member's history to fill its quota, and to stay.
+func keepsEverything(t *testing.T, s *Server) {
+	t.Helper()
+	client := Client(t, s)
+	if err := rewrite(t, client, "busy"); !errors.Is(err, rpctypes.ErrNoSpace) {
+		t.Fatalf("the rewrites end with %v", err)
+	}
+	_, err := client.Get(within(t), "busy", clientv3.WithRev(1))
+	Must(t, err)
+}
+
+func restart(s *Server, flags ...string) {
+	s.Kill()
+	s.AddFlags(flags...)
+	s.Start("", "new")
+	s.AwaitReady()
+}
+
+func TestABurstOfHistoryStopsNoWriteAtAnyMember(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	c := start(t, smallQuota, "--auto-compaction-retention=1h")
+	var writers sync.WaitGroup
+	for number := range 6 {
+		client := Client(t, c.Members[number%3])
+		writers.Go(func() {
+			if err := rewrite(t, client, fmt.Sprint("busy/", number)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	writers.Wait()
+	c.Equal()
+
+	said := false
+	for _, s := range c.Members {
+		_, page := Page(t, s.ClientURL+"/metrics")
+		said = said || s.Logs(compactedEarly) && Samples(page)["quorate_early_compactions_total"] != "0"
+	}
+	if !said {
+		t.Error("no member reports an early compaction")
+	}
+
+	// Current data still fills the store.
+	fill(t, Client(t, c.Members...))
+}
+
+func TestARetentionEndsTheAlarmThatHistoryHasRaised(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	s := Single(t, Programs(t).Server, smallQuota)
+	keepsEverything(t, s)
+	full, err := s.Status()
+	Must(t, err)
+
+	restart(s, "--auto-compaction-mode=revision", "--auto-compaction-retention=1000000")
+	client := Client(t, s)
+	_, err = client.Get(within(t), "busy", clientv3.WithRev(full.Header.Revision-3))
+	Must(t, err)
+	Must(t, rewrite(t, client, "busy"))
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+}
+
+// startUnequal starts three members, of which the first leads.
+func startUnequal(t *testing.T, leader, followers []string) *Cluster {
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
+		if s.Name == "m0" {
+			s.AddFlags(append(leader, "--quorate-leader-priority=100")...)
+		} else {
+			s.AddFlags(followers...)
+		}
+	})
+	Eventually(t, ReadyLimit, "the preferred leader", func() error {
+		if leader := c.Leader(); leader != c.Members[0] {
+			return Wanted("%s leads", leader.Name)
+		}
+		return nil
+	})
+	return c
+}
+
+func TestALeaderWithoutARetentionKeepsEverything(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	c := startUnequal(t, []string{smallQuota}, []string{smallQuota, "--auto-compaction-retention=1h"})
+	keepsEverything(t, c.Members[1])
+}
+
+func TestALeaderCompactsForAMemberWithASmallerQuota(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const retention = "--auto-compaction-retention=1h"
+	c := startUnequal(t, []string{retention}, []string{smallQuota, retention})
+	Must(t, rewrite(t, Client(t, c.Members[1]), "busy"))
+}
+
+// The container image passes this flag, to new volumes and to those of earlier releases alike.
+func TestOnlyNewDataGetsTheRetentionForNewData(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const flag = "--quorate-new-data-retention=24h"
+	old := Single(t, Programs(t).Server, smallQuota)
+	restart(old, flag)
+	keepsEverything(t, old)
+	keepsEverything(t, Single(t, Programs(t).Server, smallQuota, flag, "--auto-compaction-retention=0"))
+
+	fresh := Single(t, Programs(t).Server, smallQuota, flag)
+	restart(fresh)
+	Must(t, rewrite(t, Client(t, fresh), "busy"))
+}
+
+func TestAMemberThatJoinsGetsNoRetentionForNewData(t *testing.T) {
+	a := newAutomatic(t, 3, "--quorate-new-data-retention=24h")
+	wants := func(s *Server, retention string) {
+		t.Helper()
+		if _, page := Page(t, s.ClientURL+"/quorate/settings"); !strings.Contains(page, `"auto-compaction-retention":"`+retention) {
+			t.Errorf("%s lacks the retention %s: %s", s.Name, retention, page)
+		}
+	}
+	a.found()
+	for _, s := range a.Members {
+		wants(s, "24h")
+	}
+
+	a.wipe(a.Members[2])
+	a.start(a.Members[2])
+	a.AwaitReady()
+	wants(a.Members[2], "none")
+}
