@@ -22,6 +22,7 @@ pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
         auth: checkpoint.auth.clone(),
         v2: checkpoint.v2.clone(),
         limits: checkpoint.limits.clone(),
+        limit_bases: checkpoint.limit_bases.clone(),
         timeline: checkpoint
             .timeline
             .filter(|timeline| timeline.awaits_revision_bump)
@@ -64,8 +65,9 @@ mod tests {
 
     #[test]
     fn every_part_of_the_data_counts() {
-        let changes: [fn(&mut Checkpoint); 11] = [
+        let changes: [fn(&mut Checkpoint); 12] = [
             |it| it.limits.push(Limit::default()),
+            |it| it.limit_bases.push(1),
             |it| it.timeline.get_or_insert_default().awaits_revision_bump = true,
             |it| it.digest = 1,
             |it| it.revision = 2,
