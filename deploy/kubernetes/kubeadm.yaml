@@ -16,5 +16,5 @@ etcd:
     keyFile: /etc/quorate/pki/client.key
 apiServer:
   extraArgs:
-    # The members compact, because the API server does not have the role root.
+    # The API server may not compact without the role root. So the members need a retention, as `quorate init` gives them.
     - {name: etcd-compaction-interval, value: "0"}

@@ -64,7 +64,7 @@ func followTenantsPage(t *testing.T, prelude string) (p *platform, a, b *kuberne
 	p.run(prelude + p.blocks[0] + p.blocks[1])
 
 	server := func(tenant string) *kubernetes {
-		flags := strings.Fields(p.run(". prod/env\n" + p.blocks[2] + "etcd_flags " + tenant))
+		flags := strings.Fields(p.run(". prod/env\n" + p.blocks[2] + "storage_flags " + tenant))
 		// As in production, the API server holds a key with a lease. For that it needs an address outside 127.0.0.0/8.
 		k := start(t, nil, append(flags, "--endpoint-reconciler-type=lease", "--advertise-address=192.0.2.1")...)
 		for _, namespace := range []string{"default", "kube-node-lease"} {
