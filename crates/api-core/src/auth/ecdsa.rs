@@ -3,6 +3,7 @@
 use p256::ecdsa::signature::{Signer, Verifier};
 use p256::pkcs8::DecodePrivateKey;
 use quorate_server_config::auth_token::Hash;
+use ring::signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, UnparsedPublicKey};
 
 /// A key does not fit its curve, or is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,14 +73,6 @@ macro_rules! curves {
                     $(Self::$curve(key) => key.to_sec1_point(false).as_bytes().to_vec(),)*
                 }
             }
-
-            /// Whether a signature is the message's.
-            pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-                match self {
-                    $(Self::$curve(key) => $module::ecdsa::Signature::from_slice(signature)
-                        .is_ok_and(|signature| key.verify(message, &signature).is_ok()),)*
-                }
-            }
         }
     };
 }
@@ -88,4 +81,19 @@ curves! {
     Sha256 P256 p256;
     Sha384 P384 p384;
     Sha512 P521 p521;
+}
+
+impl EcVerifier {
+    /// Whether a signature is the message's. `ring` is several times as fast, but lacks P-521.
+    pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
+        let algorithm = match self {
+            Self::P256(_) => &ECDSA_P256_SHA256_FIXED,
+            Self::P384(_) => &ECDSA_P384_SHA384_FIXED,
+            Self::P521(key) => {
+                let signature = p521::ecdsa::Signature::from_slice(signature);
+                return signature.is_ok_and(|signature| key.verify(message, &signature).is_ok());
+            }
+        };
+        UnparsedPublicKey::new(algorithm, self.public_bytes()).verify(message, signature).is_ok()
+    }
 }
