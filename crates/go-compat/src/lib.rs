@@ -26,6 +26,6 @@ pub use duration::{duration_text, parse_duration, parse_nanoseconds};
 pub use flags_help::flags_help;
 pub use list::parse_list;
 pub use number::{count, counted, lease_text, parse_bool, parse_int, parse_uint, size_text};
-pub use quote::{backquote, escape, hex, is_printable, quote, shell_word, unquote_prefix};
+pub use quote::{backquote, escape, hex, hex_escapes, is_printable, quote, shell_word, unquote_prefix};
 pub use rfc3339::{parse_time, since_1970_ns, time_text};
 pub use timestamp::Timestamp;

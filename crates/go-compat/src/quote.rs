@@ -7,11 +7,24 @@ pub fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::with_capacity(bytes.len() + 2);
     quoted.push('"');
     for chunk in bytes.utf8_chunks() {
-        chunk.valid().chars().for_each(|character| quote_character(character, &mut quoted));
-        chunk.invalid().iter().for_each(|byte| quoted.push_str(&format!("\\x{byte:02x}")));
+        quote_text(chunk.valid(), &mut quoted);
+        quoted.extend(hex_escapes(chunk.invalid()).map(char::from));
     }
     quoted.push('"');
     quoted
+}
+
+/// Copies the runs that need no escape at once, because most values are one such run.
+fn quote_text(mut text: &str, quoted: &mut String) {
+    loop {
+        let plain = text.bytes().take_while(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(byte)).count();
+        quoted.push_str(&text[..plain]);
+
+        let mut rest = text[plain..].chars();
+        let Some(character) = rest.next() else { return };
+        quote_character(character, quoted);
+        text = rest.as_str();
+    }
 }
 
 /// Returns [`quote`] without its outer quotes. A name in this form cannot break a line or a terminal.
@@ -50,7 +63,7 @@ fn quote_character(character: char, quoted: &mut String) {
         '\r' => quoted.push_str("\\r"),
         '\t' => quoted.push_str("\\t"),
         '\x0b' => quoted.push_str("\\v"),
-        '\0'..' ' | '\x7f' => quoted.push_str(&format!("\\x{:02x}", u32::from(character))),
+        '\0'..' ' | '\x7f' => quoted.extend(hex_escapes(&[character as u8]).map(char::from)),
         printable if is_printable(printable) => quoted.push(printable),
         other if u32::from(other) < 0x10000 => quoted.push_str(&format!("\\u{:04x}", u32::from(other))),
         other => quoted.push_str(&format!("\\U{:08x}", u32::from(other))),
@@ -131,8 +144,18 @@ fn digits(text: &str, length: usize, base: u32) -> Option<u32> {
 
 /// Go's `%x` of a byte string.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes.iter().flat_map(|byte| hex_digits(*byte)).map(char::from).collect()
 }
+
+/// Returns `\xNN` for each byte.
+pub fn hex_escapes(bytes: &[u8]) -> impl Iterator<Item = u8> {
+    bytes.iter().map(|byte| hex_digits(*byte)).flat_map(|[high, low]| [b'\\', b'x', high, low])
+}
+
+fn hex_digits(byte: u8) -> [u8; 2] {
+    [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use quorate_store::kv::range::prefix_end;
 use super::{EndpointHealth, Printable, Printer, table};
 use crate::release::Release;
 use quorate_go_compat::word;
-use quorate_go_compat::{duration_text, lease_text};
+use quorate_go_compat::{duration_text, hex_escapes, lease_text};
 
 /// Renders a reply.
 pub(super) fn render(reply: Printable<'_>, printer: &Printer) -> Vec<u8> {
@@ -90,8 +90,7 @@ impl Output {
     /// A line with bytes of the user's.
     fn bytes_line(&mut self, bytes: &[u8]) {
         if self.hex {
-            let text: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-            self.line(&text);
+            self.bytes.extend(hex_escapes(bytes).chain([b'\n']));
         } else {
             self.raw_line(bytes);
         }

@@ -121,8 +121,10 @@ async fn follow(mut watch: Watch, printer: Printer, command: &[String]) -> Resul
     loop {
         let reply = watch.next().await;
         show(&reply, printer)?;
-        for event in &reply.events {
-            run_for_event(command, &reply, event).await?;
+        if !command.is_empty() {
+            for event in &reply.events {
+                run_for_event(command, &reply, event).await?;
+            }
         }
         if reply.ended.is_some() {
             return Err(Failure::new(failure::INTERRUPTED, "watch is canceled by the server"));
