@@ -1,6 +1,4 @@
 // This file shows the Users page, which lists the users, roles and permissions (RBAC). The page is read-only.
-//
-// It uses `lastUser` from login.js, which comes later in the joined script.
 
 const ACCESS_TABLES = ["key-users", "users", "roles"];
 /** A role's row shows at most this many permissions. */
@@ -22,14 +20,9 @@ let isReadingAccess = false;
  */
 function scopeOf(permission) {
   const own = placeOfPermission(permission);
-  if (own?.key) return ["the key ", element("a", { className: "bytes", href: linkToKey(own.key) }, own.key)];
+  if (own?.key) return ["the key ", nameLink(typed(own.key), linkToKey(own.key))];
   if (own && !own.prefix) return ["all keys"];
-  if (own) {
-    return [
-      "the prefix ",
-      element("a", { className: "bytes", href: linkTo({ view: "keys", api: "v3", ...own }) }, own.prefix),
-    ];
-  }
+  if (own) return ["the prefix ", nameLink(typed(own.prefix), linkTo({ view: "keys", api: "v3", ...own }))];
 
   const [start, end] = [permission.key, permission.range_end].map(key => bytesText(shown(bytesOf(key))));
   return permission.range_end === "AA==" ? ["all keys from ", start] : ["the keys from ", start, " up to but excluding ", end];
@@ -133,7 +126,7 @@ async function refreshAccess() {
   try {
     const { enabled = false, authRevision } = await call("/v3/auth/status", {});
     const version = `${enabled} ${authRevision}`;
-    const known = access?.version === version ? access : { ...(await readAccess(lastUser, enabled)), version };
+    const known = access?.version === version ? access : { ...(await readAccess(userName, enabled)), version };
     if (turn !== accessTurn) return;
 
     isReadingAccess = false;
@@ -150,7 +143,6 @@ function openAccess() {
   $("access-key").value = place.access;
   $("key-users-box").hidden = !place.access;
   if (access) showAccess(access);
-  refreshAccess();
 }
 
 $("access-form").onsubmit = event => {

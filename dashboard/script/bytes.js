@@ -1,5 +1,17 @@
 // This file converts keys and values between bytes, base64 and the text that users read and type.
 
+/** A value may contain these control characters, and still counts as text. */
+const LINE_CHARACTERS = "\n\t";
+
+/** In the notation for bytes, this stands for one byte. */
+const ESCAPE = /\\x[0-9a-f]{2}/i;
+
+/**
+ * These characters are invisible. Joiners, marks of direction and tags are an exception after a character that is not
+ * ASCII, because emoji and scripts such as Persian are written with them.
+ */
+const INVISIBLE = /(?!(?<=\P{ASCII})[\u200c-\u200f\u061c\u{e0020}-\u{e007f}])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+
 /** @param {Base64 | undefined} text */
 const bytesOf = text => Uint8Array.from(atob(text || ""), c => c.charCodeAt(0));
 
@@ -25,6 +37,16 @@ function decoded(bytes) {
 }
 
 /**
+ * Returns the text of the bytes, or undefined if they are not UTF-8 or have an invisible character.
+ * @param {Uint8Array} bytes
+ * @param {string} kept These invisible characters are allowed.
+ */
+function textOf(bytes, kept = "") {
+  const text = decoded(bytes);
+  return text?.match(INVISIBLE)?.some(c => !kept.includes(c)) ? undefined : text;
+}
+
+/**
  * Returns text that `typed` turns back into the same bytes. Invisible characters and invalid UTF-8 appear as \xNN.
  * @param {Uint8Array} bytes
  * @param {string} kept These invisible characters are not escaped.
@@ -32,9 +54,9 @@ function decoded(bytes) {
 function shown(bytes, kept = "") {
   const text = decoded(bytes);
   if (text !== undefined) {
-    return text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-f]{2})/giu, c =>
-      kept.includes(c) ? c : escaped(utf8(c)),
-    );
+    return text
+      .replace(/\\(?=x[0-9a-f]{2})/gi, "\\x5c")
+      .replace(INVISIBLE, c => (kept.includes(c) ? c : escaped(utf8(c))));
   }
 
   return Array.from(bytes, b => {
@@ -43,8 +65,14 @@ function shown(bytes, kept = "") {
   }).join("");
 }
 
+/**
+ * Returns text as it is, and other bytes as `shown` does. The result is for reading, because it does not say which it is.
+ * @param {Uint8Array} bytes
+ */
+const legible = (bytes, kept = "") => textOf(bytes, kept) ?? shown(bytes, kept);
+
 /** @param {Uint8Array} bytes */
-const shownValue = bytes => shown(bytes, "\n\t");
+const shownValue = bytes => legible(bytes, LINE_CHARACTERS);
 
 /**
  * Returns the bytes of a text in which each \xNN stands for one byte.

@@ -5,21 +5,25 @@
 /** A call was refused, and the message says why. */
 class Refused extends Error {}
 
+/** A member cannot serve a call now. Another member may, or this one later. */
+class Unavailable extends Refused {}
+
+/** These are gRPC's codes CANCELLED, DEADLINE_EXCEEDED and UNAVAILABLE. */
+const UNAVAILABLE_CODES = [1, 4, 14];
+
 /**
  * A parser turns the body of a response into a reply.
  * @typedef {(response: Response) => Promise<unknown>} Parser
  */
 
 const STRANGE_HOME =
-  "The server at this page's address has restarted or was replaced, and the dashboard cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
+  "The server at this page's address was replaced, and the dashboard cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
+const NO_MEMBER = "No member is responding.";
+const TOO_LARGE =
+  "The request is larger than the cluster accepts, so nothing was changed. The limit is --max-request-bytes, which is 1.5 MiB by default.";
 
-let token = "";
-let needsLogin = false;
 /** This member answered the last call. */
 let answering = "";
-
-/** @returns {Record<string, string>} */
-const authorization = () => (token ? { Authorization: token } : {});
 
 /** @param {unknown} error */
 const isLoginRefusal = error =>
@@ -29,14 +33,46 @@ const isLoginRefusal = error =>
 const isDenied = error => /permission denied/.test(messageOf(error));
 
 /**
+ * Returns whether a call failed only because no member could serve it now.
+ * @param {unknown} error
+ */
+const isTransient = error => !(error instanceof Refused) || error instanceof Unavailable;
+
+/**
+ * Returns whether a change may have been applied although it failed. A member that gives up waiting for its cluster does
+ * not know the outcome either.
+ * @param {unknown} error
+ */
+const isUncertain = error =>
+  !(error instanceof Refused) || /timed out|deadline|leader changed|stopped|write was made/.test(error.message);
+
+/** @param {ErrorReply} reply */
+const refusalOf = ({ code = 0, message }) => new (UNAVAILABLE_CODES.includes(code) ? Unavailable : Refused)(message);
+
+/**
+ * Returns the error for a response with an error status. A load balancer answers in place of a member that is down.
+ * @param {Response} response
+ */
+async function failureOf(response) {
+  /** @type {ErrorReply | undefined} */
+  const reply = await response.json().catch(() => undefined);
+  if (response.status === 413) return new Refused("The request is too large.");
+  if (reply?.message) return refusalOf(reply);
+
+  const text = `The server answered with HTTP status ${response.status}.`;
+  return response.status >= 500 ? new Error(text) : new Refused(text);
+}
+
+/**
  * Sends a request to the gateway. The caller checks the address first.
  * @param {string} base
  * @param {string} path
  * @param {object} body
  * @param {AbortSignal} signal
+ * @param {Record<string, string>} metadata
  */
-function post(base, path, body, signal) {
-  const headers = { "Content-Type": "application/json", ...authorization() };
+function post(base, path, body, signal, metadata = {}) {
+  const headers = { "Content-Type": "application/json", ...authorization(), ...metadata };
   // The query tells the member that this client knows that its certificate names no user here.
   return request(`${base}${path}?dashboard`, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
@@ -54,9 +90,9 @@ async function ask(base, path, body, parse = response => response.json()) {
   const response = await (path.startsWith("/dashboard/")
     ? request(`${base}${path}`, { headers: authorization() })
     : post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS)));
-  const answer = /** @type {Calls[Path]["reply"] & ErrorReply} */ (await parse(response));
-  if (!response.ok) throw new Refused(answer.message || response.statusText);
+  if (!response.ok) throw await failureOf(response);
 
+  const answer = /** @type {Calls[Path]["reply"]} */ (await parse(response));
   checkHeader(answer.header);
   return answer;
 }
@@ -69,9 +105,9 @@ async function ask(base, path, body, parse = response => response.json()) {
  */
 async function askHome(path, body) {
   await check("").catch(error => {
-    throw new Refused(
-      `The request was not sent. ${error instanceof Stranger ? STRANGE_HOME : "The member at this page's address is not responding. Open the dashboard of another member."}`,
-    );
+    const trouble = error instanceof Stranger ? "has not rejoined its cluster" : "is not responding";
+    const advice = `The member at this page's address ${trouble}. Try again, or open the dashboard of another member.`;
+    throw new Refused(`The request was not sent. ${isHomeStrange ? STRANGE_HOME : advice}`);
   });
 
   return ask("", path, body);
@@ -85,26 +121,29 @@ async function askHome(path, body) {
  * @param {Parser} [parse]
  */
 async function call(path, body, parse) {
-  let failure;
+  const [turn, used] = [sessionTurn, token];
+  /** @type {unknown[]} */
+  const failures = [];
+
   for (const base of bases()) {
     try {
       await check(base);
       const answer = await ask(base, path, body, parse);
       failing.delete(base);
+      if (turn !== sessionTurn) throw new Refused("The user has changed.");
       answering = answer.header?.member_id || answering;
       return answer;
     } catch (error) {
-      // A member that restarted may not know the token, while the others do.
-      if (error instanceof Refused && !(token && isLoginRefusal(error))) {
-        if (isLoginRefusal(error)) askLogin();
-        throw error;
-      }
+      failures.push(error);
+      // A member that restarted may refuse the token, while the others accept it.
+      if (!isTransient(error) && !(used && isLoginRefusal(error))) break;
       failing.add(base);
-      failure = error;
     }
   }
 
-  if (failure instanceof Refused) askLogin();
+  // An answer or a timeout says more than a member that is down.
+  const failure = failures.findLast(error => error instanceof Refused) ?? failures.find(isTimeout) ?? failures.at(-1);
+  if (isLoginRefusal(failure) && turn === sessionTurn && used === token) askLogin();
   throw failure;
 }
 
@@ -114,7 +153,10 @@ async function call(path, body, parse) {
  */
 function reason(error) {
   if (isDenied(error)) return "Permission denied. Your roles do not grant the required permission.";
+  if (isTransient(error) && isConnected && isLeaderless) return "The cluster has no leader, and this request needs a quorum.";
   if (error instanceof Stranger) return "The dashboard cannot confirm that the responding server belongs to this cluster.";
   if (isTimeout(error)) return "The request timed out.";
-  return error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No member is responding.";
+  if (!(error instanceof Refused)) return NO_MEMBER;
+  if (/request is too large|larger than max/.test(error.message)) return TOO_LARGE;
+  return error.message.replace(/^(etcdserver|quorate): /, "");
 }

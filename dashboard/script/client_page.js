@@ -28,6 +28,9 @@ async function refreshClients() {
 
   const request = { clients: CLIENT_ROWS_MAX, top: place.by.toUpperCase(), window: place.last.toUpperCase(), notable: true, limits: true };
   const { replies, missing } = await askAll("/v3/quorate/activity", request);
+  // Rows with equal figures must keep their places, whichever member answered first.
+  replies.sort((one, other) => byText(one.member_name ?? "", other.member_name ?? ""));
+  missing.sort();
   if (turn !== clientsTurn) return undefined;
   clientsAsked = "";
 
@@ -63,7 +66,7 @@ $("measure").onsubmit = async event => {
     if (needsLogin || text !== $("measured").value) return;
 
     const rows = entries.slice(0, CLIENT_ROWS_MAX).map(entry => usageRow(entry, entry.prefix !== total.prefix, "keys directly under the prefix"));
-    fill("usage", [...rows, usageRow(total, false, "total")], "");
+    fill("usage", [...rows, usageRow(total, false, `total at ${clock(new Date())}`)], "");
   } catch (error) {
     if (!needsLogin) fill("usage", [], reason(error));
   }

@@ -84,7 +84,9 @@ function showHeaviest(replies) {
     for (const { name = "", counts } of top?.entries || []) sums.set(name, plus(sums.get(name) || [], counts));
   }
 
-  const heaviest = [...sums].sort(([, one], [, other]) => measure(other) - measure(one)).slice(0, CLIENT_ROWS_MAX);
+  const heaviest = [...sums]
+    .sort(([oneName, one], [otherName, other]) => measure(other) - measure(one) || byText(atob(oneName), atob(otherName)))
+    .slice(0, CLIENT_ROWS_MAX);
   // On a quiet cluster, the polls of this page would lead the ranking.
   heaviest.sort(([one], [other]) => Number(isDashboard(one)) - Number(isDashboard(other)));
   const rows = heaviest.map(([name, figures]) => {
@@ -101,6 +103,8 @@ function showHeaviest(replies) {
 /** @param {ActivityReply[]} replies */
 function showConnections(replies) {
   const all = replies.flatMap(member => (member.clients || []).map(client => ({ member, client })));
+  // The later sorts are stable, so connections with equal figures keep this order.
+  all.sort((one, other) => byText(one.client.address, other.client.address));
   /** @type {(client: Connection, figure: keyof Counts) => number} */
   const rate = ({ recent, recent_ms }, figure) => (Number(recent?.[figure] || 0) * 1000) / Math.max(1000, Number(recent_ms || 0));
 

@@ -1,7 +1,4 @@
-// This file polls the cluster and shows its state, main figures, alarms and warnings. Each poll also refreshes the open view.
-
-/** A poll waits this long for slow members before it shows the others. */
-const LOOK_WAIT_MS = 1500;
+// This file shows the cluster's state, main figures, alarms and warnings.
 
 /** @type {Record<string, string>} */
 const GONE = {
@@ -29,8 +26,6 @@ const CUT_OFF =
   "Only replicas are responding, and they have no leader. The voting members may still be serving, so open the dashboard of a voting member. The keys on this page may be stale.";
 
 /** @typedef {Seen & { status: StatusReply, last: Look }} Answering */
-
-let isTicking = false;
 
 /**
  * A member that has a status also has a look, because `lookAt` sets both.
@@ -83,8 +78,6 @@ function showCluster() {
 
   const term = highest(({ status }) => Number(status.raftTerm));
   const leader = known.find(seen => Number(seen.status.raftTerm) === term && knowsLeader(seen))?.status.leader;
-  const revision = highest(({ status }) => Number(status.header.revision));
-  isLeaderless = !leader || Boolean(home && isReplica(home) && !knowsLeader(home));
 
   // A replica without a leader may be cut off from a healthy cluster. Only the other members can tell.
   const isCutOff = !leader && known.every(isReplica);
@@ -94,15 +87,14 @@ function showCluster() {
   drawCharts();
   showClusterName();
 
-  // A member that is slow to give its first status has not failed yet.
-  if (!known.length && all.some(seen => seen.isAsked && !seen.failure)) {
+  if (!isConnected && !isLost) {
     showState("connecting", "warn");
     return;
   }
   if (!known.length) {
     showState("no connection", "bad");
     say("failure", isHomeStrange ? STRANGE_HOME : "No member is responding. The dashboard keeps retrying.");
-    say("warnings", "");
+    for (const id of ["alarms", "warnings", "facts"]) say(id, "");
     showBackupUnknown("No member is responding.");
     return;
   }
@@ -111,7 +103,7 @@ function showCluster() {
   showFacts("facts", [
     ["Leader", leader ? nameOf(leader) : isCutOff ? "unknown" : "none"],
     ["Term", count(term)],
-    ["Revision", count(revision)],
+    ["Revision", count(storeRevision)],
     ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
     ["Leases", count(highest(({ last }) => last.metrics.sums.quorate_leases || 0))],
     ["Backup", element("a", { href: linkTo({ view: "backup" }) }, backupState(leading.last.metrics))],
@@ -174,40 +166,9 @@ function showCluster() {
   else if (isHomeStrange) showState("reload required", "warn");
   else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
   else showState("healthy", "good");
-
-  if (watch?.base !== undefined && failing.has(watch.base)) watch.connection?.abort();
-  if (place.view === "cluster") showEvents();
-  if (place.view === "leases") showLeases();
-  if (place.view === "clients") refreshClients();
-  if (place.view === "users") refreshAccess();
-  if (place.view === "backup") refreshBackup();
-  if (place.view === "services") refreshServices();
-  if (place.view !== "keys") return;
-  if (listing?.hasFailed) browse();
-  followKey(revision);
 }
 
-/** Polls the cluster once. */
-async function tick() {
-  if (needsLogin || isTicking) return;
-  isTicking = true;
-
-  try {
-    const answer = await call("/v3/cluster/member/list", {}).catch(error => {
-      if (error instanceof Refused) throw error;
-    });
-    if (answer) takeMembers(answer.members || []);
-
-    const all = [...members.values()];
-    const reached = Math.max(0, ...all.map(({ status }) => Number(status?.raftAppliedIndex || 0)));
-    await Promise.race([Promise.all(all.map(seen => lookAt(seen, reached))), delay(LOOK_WAIT_MS)]);
-    await Promise.race([findImpaired(), delay(LOOK_WAIT_MS)]);
-    if (!needsLogin) showCluster();
-  } catch (error) {
-    if (needsLogin) return;
-    showState("refused", "bad");
-    say("failure", reason(error));
-  } finally {
-    isTicking = false;
-  }
+function clearCluster() {
+  for (const id of ["facts", "members", "events", "alarms", "warnings", "failure"]) say(id, "");
+  $("events-section").hidden = true;
 }

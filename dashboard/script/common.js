@@ -7,6 +7,8 @@
 
 /** The page asks the members for their state at this interval. */
 const INTERVAL_MS = 2000;
+/** Data that is older than this does not count as current. */
+const STALE_MS = 10_000;
 
 /** @type {(milliseconds: number) => Promise<void>} */
 const delay = milliseconds => new Promise(done => setTimeout(done, milliseconds));

@@ -27,9 +27,9 @@ let removalTurn = 0;
  */
 function changeFailure(error) {
   if (isLoginRefusal(error)) askLogin();
-  return error instanceof Refused
-    ? reason(error)
-    : "The member did not respond. The change may have been applied, so check the result before you try again.";
+  return isUncertain(error)
+    ? "The member did not confirm the change. It may have been applied, so check the result before you try again."
+    : reason(error);
 }
 
 /** @param {Removal} removal */

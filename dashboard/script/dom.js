@@ -48,6 +48,32 @@ function drawn(name, attributes, text = "") {
  */
 const bytesText = (text, properties = {}) => element("span", { className: "bytes", ...properties }, text);
 
+/**
+ * Returns the classes of a name or value. The style marks one that is not text, because a text can contain \xNN, too.
+ * @param {Uint8Array} bytes
+ */
+const classOfBytes = (bytes, kept = "") => (textOf(bytes, kept) === undefined ? "bytes escaped" : "bytes");
+
+/**
+ * @param {Uint8Array} name
+ * @param {string} href
+ * @param {Properties} properties
+ */
+const nameLink = (name, href, properties = {}) =>
+  element("a", { className: classOfBytes(name), href, ...properties }, legible(name));
+
+/**
+ * Returns a name for a title. A long name scrolls, so that the buttons near it stay in sight.
+ * @param {Uint8Array} name
+ */
+const nameCode = name => element("code", { className: `${classOfBytes(name)} name` }, legible(name));
+
+/**
+ * Returns the start of a value for a row.
+ * @param {Uint8Array} value
+ */
+const valueText = value => bytesText(cut(value), { className: classOfBytes(startOf(value, VALUE_BYTES_MAX), LINE_CHARACTERS) });
+
 /** @param {string} text */
 const small = text => element("small", {}, text);
 
@@ -89,16 +115,32 @@ const current = (isCurrent, value = "true") => (isCurrent ? { "aria-current": va
  */
 function renew(parent, made) {
   const old = [...parent.childNodes];
-  if (old.length !== made.length) return parent.replaceChildren(...made);
+  const fresh = [...made];
+  // With the common end set aside, an added or removed child does not shift the children after it.
+  while (old.length && fresh.length && present(old.at(-1)).isEqualNode(present(fresh.at(-1)))) {
+    old.pop();
+    fresh.pop();
+  }
+  const end = parent.childNodes[old.length] ?? null;
 
-  return made.forEach((node, at) => {
-    if (old[at].isEqualNode(node)) return;
-    if (!["TR", "DIV"].includes(node.nodeName) || old[at].nodeName !== node.nodeName) return old[at].replaceWith(node);
-
-    const kept = /** @type {Element} */ (old[at]);
-    kept.className = /** @type {Element} */ (node).className;
-    return renew(kept, [...node.childNodes]);
+  for (const node of old.slice(fresh.length)) node.remove();
+  fresh.forEach((node, at) => {
+    if (at >= old.length) parent.insertBefore(node, end);
+    else if (!old[at].isEqualNode(node)) renewChild(old[at], node);
   });
+}
+
+/**
+ * @param {ChildNode} old
+ * @param {Node} made
+ */
+function renewChild(old, made) {
+  if (old instanceof Element && made instanceof Element && old.matches("tr, div") && old.tagName === made.tagName) {
+    old.className = made.className;
+    renew(old, [...made.childNodes]);
+  } else {
+    old.replaceWith(made);
+  }
 }
 
 /**

@@ -15,7 +15,7 @@ function backupState({ sums }) {
 }
 
 /** Shows the events that one member has seen since it started. Only root may read them. */
-async function showEvents() {
+async function refreshEvents() {
   const reply = isRoot ? await call("/v3/quorate/activity", { events: true }).catch(() => undefined) : undefined;
   $("events-section").hidden = !reply || needsLogin;
   if (!reply || needsLogin) return;

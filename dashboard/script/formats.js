@@ -95,23 +95,31 @@ function timeText(unixSeconds) {
  * Returns a name that a client chose, with its invisible characters escaped.
  * @param {string | undefined} name
  */
-const plain = name => shown(utf8(name || ""));
+const plain = name => legible(utf8(name || ""));
+
+/**
+ * Returns at most this many bytes. The cut splits no character, or all other characters would appear as \xNN.
+ * @param {Uint8Array} bytes
+ * @param {number} most
+ */
+function startOf(bytes, most) {
+  let end = most;
+  while (end > most - 3 && bytes[end] >> 6 === 2) end--;
+  return bytes.slice(0, end);
+}
 
 /**
  * Returns the start of a value as text, followed by the value's size if the rest is left out.
  * @param {Uint8Array} bytes
  */
 const cut = bytes =>
-  shownValue(bytes.slice(0, VALUE_BYTES_MAX)) +
-  (bytes.length > VALUE_BYTES_MAX ? ` … ${size(bytes.length)} in total` : "");
+  shownValue(startOf(bytes, VALUE_BYTES_MAX)) + (bytes.length > VALUE_BYTES_MAX ? ` … ${size(bytes.length)} in total` : "");
 
 /**
  * Returns the start of a name, address or proposal as text.
  * @param {Uint8Array} bytes
  */
-function shortened(bytes) {
-  // The cut must not split a character, or all other characters would appear as \xNN.
-  let end = NAME_BYTES_MAX;
-  while (end > NAME_BYTES_MAX - 3 && bytes[end] >> 6 === 2) end--;
-  return shown(bytes.slice(0, end)) + (bytes.length > end ? "…" : "");
-}
+const shortened = bytes => legible(startOf(bytes, NAME_BYTES_MAX)) + (bytes.length > NAME_BYTES_MAX ? "…" : "");
+
+/** @type {(one: string, other: string) => number} */
+const byText = (one, other) => Number(one > other) - Number(one < other);

@@ -3,7 +3,8 @@
 // An advertised URL may lead the browser to another cluster, and a tunnel may be moved while the page is open. IDs do
 // not tell clusters apart, because equal peer URLs give equal IDs. The dashboard therefore identifies server processes
 // by their metrics, which it can read without a token. The first process at the page's own address defines the cluster.
-// The dashboard accepts another process only if its term, log position and data match those of a known process.
+// The dashboard accepts another process only if its term, log position and data match those of a known process. If no
+// known process is left, as after a restart of all members, the timeline decides.
 //
 // A "base" is the start of a request's URL: "" for the page's own address, or the origin of a client URL.
 
@@ -21,6 +22,7 @@ const RECENT_SECONDS = (3 * INTERVAL_MS) / 1000;
  * @property {number} [behind] The member lacked at least this many log entries when it gave its status.
  * @property {string} [failure]
  * @property {Date} [lostAt]
+ * @property {string} [refusedToken] The member refused this token at the last look.
  * @property {boolean} [isAsked] A look at the member is in progress.
  * @property {boolean} [lacksHistory] The member refused the last request for its history.
  * @property {string} [impairment] The member does not answer, and tells the others that it is displaced or quarantined.
@@ -34,6 +36,7 @@ class Stranger extends Error {}
 
 /** This member last answered at the page's own address. */
 let homeId = "";
+/** The server at the page's own address has another timeline, or none that the page could compare. */
 let isHomeStrange = false;
 /** @type {Int64 | undefined} */
 let clusterId = "";
@@ -51,6 +54,12 @@ const members = new Map();
  * @type {Set<string>}
  */
 const failing = new Set();
+
+/**
+ * The member at each of these bases knows no leader, so its data may be stale.
+ * @type {Set<string>}
+ */
+const adrift = new Set();
 
 /**
  * Each known process has its last look here. A process that is not settled is compared again at every look.
@@ -87,10 +96,16 @@ function basesOf(member) {
   return usable.map(url => (url.origin === location.origin ? "" : url.origin));
 }
 
-/** Returns the bases at which members were recognised. Failing bases come last. */
+/**
+ * Returns 0 for a base that serves current data, and a higher number for a worse one.
+ * @param {string} base
+ */
+const troubleOf = base => (failing.has(base) ? 2 : Number(adrift.has(base)));
+
+/** Returns the bases at which members were recognised, the best first. */
 function bases() {
   const all = new Set(["", ...[...members.values()].map(seen => seen.base || "")]);
-  return [...all].sort((one, other) => Number(failing.has(one)) - Number(failing.has(other)));
+  return [...all].sort((one, other) => troubleOf(one) - troubleOf(other));
 }
 
 /**
@@ -163,20 +178,8 @@ function agrees(before, look, after) {
   );
 }
 
-/**
- * Without a witness, only unchanged data tells a member from a server of another cluster. All empty stores have the
- * digest 0.
- * @param {Look} last
- * @param {Look} look
- */
-function continues(last, look) {
-  return (
-    (look.id === last.id || members.has(look.id)) &&
-    (look.digest ?? 0) > 0 &&
-    look.digest === last.digest &&
-    look.applied >= last.applied
-  );
-}
+/** @param {Look} look */
+const hasOurTimeline = look => Boolean(timeline) && look.metrics.timeline === timeline;
 
 /**
  * Decides whether the process of a look belongs to this cluster, and records the result in `processes`.
@@ -190,6 +193,7 @@ async function recognise(base, look, earlier) {
   const accept = isSettled => Boolean(processes.set(look.process, { look, isSettled }));
 
   if (!look.id || look.digest === undefined) return false;
+  if (timeline && look.metrics.timeline && !hasOurTimeline(look)) return false;
   if (processes.get(look.process)?.isSettled || (isHome && !processes.size)) return accept(true);
 
   const after = await witnessOf(look);
@@ -206,7 +210,7 @@ async function recognise(base, look, earlier) {
 
   const own = processes.get(look.process);
   if (own) return accept(own.isSettled);
-  return isHome && [...processes.values()].some(known => continues(known.look, look)) && accept(true);
+  return (isHome || members.get(look.id)?.base === base) && hasOurTimeline(look) && accept(true);
 }
 
 /**
@@ -221,7 +225,7 @@ async function identify(base) {
   });
 
   const isKnown = await recognise(base, look, earlier);
-  if (base === "") isHomeStrange = !isKnown;
+  if (base === "") isHomeStrange = !isKnown && !hasOurTimeline(look);
   if (!isKnown) throw new Stranger();
   if (base === "") homeId = look.id;
   timeline ||= look.metrics.timeline;

@@ -19,32 +19,65 @@ function authorOf({ unix_s, user, address, ended_lease, expired }) {
  */
 function versionRow(version, buttons) {
   const value = bytesOf(version.value);
-  const text = version.deleted ? element("em", {}, "deleted") : bytesText(kubernetesName(value) || cut(value));
+  const object = kubernetesName(value);
+  const text = version.deleted ? element("em", {}, "deleted") : object ? bytesText(object) : valueText(value);
   const footer = element("div", { className: "version" }, small(authorOf(version)), element("span", {}, ...buttons));
   return row([version.revision, "number"], [text, footer, ""]);
 }
 
+/** @typedef {{ versions: KeyVersion[], more?: boolean, note: string }} KeyHistory The newest version comes first. */
+
 /**
- * Reads the versions of a key, and returns their rows, newest first, and a note about those that are missing.
+ * Reads the versions of a key, and a note about those that are missing. It fails only if no member answers.
  * @param {Uint8Array} key
+ * @param {number} pages
+ * @returns {Promise<KeyHistory>}
+ */
+async function readHistory(key, pages) {
+  /** @type {KeyVersion[]} */
+  const versions = [];
+  try {
+    for (let number = 0; number < pages; number++) {
+      const before = versions.at(-1)?.revision;
+      const reply = await call("/v3/quorate/history", { key: base64(key), before, limit: VERSIONS_MAX, serializable: isLeaderless });
+      versions.push(...(reply.versions ?? []));
+
+      const { more, compact_revision } = reply;
+      if (!more) return { versions, note: compact_revision ? `Changes before revision ${compact_revision} were compacted.` : "" };
+    }
+    return { versions, more: true, note: "" };
+  } catch (error) {
+    if (isTransient(error)) throw error;
+    return { versions, note: reason(error) };
+  }
+}
+
+/**
+ * @param {Uint8Array} key
+ * @param {KeyHistory} history
  * @param {(value: Uint8Array) => void} restore
  */
-async function readHistory(key, restore) {
-  try {
-    const request = { key: base64(key), limit: VERSIONS_MAX, serializable: isLeaderless };
-    const { versions = [], more, compact_revision } = await call("/v3/quorate/history", request);
-    const rows = versions.map((version, at) => {
-      const subject = `revision ${version.revision}`;
-      const buttons = [
-        actionButton("Compare", subject, () => openDiff(key, versions, at)),
-        actionButton("Restore", subject, () => restore(bytesOf(version.value))),
-      ];
-      return versionRow(version, at && !version.deleted ? buttons : []);
-    });
+function showHistory(key, { versions, more, note }, restore) {
+  const rows = versions.map((version, at) => {
+    const subject = `revision ${version.revision}`;
+    const buttons = [
+      actionButton("Compare", subject, () => openDiff(key, versions, at)),
+      actionButton("Restore", subject, () => restore(bytesOf(version.value))),
+    ];
+    return versionRow(version, at && !version.deleted ? buttons : []);
+  });
 
-    if (more) return { rows, note: "Older versions are not shown." };
-    return { rows, note: compact_revision ? `Changes before revision ${compact_revision} were compacted.` : "" };
-  } catch (error) {
-    return { rows: [], note: reason(error) };
+  $("older").hidden = !rows.length && !note;
+  $("older-versions").hidden = !more;
+  // The buttons of a row refer to the whole list, so the rows stay only if no version has come or gone.
+  const oldRows = [...$("history").children];
+  if (rows.length !== oldRows.length || rows.some((made, at) => !made.isEqualNode(oldRows[at]))) {
+    $("history").replaceChildren(...rows);
   }
+  say("history-note", note);
+}
+
+function clearHistory() {
+  $("older").hidden = true;
+  for (const id of ["history", "history-note"]) say(id, "");
 }

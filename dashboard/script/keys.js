@@ -4,8 +4,6 @@ const CHILDREN_MAX = 200;
 
 /** @typedef {{ name: Uint8Array, keys: number }} Entry `keys` is the number of keys in a directory, and 0 for a key. */
 
-let isLeaderless = false;
-
 /**
  * Reads a range of keys. Without a leader the read is serializable, so that a member answers from its own data.
  * @param {RangeRequest} body
@@ -35,10 +33,11 @@ async function newest(key) {
  * @param {Uint8Array} prefix
  * @param {Uint8Array} start
  * @param {Uint8Array} contains
- * @returns {Promise<{ found: Entry[], next?: Uint8Array }>}
+ * @returns {Promise<{ found: Entry[], next?: Uint8Array, revision: number }>}
  */
 async function children(prefix, start, contains) {
-  const { entries = [], next } = await call("/v3/quorate/browse", {
+  const polled = storeRevision;
+  const { entries = [], next, header } = await call("/v3/quorate/browse", {
     key: base64(start),
     range_end: base64(prefixEnd(prefix)),
     depth: prefix.length,
@@ -48,7 +47,9 @@ async function children(prefix, start, contains) {
   });
 
   const found = entries.map(({ name, keys }) => ({ name: bytesOf(name), keys: Number(keys || 0) }));
-  return { found, next: next ? bytesOf(next) : undefined };
+  // The header may be newer than the entries, but the last poll is not.
+  const revision = Math.min(polled, Number(header.revision));
+  return { found, next: next ? bytesOf(next) : undefined, revision };
 }
 
 /**

@@ -1,10 +1,16 @@
 // This file shows the Leases page, and revokes leases.
 
-const LEASES_MAX = 50;
+/** Each lease needs a request, so the list grows by this many leases at a time. */
+const LEASES_PER_PAGE = 50;
 /** A lease's row names at most this many keys. */
 const LEASE_KEYS_MAX = 10;
 
 /** @typedef {TimeToLiveReply & { refusal?: string }} LeaseResult */
+
+/** The user has asked for this many pages of the list. */
+let leasePages = 1;
+/** Each new read of the list increases this number, so that replies to an earlier read are dropped. */
+let leasesTurn = 0;
 
 /** @param {Int64} ID */
 const readLease = ID => call("/v3/lease/timetolive", { ID, keys: true });
@@ -38,7 +44,7 @@ async function revokeLease(ID, seen) {
 
   await askHome("/v3/lease/revoke", { ID });
   if (!needsLogin) say("lease-result", `Lease ${leaseText(ID)} was revoked.`);
-  showLeases();
+  refreshLeases();
   return true;
 }
 
@@ -67,10 +73,8 @@ function leaseRow(lease) {
   if (refusal || hasEnded(lease))
     return row(id, "", "", [refusal ?? "This lease has expired, was revoked or never existed.", "soft"], "");
 
-  const names = keys.slice(0, LEASE_KEYS_MAX).map(key => shown(bytesOf(key)));
-  const links = names.map(name =>
-    element("div", {}, element("a", { className: "bytes", href: linkToKey(name) }, name)),
-  );
+  const names = keys.slice(0, LEASE_KEYS_MAX).map(bytesOf);
+  const links = names.map(name => element("div", {}, nameLink(name, linkToKey(shown(name)))));
   const rest = keys.length > names.length ? [small(`and ${count(keys.length - names.length)} more`)] : [];
   const revoke = actionButton("Revoke", leaseText(ID), () => askRevocation(ID));
   return row(
@@ -83,35 +87,59 @@ function leaseRow(lease) {
 }
 
 /** Shows all leases, or the one that the current place names. */
-async function showLeases() {
+async function refreshLeases() {
   const wanted = place.lease;
-  const isDropped = () => needsLogin || wanted !== place.lease;
+  const turn = ++leasesTurn;
 
   try {
     const leases = wanted ? [{ ID: leaseIdOf(wanted) }] : (await call("/v3/lease/leases", {})).leases || [];
-    /** @type {LeaseResult[]} */
-    const asked = await Promise.all(
-      leases.slice(0, LEASES_MAX).map(({ ID }) => readLease(ID).catch(error => ({ ID, refusal: reason(error) }))),
-    );
-    if (isDropped()) return;
+    // Members list the leases in the order of their expiry, which each renewal changes.
+    const ids = leases.map(({ ID }) => ID).sort((one, other) => Number(BigInt(one) - BigInt(other)));
 
-    say("lease-count", wanted ? "" : count(leases.length) + cutNote(leases.length, LEASES_MAX));
+    /** @type {LeaseResult[]} */
+    const asked = [];
+    while (asked.length < Math.min(ids.length, leasePages * LEASES_PER_PAGE) && turn === leasesTurn) {
+      const some = ids.slice(asked.length, asked.length + LEASES_PER_PAGE);
+      asked.push(...(await Promise.all(some.map(ID => readLease(ID).catch(error => ({ ID, refusal: reason(error) }))))));
+    }
+    if (turn !== leasesTurn) return;
+
+    say("lease-count", wanted ? "" : count(ids.length) + cutNote(ids.length, asked.length));
+    $("more-leases").hidden = asked.length >= ids.length;
     fill("leases", asked.map(leaseRow), "no leases");
   } catch (error) {
-    if (isDropped()) return;
     const advice = isDenied(error) ? " Enter a lease ID, or follow the lease link of a key." : "";
-    say("lease-count", "");
-    fill("leases", [], reason(error) + advice);
+    if (turn === leasesTurn) emptyLeases(reason(error) + advice);
   }
 }
 
+/** @param {string} note */
+function emptyLeases(note) {
+  say("lease-count", "");
+  $("more-leases").hidden = true;
+  fill("leases", [], note);
+}
+
+function clearLeases() {
+  leasesTurn++;
+  leasePages = 1;
+  emptyLeases("");
+  say("lease-result", "");
+  $("all-leases").removeAttribute("href");
+}
+
 function openLeases() {
+  clearLeases();
+  emptyLeases("Reading leases…");
   $("lease-id").value = place.lease;
   $("all-leases").hidden = !place.lease;
   $("all-leases").href = linkTo({ lease: "" });
-  say("lease-result", "");
-  showLeases();
 }
+
+$("more-leases").onclick = () => {
+  leasePages++;
+  refreshLeases();
+};
 
 $("lease-form").onsubmit = event => {
   event.preventDefault();

@@ -1,109 +1,112 @@
-// This file logs the user in and out.
+// This file logs the user in and out, and keeps the login and the rights in line with the cluster.
+//
+// It uses `tick` and `setPaused` from start.js, which comes later in the joined script.
 
-/** The tab keeps its login under this name, so that a reload does not log the user out. */
-const SAVED_LOGIN = "quorate-login";
-
+/** Unsaved texts belong to this user, who finds them again after an expired login. */
 let lastUser = "";
+/**
+ * The page read the user's rights at this revision of the users and roles.
+ * @type {Int64 | undefined}
+ */
+let rightsRevision;
+let isReadingLogin = false;
 
-/** @param {{ cluster: string, name: string, token: string }} [login] Without it, the saved login is removed. */
-function saveLogin(login) {
-  try {
-    if (login) sessionStorage.setItem(SAVED_LOGIN, JSON.stringify(login));
-    else sessionStorage.removeItem(SAVED_LOGIN);
-  } catch {
-    // A browser that forbids storage asks for the password again after a reload.
-  }
+/**
+ * Removes everything that the page has read for one user, and continues as another.
+ * @param {string} name The name is "" for no user.
+ */
+function changeUser(name) {
+  sessionTurn++;
+  userName = name;
+  rightsRevision = undefined;
+  forgetRights();
+  clearViews();
+
+  if (name && lastUser && name !== lastUser) edits.clear();
+  lastUser = name || lastUser;
+  say("user", "");
+  $("logout").hidden = true;
 }
 
-/** Continues the tab's login, unless the page's address leads to another cluster than the one that issued the token. */
-async function resumeLogin() {
-  /** @type {{ cluster: string, name: string, token: string } | null} */
-  const login = JSON.parse(sessionStorage.getItem(SAVED_LOGIN) ?? "null");
-  if (!login) return;
+/**
+ * Shows the views with the rights of a user.
+ * @param {Login} [login] It is absent while authentication is off.
+ */
+async function beginSession(login) {
+  const name = login?.name ?? "";
+  token = login?.token ?? "";
+  saveInTab("quorate-login", login);
 
-  await check("");
-  if (!timeline || timeline !== login.cluster) return;
-  token = login.token;
-  await showUser(login.name);
-}
-
-/** @param {string} name */
-async function showUser(name) {
-  // Without its roles the user can still type a prefix.
-  await readOwnPermissions(name).catch(() => {});
-  if (!token) return;
+  // A user who renews a login keeps the open watch and everything else on the page.
+  if (needsLogin || name !== userName) changeUser(name);
+  const turn = sessionTurn;
   needsLogin = false;
+  guardAddress();
+  // If this fails, `followLogin` tries again.
+  if (login) await readRights().catch(() => {});
+  if (turn !== sessionTurn) return;
 
-  // After an expired login, the same user finds unsaved texts again.
-  if (name !== lastUser) edits.clear();
-  lastUser = name;
-
+  say("user", name);
+  $("logout").hidden = !login;
   $("login").hidden = true;
-  $("logout").hidden = false;
-  $("user").textContent = name;
+  goToOwnPrefix();
+  showSavedDeletions();
+  route();
 }
 
-/** Forgets the token, removes the user's keys and leases from the page, and shows the login form. */
+/** Forgets the token, removes the user's data from the page and from its address, and shows the login form. */
 function askLogin() {
   if (needsLogin) return;
+  guardAddress();
+  say("login-reason", token ? "Your login has ended." : "Authentication is enabled.");
+  say("login-failure", "");
+
   token = "";
-  saveLogin();
+  saveInTab("quorate-login");
   needsLogin = true;
+  changeUser("");
+  setPaused(false);
 
-  closeWatch();
-  clearServices();
-  clearClients();
-  clearAccess();
-  clearBackup();
-  closeRemoval();
-  closeDiff();
-  showResult("");
-  closeEarlierDeletions();
-  $("confirm").close();
-  $("events-section").hidden = true;
-  listing = chosen = undefined;
-  browseTurn++;
-  keyTurn++;
-
-  for (const id of [
-    "facts",
-    "members",
-    "keys",
-    "crumbs",
-    "own-prefixes",
-    "events",
-    "history",
-    "value",
-    "leases",
-    "lease-count",
-    "key-title",
-    "key-facts",
-    "keys-note",
-    "key-note",
-    "history-note",
-    "user",
-  ]) {
-    $(id).replaceChildren();
-  }
-  const fields = /** @type {const} */ ([
-    "prefix",
-    "find",
-    "under",
-    "lease-id",
-    "access-key",
-    "editor-name",
-    "editor-value",
-  ]);
-  for (const id of fields) $(id).value = "";
-  $("key-access").removeAttribute("href");
-  for (const id of ["alarms", "warnings", "failure", "lease-result"]) say(id, "");
-
-  $("logout").hidden = true;
   $("login").hidden = false;
   showState("login required", "warn");
   showClusterName();
   route();
   $("login-name").focus();
+}
+
+/**
+ * A member that has restarted counts a token's age from the login, so it may refuse a token that the others accept.
+ * The page then keeps working, and offers the login form above the view.
+ */
+function offerRenewal() {
+  const names = sortedMembers()
+    .filter(seen => token && seen.refusedToken === token)
+    .map(({ member }) => nameOf(member.ID));
+  $("login").hidden = !names.length;
+  if (names.length) say("login-reason", `Your login has ended at ${names.join(" and ")}. Log in again to use all members.`);
+}
+
+/** Notices that authentication was enabled or disabled, or that the user's rights have changed. */
+async function followLogin() {
+  if (isReadingLogin) return;
+  isReadingLogin = true;
+
+  try {
+    const { enabled, authRevision } = await call("/v3/auth/status", {});
+    if (!enabled && (needsLogin || token)) await beginSession();
+    if (enabled && !token) askLogin();
+    if (!enabled || !token || authRevision === rightsRevision) return;
+
+    const hasChanged = await readRights();
+    rightsRevision = authRevision;
+    if (!hasChanged) return;
+    goToOwnPrefix();
+    rereadViews();
+  } catch {
+    // The next poll asks again.
+  } finally {
+    isReadingLogin = false;
+  }
 }
 
 $("login-form").onsubmit = async event => {
@@ -114,10 +117,8 @@ $("login-form").onsubmit = async event => {
   say("login-failure", "");
 
   try {
-    token = (await askHome("/v3/auth/authenticate", { name, password })).token;
-    saveLogin({ cluster: timeline, name, token });
-    await showUser(name);
-    route();
+    const reply = await askHome("/v3/auth/authenticate", { name, password });
+    await beginSession({ name, token: reply.token });
     await tick();
   } catch (error) {
     say("login-failure", reason(error));
@@ -126,7 +127,9 @@ $("login-form").onsubmit = async event => {
 };
 
 $("logout").onclick = () => {
-  go({ prefix: "", key: "", under: "", lease: "", access: "" });
   edits.clear();
+  saveInTab("quorate-deletions");
   askLogin();
+  history.replaceState(null, "");
+  say("login-reason", "You have logged out.");
 };

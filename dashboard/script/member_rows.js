@@ -6,9 +6,6 @@ const QUOTA_WARNING = 0.8;
 /** The page warns when a replica lags by more than this. The alert QuorateReplicaLags has the same threshold. */
 const LAG_WARNING_SECONDS = 10;
 
-/** @param {Seen} seen */
-const knowsLeader = ({ status }) => Boolean(status?.leader) && status?.leader !== "0";
-
 /**
  * Only replicas have this metric.
  * @param {Seen} seen
@@ -58,7 +55,6 @@ function dataCell(seen) {
     value: used,
     "aria-label": "Storage quota usage",
   });
-  const freeBytes = sums?.quorate_disk_free_bytes ?? -1;
   return [`${size(used)} of ${size(quota)}`, meter, ""];
 }
 
@@ -84,6 +80,7 @@ function memberRow(seen, leader) {
   if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
 
   const lag = lagOf(seen);
+  const freeBytes = sums?.quorate_disk_free_bytes ?? -1;
   const slow = sums?.etcd_debugging_mvcc_slow_watcher_total;
   const made = row(
     name,

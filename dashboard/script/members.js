@@ -48,6 +48,8 @@ async function lookAt(seen, reached) {
   seen.isAsked = true;
 
   let failure = "unreachable";
+  let refusedToken;
+  const used = token;
   const { ID } = seen.member;
   const urls = basesOf(seen.member).sort((one, other) => Number(other === seen.base) - Number(one === seen.base));
   for (const base of new Set(ID === homeId ? ["", ...urls] : urls)) {
@@ -68,8 +70,10 @@ async function lookAt(seen, reached) {
       seen.samples = seen.samples.filter(sample => sample.to > look.at - 3700);
 
       const behind = Math.max(0, reached - Number(status.raftAppliedIndex || 0));
-      Object.assign(seen, { base, status, behind, last: look, failure: "", lostAt: undefined, isAsked: false });
+      Object.assign(seen, { base, status, behind, last: look, failure: "", refusedToken, lostAt: undefined, isAsked: false });
       failing.delete(base);
+      if (knowsLeader(seen)) adrift.delete(base);
+      else adrift.add(base);
       return;
     } catch (error) {
       failing.add(base);
@@ -77,12 +81,13 @@ async function lookAt(seen, reached) {
       if (error instanceof Stranger && base === (seen.base ?? base)) failure = "not confirmed";
       if (isTimeout(error)) failure = "not responding";
       if (error instanceof Refused) failure = isLoginRefusal(error) ? "login required" : error.message;
+      if (isLoginRefusal(error)) refusedToken = used;
       // A member that refuses or hangs does so at its other URLs, too.
       if (error instanceof Refused || (isTimeout(error) && base === seen.base)) break;
     }
   }
 
-  Object.assign(seen, { status: undefined, failure, lostAt: seen.lostAt || new Date(), isAsked: false });
+  Object.assign(seen, { status: undefined, failure, refusedToken, lostAt: seen.lostAt || new Date(), isAsked: false });
 }
 
 /**
@@ -113,6 +118,34 @@ const quotaOf = ({ status, last }) =>
 /** @param {Seen} seen */
 const inUse = ({ status, last }) =>
   Number(last?.metrics.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);
+
+/** @param {Seen} seen */
+const knowsLeader = ({ status }) => Boolean(status?.leader) && status?.leader !== "0";
+
+/**
+ * Reads the list of members, looks at each of them, and updates the page's record of its connection.
+ * @param {number} waitMs A member that takes longer keeps its last state for now.
+ */
+async function lookAtAll(waitMs) {
+  const answer = await call("/v3/cluster/member/list", {}).catch(error => {
+    if (!isTransient(error)) throw error;
+  });
+  if (answer) takeMembers(answer.members || []);
+
+  const all = [...members.values()];
+  const reached = Math.max(0, ...all.map(({ status }) => Number(status?.raftAppliedIndex || 0)));
+  await Promise.race([Promise.all(all.map(seen => lookAt(seen, reached))), delay(waitMs)]);
+  await Promise.race([findImpaired(), delay(waitMs)]);
+
+  isConnected = all.some(seen => seen.status);
+  // A member that is slow to give its first status has not failed yet.
+  isLost = !isConnected && all.every(seen => seen.failure);
+  if (!isConnected) return;
+  heardAt = Date.now();
+  isLeaderless = !all.some(knowsLeader);
+  storeRevision = Math.max(...all.map(({ status }) => Number(status?.header.revision || 0)));
+  compactRevision = Math.max(...all.map(({ last }) => last?.metrics.sums.etcd_debugging_mvcc_compact_revision || 0));
+}
 
 /** A member that has withdrawn from its clients looks like one that the browser cannot reach. Only its peers can tell. */
 async function findImpaired() {

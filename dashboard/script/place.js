@@ -102,3 +102,17 @@ const go = change => {
 /** @param {string} name */
 const linkToKey = name =>
   linkTo({ view: "keys", api: "v3", prefix: name.slice(0, name.lastIndexOf("/") + 1), key: name });
+
+/**
+ * The address names keys that only one user may know. Each entry of the browser's history therefore records its user,
+ * and shows its keys only to that user, also after a reload or Back.
+ */
+function guardAddress() {
+  /** @type {{ owner?: string, hidden?: string }} */
+  const { owner, hidden } = history.state ?? {};
+  const hash = hidden ?? location.hash;
+  const bare = linkTo({ ...placeOf(hash), prefix: "", key: "", find: "", under: "", lease: "", access: "" });
+
+  if (needsLogin && owner) history.replaceState({ owner, hidden: hash }, "", bare);
+  else if (userName) history.replaceState({ owner: userName }, "", owner && owner !== userName ? bare : hash);
+}

@@ -8,47 +8,6 @@ const DOWNLOAD_MS = 60_000;
 const TRANSACTION_KEYS_MAX = 128;
 /** The import of a file of this size fits into one request by default, even if each name is sent twice. */
 const TRANSACTION_FILE_BYTES = 512 << 10;
-/** The page keeps the results of this many earlier deletions. */
-const EARLIER_DELETIONS_MAX = 20;
-
-/** Each new result increases this number, so that an export stops when the user cancels it or logs out. */
-let resultTurn = 0;
-/** @type {ResultKind} */
-let resultKind = "note";
-
-/** @typedef {"note" | "refusal" | "progress" | "deletion"} ResultKind */
-
-/**
- * Shows the result of an action above the list. The result of a deletion stays until the user closes it, because its
- * command undoes the deletion.
- * @param {string} text
- * @param {ResultKind} kind
- */
-function showResult(text, command = "", kind = "note") {
-  if (text && resultKind === "deletion") {
-    const note = element("p", {}, $("result-text").textContent);
-    $("earlier-list").prepend(element("div", {}, note, ...$("result-command").children));
-    $("earlier-list").children.item(EARLIER_DELETIONS_MAX)?.remove();
-    $("earlier").hidden = false;
-  }
-
-  resultTurn++;
-  resultKind = kind;
-  say("result-text", text);
-  $("result-text").className = kind === "refusal" ? "refusal" : "";
-  $("result-command").replaceChildren(...(command ? [commandBox(command)] : []));
-  $("result").hidden = !text;
-  if (text) $("result").scrollIntoView({ block: "nearest" });
-
-  // The user must know whether the file was saved before the keys can be deleted, or another export can begin.
-  $("export-prefix").disabled = $("delete-prefix").disabled = kind === "progress";
-  say("result-close", kind === "progress" ? "Cancel export" : "Close");
-}
-
-function closeEarlierDeletions() {
-  $("earlier-list").replaceChildren();
-  $("earlier").hidden = true;
-}
 
 /** @param {Uint8Array} prefix */
 const rangeOf = prefix => ({
@@ -178,7 +137,7 @@ function showDeletion(outcome, prefix, before, deletedAt) {
   const undo = command
     ? `Until the next compaction, this command restores the deleted keys, except for keys with a lease.${later}`
     : `Until the next compaction, you can still read the deleted keys at revision ${before}.`;
-  showResult(`${outcome} ${undo}`, command, "deletion");
+  addDeletion({ text: `${outcome} ${undo}`, command });
 }
 
 /**
@@ -188,32 +147,47 @@ function showDeletion(outcome, prefix, before, deletedAt) {
  */
 async function deletePrefix(prefix, revision) {
   const keys = rangeOf(prefix);
+  const turn = sessionTurn;
   const { succeeded, responses, header } = await askHome("/v3/kv/txn", {
     compare: [{ ...keys, target: "MOD", result: "LESS", mod_revision: String(BigInt(revision) + 1n) }],
     success: [{ request_delete_range: keys }],
     failure: [],
   }).catch(error => {
-    // A member that gives up waiting for its cluster does not know the outcome either.
-    const isUnknown = !(error instanceof Refused) || /timed out|deadline|leader changed|stopped/.test(error.message);
-    if (isUnknown && !needsLogin) {
+    if (isUncertain(error) && turn === sessionTurn) {
       showDeletion(`The keys with the prefix ${shortened(prefix)} may have been deleted.`, prefix, BigInt(revision));
     }
     throw error;
   });
   const deleted = Number(responses?.[0].response_delete_range?.deleted || 0);
-  if (!succeeded || !deleted) return false;
-  if (needsLogin) return true;
+  if (!succeeded) return false;
+  if (turn !== sessionTurn) return true;
 
-  const before = BigInt(present(header.revision)) - 1n;
-  const outcome = `Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}.`;
-  showDeletion(outcome, prefix, before, header.revision);
-  browse();
+  if (deleted) {
+    const outcome = `Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}.`;
+    showDeletion(outcome, prefix, BigInt(present(header.revision)) - 1n, header.revision);
+  } else {
+    // A browser repeats a request whose connection broke, so the first attempt may have deleted the keys.
+    showDeletion(`The keys with the prefix ${shortened(prefix)} are deleted.`, prefix, BigInt(revision));
+  }
+  rereadList();
   return true;
+}
+
+/**
+ * Says how many of the keys with a prefix a rollback cannot restore.
+ * @param {Uint8Array} prefix
+ */
+async function leasedNote(prefix) {
+  const { keys, large, isCut } = await scanKeys(prefix, () => true, () => !$("removal").open);
+  const leased = keys.filter(({ lease }) => lease).length;
+  const verdict = `${count(leased)} ${leased === 1 ? "has" : "have"} a lease and cannot be restored`;
+  if (isCut || large.length) return ` Of the ${counted(keys.length - large.length, "key")} that the dashboard has read, ${verdict}.`;
+  return leased ? ` Of these, ${verdict}.` : "";
 }
 
 /** @param {Uint8Array} prefix */
 function askPrefixDeletion(prefix) {
-  const title = ["Delete all keys that begin with ", element("code", {}, shown(prefix)), "?"];
+  const title = ["Delete all keys that begin with ", nameCode(prefix), "?"];
   const hint =
     "Clients see the deletion immediately. You can roll it back until the next compaction, except for keys with a lease.";
 
@@ -223,7 +197,7 @@ function askPrefixDeletion(prefix) {
     if (!total) return { summary: "No key has this prefix.", keys: [], total, button: "Delete" };
 
     return {
-      summary: `This deletes ${counted(total, "key")}:`,
+      summary: `This deletes ${counted(total, "key")}.${await leasedNote(prefix)}`,
       keys: (reply.kvs || []).map(({ key }) => key),
       total,
       button: `Delete ${counted(total, "key")}`,
@@ -235,5 +209,3 @@ function askPrefixDeletion(prefix) {
 // Both buttons act on the prefix of the list, whatever the user has typed into the field since.
 $("export-prefix").onclick = () => exportPrefix(present(listing).prefix);
 $("delete-prefix").onclick = () => askPrefixDeletion(present(listing).prefix);
-$("result-close").onclick = () => showResult("");
-$("earlier-close").onclick = closeEarlierDeletions;

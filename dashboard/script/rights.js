@@ -3,8 +3,11 @@
 /** The page links at most this many of the user's prefixes. */
 const OWN_PREFIXES_MAX = 20;
 
-/** This is true for a user with the role root, and while authentication is off. */
-let isRoot = true;
+/**
+ * The user has these permissions to read. The list is empty for root.
+ * @type {Permission[]}
+ */
+let ownPermissions = [];
 
 /**
  * Returns the place that shows the keys of a permission, or undefined if they are neither one key nor one prefix.
@@ -20,29 +23,42 @@ function placeOfPermission({ key, range_end }) {
   return range_end === base64(prefixEnd(start)) ? { prefix: shown(start), key: "" } : undefined;
 }
 
-/**
- * Reads the roles of a user who has logged in. Unless the page's address names a prefix, it goes to the user's first one.
- * @param {string} name
- */
-async function readOwnPermissions(name) {
-  const { roles = [] } = await call("/v3/auth/user/get", { name });
-  isRoot = roles.includes("root");
-  if (isRoot) return;
+/** Returns the places that the user may read, or none if the user may read all keys. */
+function ownPlaces() {
+  const places = ownPermissions.flatMap(permission => placeOfPermission(permission) ?? []);
+  return places.some(({ prefix }) => !prefix) ? [] : places;
+}
 
-  const replies = await Promise.all(roles.map(role => call("/v3/auth/role/get", { role })));
-  const permitted = replies.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
-  const places = permitted.flatMap(permission => placeOfPermission(permission) ?? []);
-  if (!places.length || places.some(({ prefix }) => !prefix)) return;
-
-  const links = places
+function showOwnPrefixes() {
+  const links = ownPlaces()
     .slice(0, OWN_PREFIXES_MAX)
-    .map(own => element("a", { className: "bytes", href: linkTo({ view: "keys", api: "v3", ...own }) }, own.prefix));
-  $("own-prefixes").replaceChildren("You have permission to read", ...links);
+    .map(own => nameLink(typed(own.prefix), linkTo({ view: "keys", api: "v3", ...own })));
+  $("own-prefixes").replaceChildren(...(links.length ? ["You have permission to read", ...links] : []));
+}
 
-  const first = places.find(({ key }) => !key) ?? places[0];
-
-  // After a reload, this runs before the page has followed its address.
+/** Changes the page's address to the user's first prefix, unless the address already names a prefix or a key. */
+function goToOwnPrefix() {
+  const places = ownPlaces();
+  const first = places.find(({ key }) => !key) ?? places.at(0);
   const wanted = placeOf(location.hash);
-  if (wanted.prefix || wanted.key) return;
+  if (!first || wanted.prefix || wanted.key) return;
   history.replaceState(null, "", linkTo({ ...wanted, ...first, under: wanted.under || first.prefix }));
+}
+
+function forgetRights() {
+  isRoot = true;
+  ownPermissions = [];
+}
+
+/** Reads the roles of the logged-in user, and returns whether they let the user read something else than before. */
+async function readRights() {
+  const { roles = [] } = await call("/v3/auth/user/get", { name: userName });
+  const hasRoot = roles.includes("root");
+  const replies = hasRoot ? [] : await Promise.all(roles.map(role => call("/v3/auth/role/get", { role })));
+  const permitted = replies.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
+
+  const hasChanged = hasRoot !== isRoot || JSON.stringify(permitted) !== JSON.stringify(ownPermissions);
+  isRoot = hasRoot;
+  ownPermissions = permitted;
+  return hasChanged;
 }

@@ -15,8 +15,8 @@ function choice(id, name, texts) {
 }
 
 function route() {
-  const before = place;
-  const hadFocus = document.activeElement?.closest("nav, tbody")?.id;
+  guardAddress();
+  const hadFocus = document.activeElement?.closest(".choice")?.id;
   place = placeOf(location.hash);
 
   for (const [view, id] of Object.entries(VIEWS)) {
@@ -34,30 +34,13 @@ function route() {
   choice("bys", "by", BYS);
   choice("sorts", "sort", SORTS);
   choice("lasts", "last", LASTS);
-  if (hadFocus && $(hadFocus).matches(".choice")) {
+  if (hadFocus) {
     /** @type {HTMLElement} */ ($(hadFocus).querySelector("[aria-current]")).focus();
   }
 
-  if (needsLogin) return;
-  if (place.view === "leases") openLeases();
-  if (place.view === "users") openAccess();
-  if (place.view === "backup") refreshBackup();
-  if (place.view === "clients") refreshClients();
-  if (place.view === "services") openServices();
-  else clearServices();
-  if (place.view !== "keys") return;
-
-  const isElsewhere = place.api !== before.api || place.prefix !== before.prefix || place.find !== before.find;
-  if (isElsewhere || !listing) browse(hadFocus === "keys" || hadFocus === "crumbs");
-  else markChosen();
-  if (place.api !== before.api || place.key !== before.key || !chosen) {
-    openKey();
-    if (place.key) showPanel();
-  }
+  if (place.view !== "services") clearServices();
+  if (needsLogin) showAge();
+  else openView();
 }
 
-window.onhashchange = () => {
-  if (isNew) chosen = undefined;
-  isNew = false;
-  route();
-};
+window.onhashchange = route;

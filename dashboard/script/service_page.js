@@ -139,13 +139,13 @@ async function refreshServices() {
 function openServices() {
   $("under").value = place.under;
   clearServices("Reading keys…");
-  refreshServices();
 }
 
 $("scan").onsubmit = event => {
   event.preventDefault();
-  if ($("under").value === place.under) openServices();
-  else go({ under: $("under").value });
+  if ($("under").value !== place.under) return go({ under: $("under").value });
+  openServices();
+  return refreshServices();
 };
 
 for (const id of SERVICE_TABLES) {

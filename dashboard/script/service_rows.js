@@ -158,7 +158,7 @@ function queueRows(scan, queue, most) {
         claimState(queue, verdict, claim),
         claim.value ? bytesText(shortened(rawBytes(claim.value))) : "",
         [holds?.(claim) ? String(claim.created) : "", "number"],
-        keyLink(claim.key, leaseText(present(claim.lease))),
+        leaseLink(present(claim.lease)),
         timeCell(claim.lease),
       ),
     );

@@ -1,23 +1,59 @@
 // This file starts the page, and polls the cluster while the page is visible and not paused.
 
-let isPaused = false;
+/** A poll waits this long for slow members before it shows the others. */
+const LOOK_WAIT_MS = 1500;
 
-const tickIfSeen = () => {
-  if (!isPaused && !document.hidden) tick();
-};
+let isTicking = false;
 
-$("pause").onclick = () => {
-  isPaused = !isPaused;
+/** Polls the cluster once, and lets the login, the watch and the open view follow it. */
+async function tick() {
+  if (isTicking || isPaused || document.hidden) return;
+  // The state of authentication needs a quorum, so the poll does not wait for it.
+  if (needsLogin || !isLeaderless) followLogin();
+  if (needsLogin) return;
+  isTicking = true;
+
+  try {
+    await lookAtAll(LOOK_WAIT_MS);
+    if (needsLogin || isPaused) return;
+
+    showCluster();
+    offerRenewal();
+    followWatch();
+    followSaves();
+    if (isConnected) refreshView();
+    else showAge();
+  } catch (error) {
+    if (needsLogin || isPaused) return;
+    showState("refused", "bad");
+    say("failure", reason(error));
+  } finally {
+    isTicking = false;
+  }
+}
+
+/** @param {boolean} pauses */
+function setPaused(pauses) {
+  if (pauses === isPaused) return;
+  isPaused = pauses;
   $("pause").textContent = isPaused ? "Resume" : "Pause";
   $("pause").setAttribute("aria-pressed", String(isPaused));
-};
+  showState(isPaused ? "paused" : "connecting", "warn");
+  showAge();
+}
 
-// A call that is made before the saved login is back would show the login form.
-resumeLogin()
-  .catch(() => {})
-  .then(() => {
-    document.onvisibilitychange = tickIfSeen;
-    setInterval(tickIfSeen, INTERVAL_MS);
-    route();
+async function start() {
+  // The saved values belong to one cluster, so the page must know its cluster first.
+  await check("").catch(() => {});
+  await beginSession(savedInTab("quorate-login"));
+
+  document.onvisibilitychange = tick;
+  setInterval(() => {
+    if (!document.hidden) showAge();
     tick();
-  });
+  }, INTERVAL_MS);
+  tick();
+}
+
+$("pause").onclick = () => setPaused(!isPaused);
+start();

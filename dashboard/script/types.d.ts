@@ -25,7 +25,7 @@ interface Calls {
   "/v3/maintenance/status": { request: NoFields; reply: StatusReply };
   "/v3/quorate/activity": { request: ActivityRequest; reply: ActivityReply };
   "/v3/quorate/browse": { request: BrowseRequest; reply: BrowseReply };
-  "/v3/quorate/history": { request: { key: Base64; limit: number; serializable: boolean }; reply: KeyHistoryReply };
+  "/v3/quorate/history": { request: KeyHistoryRequest; reply: KeyHistoryReply };
   "/v3/quorate/kill": { request: { id?: Int64; user?: string; address?: string }; reply: Reply & { closed?: Int64 } };
   "/v3/quorate/limit": { request: { set?: Limit[]; remove?: Limit[]; seconds?: Int64 }; reply: Reply };
   "/v3/quorate/usage": { request: { prefix: Base64 }; reply: Reply & { entries?: PrefixUsage[]; total: PrefixUsage } };
@@ -44,6 +44,8 @@ interface Reply {
 }
 
 interface ErrorReply {
+  /** This is the gRPC status. */
+  code?: number;
   message?: string;
 }
 
@@ -126,7 +128,7 @@ interface WatchReply extends Reply {
 }
 
 /** Each line of a watch's response holds a result or an error. */
-interface WatchLine extends ErrorReply {
+interface WatchLine {
   result?: WatchReply;
   error?: ErrorReply;
 }
@@ -161,6 +163,13 @@ interface KeyVersion {
   address?: string;
   ended_lease?: Int64;
   expired?: boolean;
+}
+
+interface KeyHistoryRequest {
+  key: Base64;
+  before?: Int64;
+  limit: number;
+  serializable: boolean;
 }
 
 interface KeyHistoryReply extends Reply {
@@ -296,6 +305,23 @@ interface BackupReply extends Partial<Reply> {
   warnings: string[];
 }
 
+interface Login {
+  name: string;
+  token: string;
+}
+
+/** The command undoes the deletion. It is empty if no command line can hold the prefix. */
+interface Deletion {
+  text: string;
+  command: string;
+}
+
+/** This table maps each name in the tab's storage to the type of its value. */
+interface Saved {
+  "quorate-login": Login;
+  "quorate-deletions": { user: string; list: Deletion[] };
+}
+
 /** This table maps an ID to the type of its element, if the script needs more than an HTMLElement. */
 interface Elements {
   [link: `to-${string}`]: HTMLAnchorElement;
@@ -303,13 +329,16 @@ interface Elements {
   "access-key": HTMLInputElement;
   "all-leases": HTMLAnchorElement;
   axis: HTMLInputElement;
+  cancel: HTMLButtonElement;
   confirm: HTMLDialogElement;
   "delete-prefix": HTMLButtonElement;
   diff: HTMLDialogElement;
   "diff-from": HTMLSelectElement;
   "diff-to": HTMLSelectElement;
   "editor-name": HTMLInputElement;
+  "editor-name-form": HTMLSelectElement;
   "editor-value": HTMLTextAreaElement;
+  "editor-value-form": HTMLSelectElement;
   "export-prefix": HTMLButtonElement;
   find: HTMLInputElement;
   "key-access": HTMLAnchorElement;
@@ -318,7 +347,7 @@ interface Elements {
   "login-password": HTMLInputElement;
   measure: HTMLFormElement;
   measured: HTMLInputElement;
-  more: HTMLButtonElement;
+  overwrite: HTMLButtonElement;
   prefix: HTMLInputElement;
   remedy: HTMLDialogElement;
   "remedy-dry": HTMLInputElement;

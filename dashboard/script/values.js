@@ -46,7 +46,7 @@ function indented(json) {
  * Returns the text that the key's panel shows for a value.
  * @param {Uint8Array} value
  */
-const readable = value => (parsedJson(value) ? shownValue(utf8(indented(present(decoded(value))))) : cut(value));
+const readable = value => shownValue(parsedJson(value) ? utf8(indented(present(decoded(value)))) : value);
 
 /**
  * Returns the bytes of a protobuf field, or no bytes if the field is not among the leading fields that hold bytes.

@@ -2,6 +2,8 @@
 
 const CHANGES_MAX = 200;
 const RETRY_MS = 1000;
+/** Each poll reads the times of at most this many changes. */
+const TIMES_PER_POLL = 20;
 
 /**
  * @typedef {object} Watch
@@ -10,6 +12,8 @@ const RETRY_MS = 1000;
  * @property {Int64} [next] The next connection starts at this revision.
  * @property {string} [base]
  * @property {AbortController} [connection]
+ * @property {boolean} [isOpen] The member has confirmed the watch on this connection.
+ * @property {boolean} [isTiming] The page is reading the times of changes.
  */
 
 /** @type {Watch | undefined} */
@@ -28,7 +32,57 @@ function closeWatch() {
   stopWatch();
   $("watch").hidden = true;
   $("changes").replaceChildren();
-  $("watch-name").textContent = "";
+  say("watch-title", "");
+}
+
+/**
+ * An event has no time, so its row shows the time of its arrival until the page has read the key's history.
+ * @param {NonNullable<WatchReply["events"]>[number]} event
+ */
+function changeRow({ type, kv }) {
+  const key = bytesOf(kv.key);
+  const untimed = { className: "soft", "data-untimed": kv.key, "data-revision": kv.mod_revision };
+  return row(
+    element("span", untimed, `received ${clock(new Date())}`),
+    [kv.mod_revision, "number"],
+    nameLink(key, linkToKey(shown(key))),
+    type === "DELETE" ? element("span", { className: "refusal" }, "deleted") : valueText(bytesOf(kv.value)),
+  );
+}
+
+/** @param {HTMLElement} field */
+async function showChangeTime(field) {
+  const { untimed: key = "", revision = "" } = field.dataset;
+  const request = { key, before: String(BigInt(revision) + 1n), limit: 1, serializable: isLeaderless };
+  try {
+    const version = (await call("/v3/quorate/history", request)).versions?.[0];
+    if (version?.revision === revision && version.unix_s) field.replaceWith(timeText(version.unix_s));
+  } catch (error) {
+    if (isTransient(error)) return;
+  }
+  delete field.dataset.untimed;
+}
+
+/** @param {Watch} mine */
+function showWatchState({ base = "", isOpen }) {
+  if (isOpen && !troubleOf(base)) say("watch-note", `Watching for changes. The list keeps the latest ${CHANGES_MAX}.`);
+  else if (isLeaderless && isConnected) say("watch-note", "The list may be stale, because no member that responds has a leader.");
+  else say("watch-note", "The list may be stale, because the connection was lost. The dashboard is reconnecting.");
+}
+
+/** Moves the watch away from a member that has failed or is cut off, and reads the times of the newest changes. */
+async function followWatch() {
+  const mine = watch;
+  if (mine?.base === undefined) return;
+
+  if (failing.has(mine.base) || troubleOf(bases()[0]) < troubleOf(mine.base)) mine.connection?.abort();
+  if (mine.isOpen) showWatchState(mine);
+  if (mine.isTiming) return;
+
+  const fields = /** @type {HTMLElement[]} */ ([...$("changes").querySelectorAll("[data-untimed]")]);
+  mine.isTiming = true;
+  await Promise.all(fields.slice(0, TIMES_PER_POLL).map(showChangeTime));
+  mine.isTiming = false;
 }
 
 /**
@@ -36,12 +90,11 @@ function closeWatch() {
  * @param {WatchReply} reply
  */
 function takeChanges(mine, { header, events = [], canceled, cancel_reason, compact_revision }) {
-  const time = clock(new Date());
   if (canceled) {
     if (!compact_revision) throw new Refused(cancel_reason || "The cluster cancelled this watch.");
     mine.next = compact_revision;
     $("changes").prepend(
-      row(time, [compact_revision, "number"], "", "Earlier changes were compacted while the dashboard was disconnected."),
+      row("", [compact_revision, "number"], "", "Earlier changes were compacted while the dashboard was disconnected."),
     );
     return;
   }
@@ -50,21 +103,7 @@ function takeChanges(mine, { header, events = [], canceled, cancel_reason, compa
   if (!events.length) return;
 
   // Only what stays in the list becomes a row, however many changes arrive at once.
-  $("changes").prepend(
-    ...events
-      .slice(-CHANGES_MAX)
-      .reverse()
-      .map(({ type, kv }) => {
-        const name = shown(bytesOf(kv.key));
-        const isDeletion = type === "DELETE";
-        return row(
-          time,
-          [kv.mod_revision, "number"],
-          element("a", { className: "bytes", href: linkToKey(name) }, name),
-          isDeletion ? element("span", { className: "refusal" }, "deleted") : bytesText(cut(bytesOf(kv.value))),
-        );
-      }),
-  );
+  $("changes").prepend(...events.slice(-CHANGES_MAX).reverse().map(changeRow));
   while ($("changes").children.length > CHANGES_MAX) $("changes").lastChild?.remove();
   mine.next = String(BigInt(present(events.at(-1)).kv.mod_revision) + 1n);
 }
@@ -78,7 +117,10 @@ async function readChanges(mine) {
   mine.connection = new AbortController();
   const create_request = { key: base64(mine.key), range_end: base64(mine.end), start_revision: mine.next || "0" };
   await check(mine.base);
-  const response = await post(mine.base, "/v3/watch", { create_request }, mine.connection.signal);
+  // Behind a load balancer, only the member itself can tell that it is cut off. CORS forbids this header at other addresses.
+  const metadata = mine.base ? undefined : { "Grpc-Metadata-hasleader": "true" };
+  const response = await post(mine.base, "/v3/watch", { create_request }, mine.connection.signal, metadata);
+  if (!response.ok) throw await failureOf(response);
 
   const reader = present(response.body).pipeThrough(new TextDecoderStream()).getReader();
   for (let text = "", isOpen = true; isOpen;) {
@@ -90,19 +132,20 @@ async function readChanges(mine) {
     text = present(lines.pop());
     for (const line of lines.filter(Boolean)) {
       /** @type {WatchLine} */
-      const { result, error, message } = JSON.parse(line);
-      if (!result) throw new Refused(error?.message || message || "The cluster refused this watch.");
+      const { result, error } = JSON.parse(line);
+      if (!result) throw new Unavailable(error?.message);
 
       checkHeader(result.header);
       takeChanges(mine, result);
       if (result.canceled) return;
-      say("watch-note", `Watching for changes. The list keeps the latest ${CHANGES_MAX}.`);
+      mine.isOpen = true;
+      showWatchState(mine);
     }
   }
 }
 
 /**
- * Starts a watch, and reconnects until the user stops it or the cluster refuses it.
+ * Starts a watch, and reconnects until the user stops it or lacks the permission for it.
  * @param {string} name
  * @param {boolean} isPrefix
  */
@@ -118,7 +161,7 @@ async function startWatch(name, isPrefix) {
   $("watch-stop").textContent = "Stop";
   $("watch-title").replaceChildren(
     isPrefix && !isAll ? "Changes under " : "Changes to ",
-    element("code", { id: "watch-name" }, isAll ? "all keys" : name),
+    isAll ? "all keys" : nameCode(key),
   );
   say("watch-note", "Connecting…");
   $("watch").scrollIntoView({ block: "nearest" });
@@ -129,13 +172,14 @@ async function startWatch(name, isPrefix) {
       await readChanges(mine);
     } catch (error) {
       if (watch !== mine) return;
-      if (error instanceof Refused && !isLoginRefusal(error)) return stopWatch(reason(error));
-      failing.add(present(mine.base));
+      if (isDenied(error)) return stopWatch(reason(error));
+      if (!mine.connection?.signal.aborted) failing.add(present(mine.base));
     }
     if (watch !== mine) return;
 
     // The next connection continues after the last change that arrived.
-    say("watch-note", "The connection was lost. The dashboard is reconnecting.");
+    mine.isOpen = false;
+    showWatchState(mine);
     await delay(RETRY_MS);
   }
 }

@@ -137,7 +137,7 @@ func (p *page) create(key string) {
 func (p *page) pause() {
 	p.t.Helper()
 	p.press("Pause")
-	p.awaitTrue("!isTicking && ![...members.values()].some(seen => seen.isAsked)")
+	p.awaitTrue("!isTicking && !isReadingLogin && freshness.dueAt < Infinity && ![...members.values()].some(seen => seen.isAsked)")
 }
 
 // TestAnAdvertisedURLLeadsElsewhere sends only anonymous requests for metrics to a URL of another cluster, also while the
@@ -166,7 +166,7 @@ func TestAnAdvertisedURLLeadsElsewhere(t *testing.T) {
 			p.press("config")
 			p.await("#value", "ours")
 			p.create("maintenance")
-			p.await("#key-note", "was not sent", "another member")
+			p.await("#editor-note", "was not sent", "another member")
 			p.photograph("not-sent")
 			p.press("Log out")
 			p.logIn()
@@ -216,7 +216,7 @@ func TestATwinTakesThePagesAddress(t *testing.T) {
 			tunnel.leadTo(twin)
 			defer tunnel.sawOnly("/metrics")
 			p.create("maintenance")
-			p.await("#key-note", "was not sent", "Reload")
+			p.await("#editor-note", "was not sent", "Reload")
 			p.press("Resume")
 			p.await("#state", "no connection")
 			p.await("#failure", "Reload")
@@ -228,7 +228,7 @@ func TestATwinTakesThePagesAddress(t *testing.T) {
 	}
 }
 
-// TestARestartNeedsNoReload recognises a single member by its unchanged data.
+// TestARestartNeedsNoReload recognises a single member by its timeline.
 func TestARestartNeedsNoReload(t *testing.T) {
 	s := Single(t, Programs(t).Server)
 	put(t, Client(t, s), "config", "ours")

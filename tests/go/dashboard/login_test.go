@@ -64,7 +64,7 @@ func TestAuthAndTLS(t *testing.T) {
 	p.await("#value", "for-me")
 	p.press("Edit")
 	p.press("Save")
-	p.await("#key-note", "Permission denied")
+	p.await("#editor-note", "Permission denied")
 	p.press("Cancel")
 	p.press("Delete")
 	do(p, chromedp.Evaluate[bool]("document.querySelector('#confirm-yes').click(), true"))

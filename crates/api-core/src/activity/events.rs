@@ -4,46 +4,70 @@ use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use std::collections::BTreeMap;
 
-/// The facts that hold now. Each has the text for its beginning as its key, and the text for its end, if any, as its value.
-pub(super) type Facts = BTreeMap<String, Option<String>>;
+/// The texts of the events at the beginning and at the end of a fact.
+pub(super) struct Fact {
+    beginning: String,
+    end: Option<String>,
+}
+
+/// The facts that hold now, by their subject and a member's ID. The key has no text, because a new member gets its name later.
+pub(super) type Facts = BTreeMap<(Subject, u64), Fact>;
+
+/// The events of one second appear in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    Membership,
+    Vote,
+    Connection(bool),
+    Leader { term: u64 },
+    Alarm(i32),
+    Authentication,
+}
 
 pub(super) fn facts(handle: &MemberHandle, peers: &Transport) -> Facts {
     let (reader, status) = (handle.reader(), handle.status());
     let members = reader.cluster().members();
-    let name = |id: u64| match members.iter().find(|member| member.id == id && !member.name.is_empty()) {
+    let name = |id: u64| match members.iter().find(|member| member.id == id) {
+        Some(member) if member.name.is_empty() => format!("at {}", member.peer_urls.join(",")),
         Some(member) => member.name.clone(),
         None => format!("{id:x}"),
     };
 
     let mut facts = Facts::new();
-    match status.leader {
-        0 => facts.insert("There is no leader.".to_owned(), None),
-        leader => facts.insert(format!("Member {} leads in term {}.", name(leader), handle.term()), None),
+    let mut holds = |subject: Subject, id: u64, beginning: String, end: Option<String>| {
+        facts.insert((subject, id), Fact { beginning, end });
     };
+    match (status.leader, handle.term()) {
+        (0, _) => holds(Subject::Leader { term: 0 }, 0, "There is no leader.".to_owned(), None),
+        (id, term) => holds(Subject::Leader { term }, id, format!("Member {} leads in term {term}.", name(id)), None),
+    }
     for member in &members {
-        let id = member.id;
-        facts.insert(format!("Member {id:x} was added."), Some(format!("Member {id:x} ({}) was removed.", name(id))));
+        let (id, who) = (member.id, format!("Member {}", name(member.id)));
+        holds(Subject::Membership, id, format!("{who} was added."), Some(format!("{who} was removed.")));
         if !member.is_learner {
-            facts.insert(format!("Member {id:x} became a voter."), None);
+            holds(Subject::Vote, id, format!("{who} became a voter."), None);
         }
-        if id != handle.identity().member_id && peers.active_since(id).is_none() {
-            facts.insert(format!("Member {} is not connected.", name(id)), None);
-        } else if id != handle.identity().member_id {
-            facts.insert(format!("Member {} is connected.", name(id)), None);
+        if id != handle.identity().member_id {
+            let is_connected = peers.active_since(id).is_some();
+            let state = if is_connected { "connected" } else { "not connected" };
+            holds(Subject::Connection(is_connected), id, format!("{who} is {state}."), None);
         }
     }
     for alarm in reader.health().alarms() {
-        let subject = format!("Alarm {} of member {:x}", alarm.alarm().as_str_name(), alarm.member_id);
-        facts.insert(format!("{subject} was raised."), Some(format!("{subject} has ended.")));
+        let which = format!("Alarm {} of member {}", alarm.alarm().as_str_name(), name(alarm.member_id));
+        let end = Some(format!("{which} has ended."));
+        holds(Subject::Alarm(alarm.alarm), alarm.member_id, format!("{which} was raised."), end);
     }
     if reader.access().auth_enabled() {
-        facts.insert("Authentication was enabled.".to_owned(), Some("Authentication was disabled.".to_owned()));
+        let end = Some("Authentication was disabled.".to_owned());
+        holds(Subject::Authentication, 0, "Authentication was enabled.".to_owned(), end);
     }
     facts
 }
 
 /// Returns the texts of the facts that have ended, and then of those that have begun.
 pub(super) fn changes(before: &Facts, after: &Facts) -> Vec<String> {
-    let ended = before.iter().filter(|(fact, _)| !after.contains_key(*fact)).filter_map(|(_, end)| end.clone());
-    ended.chain(after.keys().filter(|fact| !before.contains_key(*fact)).cloned()).collect()
+    let ended = before.iter().filter(|(key, _)| !after.contains_key(*key)).filter_map(|(_, fact)| fact.end.clone());
+    let begun = after.iter().filter(|(key, _)| !before.contains_key(*key)).map(|(_, fact)| fact.beginning.clone());
+    ended.chain(begun).collect()
 }

@@ -1,0 +1,137 @@
+package dashboard
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	. "quorate/tests/harness"
+)
+
+// TestTheOnlyMemberRestarts shows the age of the page while it cannot follow, and then catches up without a reload.
+func TestTheOnlyMemberRestarts(t *testing.T) {
+	s, front := Single(t, Programs(t).Server), newDoor(t, httptest.NewServer)
+	put(t, Client(t, s), "app/a", "before")
+	front.leadTo(s)
+	p := openAt(t, front.URL+"/dashboard#keys?prefix=app/&key=app/a")
+	p.await("#state", "healthy")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+
+	p.pause()
+	p.await("#state", "paused")
+	p.await("#age", "shows the state of", "paused")
+	p.press("Resume")
+	p.await("#state", "healthy")
+
+	s.Signal(syscall.SIGTERM)
+	s.AwaitExit(callLimit)
+	p.await("#state", "no connection")
+	p.await("#age", "shows the state of", "No member is responding")
+	p.await("#watch-note", "may be stale")
+	p.await("#value", "before")
+	p.photograph("stale")
+
+	// Opening the view again does not make its data newer.
+	age := p.text("#age")
+	p.press("Leases")
+	p.await("#leases", "No member is responding")
+	p.press("Keys")
+	p.await("#value", "before")
+	p.await("#age", age)
+
+	// The page must not see the new process before its data has changed.
+	front.leadTo(&Server{ClientURL: "http://" + Address(t)})
+	s.Start("", "new")
+	s.AwaitReady()
+	put(t, Client(t, s), "app/a", "after")
+	written := do(p, chromedp.Evaluate[int64]("Math.ceil(Date.now() / 1000)"))
+	p.awaitTrue(fmt.Sprintf("Date.now() / 1000 > %d + 1", written))
+	front.leadTo(s)
+
+	p.await("#state", "healthy")
+	p.await("#value", "after")
+	p.await("#changes", "after")
+	p.await("#watch-note", "Watching")
+	p.awaitTrue("$('age').hidden")
+	// The row has the time of the change, as the history has it, and not the time of its arrival.
+	p.awaitTrue("$('history').querySelector('small').textContent.startsWith($('changes').rows[0].cells[0].textContent + ',')")
+}
+
+// TestMembersRestart loses the quorum, and then all members.
+func TestMembersRestart(t *testing.T) {
+	c := StartCluster(t, Programs(t).Server, 3)
+	home := c.Members[0]
+	put(t, Client(t, home), "app/a", "before")
+	grant(t, Client(t, home), 1)
+	p := open(t, home, "#keys?prefix=app/")
+	p.awaitTrue("members.size === 3 && [...members.values()].every(seen => seen.status)")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+
+	c.Members[1].Kill()
+	c.Members[2].Kill()
+	p.await("#watch-note", "may be stale")
+	p.await("#failure", "no leader")
+	p.press("Users")
+	p.await("#users", "needs a quorum")
+	p.press("Backup")
+	p.await("#backup-hint", "needs a quorum")
+
+	home.Kill()
+	p.await("#state", "no connection")
+	p.awaitTrue("!$('facts').hasChildNodes()")
+	c.StartAll()
+	c.AwaitReady()
+	put(t, Client(t, home), "app/b", "after")
+	p.await("#state", "healthy")
+	p.press("Keys")
+	p.awaitRows("#keys", "a", "b")
+	p.await("#changes", "after")
+}
+
+// TestAWatchLeavesAMemberThatIsCutOff puts a proxy before each peer port, and breaks the links of the page's own member.
+func TestAWatchLeavesAMemberThatIsCutOff(t *testing.T) {
+	linked, cutOff := context.WithCancel(t.Context())
+	defer cutOff()
+	var homeURL atomic.Value
+	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
+		listening, err := url.Parse(s.PeerURL)
+		Must(t, err)
+		proxy := httputil.NewSingleHostReverseProxy(listening)
+		proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }
+		front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if s.Name == "m0" || r.Header.Get("x-peer-urls") == homeURL.Load() {
+				r = r.WithContext(linked)
+			}
+			proxy.ServeHTTP(w, r)
+		}))
+		t.Cleanup(front.Close)
+		s.AddFlags("--listen-peer-urls=" + s.PeerURL)
+		s.PeerURL = front.URL
+		homeURL.CompareAndSwap(nil, front.URL)
+	})
+	home, other := c.Members[0], c.Members[1]
+	put(t, Client(t, home), "app/a", "before")
+	p := open(t, home, "#keys?prefix=app/")
+	p.awaitTrue("members.size === 3 && [...members.values()].every(seen => seen.status)")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+
+	cutOff()
+	client := Client(t, other)
+	Eventually(t, callLimit, "a write", func() error {
+		_, err := client.Put(within(t), "app/b", "after")
+		return err
+	})
+	p.await("#changes", "after")
+	p.awaitRows("#keys", "a", "b")
+}
