@@ -9,18 +9,20 @@ use quorate_dns::Srv;
 use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
-use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 /// The maximum number of concurrent connections. Further clients wait.
 const CONNECTIONS_MAX: usize = 16_384;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most bytes that are copied at once.
+const COPY_BYTES: usize = 64 << 10;
 /// The pause after a failed accept, which usually means that the process may open no more files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// If other endpoints have weights, those with weight 0 get one in this many connections, as in etcd.
@@ -30,10 +32,12 @@ const UNWEIGHTED_ONE_IN: u32 = 100;
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The result of an endpoint's check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The result of an endpoint's check, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Serving,
+    /// The member may have started since, and another attempt costs no time.
+    Refused,
     Silent,
 }
 
@@ -41,91 +45,87 @@ struct Check {
     at: Instant,
     condition: Condition,
     /// Ends when the endpoint answers. It keeps waiting for a silent one.
-    task: JoinHandle<Result<(), Elapsed>>,
+    task: JoinHandle<Condition>,
 }
 
 /// An endpoint.
 pub(super) struct Remote {
     record: Srv,
-    is_active: AtomicBool,
     /// The last check. The lock is held during a check, so that new clients share it.
     checked: Mutex<Option<Check>>,
 }
 
 impl Remote {
     pub(super) fn new(record: Srv) -> Self {
-        Self { record, is_active: AtomicBool::new(true), checked: Mutex::default() }
+        Self { record, checked: Mutex::default() }
     }
 
     fn address(&self) -> String {
         quorate_dns::authority(&self.record.target, self.record.port)
     }
 
-    fn activate(&self) {
-        self.is_active.store(true, Relaxed);
-        tracing::info!(address = self.address(), "activated");
-    }
-
     /// Checks the endpoint, unless that was just done. A silent endpoint is checked again when it answers, or after `retry_delay`.
-    async fn condition(&self, retry_delay: Duration) -> Condition {
+    async fn condition(self: &Arc<Self>, retry_delay: Duration) -> Condition {
         let mut checked = self.checked.lock().await;
         let before = checked.as_ref().map_or(Condition::Serving, |check| check.condition);
         if checked.as_ref().is_some_and(|check| check.at.elapsed() < CHECK_INTERVAL || !check.task.is_finished()) {
             return before;
         }
 
-        let connecting = self.connect();
-        let asking = async {
-            // After an error, the client's own connection fails too, and deactivates the endpoint.
-            let Ok(mut stream) = connecting.await else { return };
-
-            // The kernel accepts connections for a process that hangs, but only a running server closes an empty one.
-            if stream.shutdown().await.is_ok() {
-                let _ = stream.read_u8().await;
-            }
-        };
-        let mut task = tokio::spawn(timeout(retry_delay.max(CHECK_TIMEOUT), asking));
-        let condition = match timeout(CHECK_TIMEOUT, &mut task).await {
-            Ok(Ok(Ok(()))) => Condition::Serving,
-            _ => Condition::Silent,
-        };
-        if condition != before {
-            tracing::warn!(address = self.address(), ?condition, "the condition of an endpoint has changed");
+        let asking = timeout(retry_delay.max(CHECK_TIMEOUT), self.clone().ask());
+        let mut task = tokio::spawn(async { asking.await.unwrap_or(Condition::Silent) });
+        let condition = timeout(CHECK_TIMEOUT, &mut task).await.ok().and_then(Result::ok).unwrap_or(Condition::Silent);
+        match condition {
+            _ if condition == before => {}
+            Condition::Serving => tracing::info!(address = self.address(), "activated"),
+            _ => tracing::warn!(address = self.address(), ?condition, "deactivated endpoint"),
         }
         *checked = Some(Check { at: Instant::now(), condition, task });
         condition
     }
 
-    fn connect(&self) -> impl Future<Output = io::Result<TcpStream>> + use<> {
-        let (target, port) = (self.record.target.clone(), self.record.port);
-        async move {
-            timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), port)))
-                .await
-                .map_err(|_| io::ErrorKind::TimedOut)?
+    /// Waits until the endpoint accepts or refuses a connection.
+    async fn ask(self: Arc<Self>) -> Condition {
+        loop {
+            match self.connect().await {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+                Err(_) => return Condition::Refused,
+                // The kernel accepts connections for a process that hangs, but only a running server closes an empty one.
+                Ok(mut stream) => {
+                    if stream.shutdown().await.is_ok() {
+                        let _ = stream.read_u8().await;
+                    }
+                    return Condition::Serving;
+                }
+            }
         }
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let connecting = quorate_dns::connect((self.record.target.as_str(), self.record.port));
+        timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 
 /// The endpoints, and the state of the round robin among them.
 pub(super) struct Gateway {
-    remotes: Vec<Remote>,
+    remotes: Vec<Arc<Remote>>,
     retry_delay: Duration,
     picks: AtomicUsize,
 }
 
 impl Gateway {
     pub(super) fn new(remotes: Vec<Remote>, retry_delay: Duration) -> Self {
-        Self { remotes, retry_delay, picks: AtomicUsize::new(0) }
+        Self { remotes: remotes.into_iter().map(Arc::new).collect(), retry_delay, picks: AtomicUsize::new(0) }
     }
 
     /// Serves clients until the process exits.
     pub(super) async fn run(self, listener: TcpListener) {
-        let endpoints = self.remotes.iter().map(Remote::address).collect::<Vec<_>>().join(",");
+        let endpoints = self.remotes.iter().map(|remote| remote.address()).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, "ready to proxy client requests");
         notify_ready();
 
         let gateway = Arc::new(self);
-        tokio::spawn(gateway.clone().probe_inactive());
         let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let permit = connection_slots.clone().acquire_owned().await.expect("never closed");
@@ -149,84 +149,63 @@ impl Gateway {
         let Some(mut upstream) = self.connect().await else { return };
         // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
         let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
+        let ((from_client, to_client), (from_member, to_member)) = (client.split(), upstream.split());
         // An error only means that one side has closed the connection.
-        let _ = copy_bidirectional(&mut client, &mut upstream).await;
+        let _ = tokio::try_join!(copy(from_client, to_member), copy(from_member, to_client));
     }
 
+    /// Connects to an endpoint that serves. Without one it tries all others, since a check may be outdated, or a member only slow.
     async fn connect(&self) -> Option<TcpStream> {
-        let mut skipped: Vec<_> = self.remotes.iter().filter(|remote| !remote.is_active.load(Relaxed)).collect();
-        while let Some(remote) = self.pick_best().await {
-            match remote.connect().await {
-                Ok(upstream) => return Some(upstream),
-                Err(error) => {
-                    remote.is_active.store(false, Relaxed);
-                    tracing::warn!(
-                        address = remote.address(),
-                        interval = quorate_go_compat::duration_text(self.retry_delay),
-                        error = error.to_string(),
-                        "deactivated endpoint"
-                    );
-                }
+        let (mut picked, mut avoided) = (Vec::new(), Vec::new());
+        while let Some(remote) = self.pick(&picked) {
+            picked.push(remote);
+            let is_only = self.remotes.len() == 1;
+            match if is_only { Condition::Serving } else { remote.condition(self.retry_delay).await } {
+                Condition::Serving => match remote.connect().await {
+                    Ok(upstream) => return Some(upstream),
+                    Err(_) => continue,
+                },
+                condition => avoided.push((condition, remote)),
             }
         }
 
-        // A member that has closed its port opens it again when the others fail, so it cannot wait for the retry delay.
-        skipped.sort_by_key(|remote| remote.record.priority);
-        for remote in skipped {
+        avoided.sort_by_key(|&(condition, _)| condition);
+        for (_, remote) in avoided {
             if let Ok(upstream) = remote.connect().await {
-                remote.activate();
                 return Some(upstream);
             }
         }
         None
     }
 
-    /// Picks an endpoint that serves. Without one, even a silent one is picked, since it may only be slow.
-    async fn pick_best(&self) -> Option<&Remote> {
-        let mut avoided = Vec::new();
-        while let Some(remote) = self.pick(&avoided) {
-            if self.remotes.len() == 1 {
-                return Some(remote);
-            }
-            match remote.condition(self.retry_delay).await {
-                Condition::Serving => return Some(remote),
-                Condition::Silent => avoided.push(remote),
-            }
-        }
-
-        let best = avoided.iter().map(|remote| remote.record.priority).min()?;
-        avoided.retain(|remote| remote.record.priority == best);
-        avoided.choose(&mut rand::rng()).copied()
-    }
-
-    /// Picks one of the active endpoints with the best priority: by weight if they have weights, otherwise round robin.
-    fn pick(&self, avoided: &[&Remote]) -> Option<&Remote> {
-        let is_avoided = |remote: &Remote| avoided.iter().any(|other| std::ptr::eq(*other, remote));
-        let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed) && !is_avoided(remote));
-        let priority = active().map(|remote| remote.record.priority).min()?;
-        let best = active().filter(|remote| remote.record.priority == priority);
-        let (weighted, unweighted): (Vec<&Remote>, Vec<&Remote>) = best.partition(|remote| remote.record.weight > 0);
+    /// Picks one of the remaining endpoints with the best priority: by weight if they have weights, otherwise round robin.
+    fn pick(&self, picked: &[&Arc<Remote>]) -> Option<&Arc<Remote>> {
+        let left = || self.remotes.iter().filter(|remote| !picked.iter().any(|other| Arc::ptr_eq(other, remote)));
+        let priority = left().map(|remote| remote.record.priority).min()?;
+        let best = left().filter(|remote| remote.record.priority == priority);
+        let (weighted, unweighted): (Vec<_>, Vec<_>) = best.partition(|remote| remote.record.weight > 0);
         if weighted.is_empty() || (!unweighted.is_empty() && rand::random_ratio(1, UNWEIGHTED_ONE_IN)) {
-            return unweighted.get(self.picks.fetch_add(1, Relaxed) % unweighted.len()).copied();
+            // A second pick for the same client must not move the round robin, or some endpoints would never have a turn.
+            let turn = if picked.is_empty() {
+                self.picks.fetch_add(1, Relaxed)
+            } else {
+                rand::random_range(0..unweighted.len())
+            };
+            return unweighted.get(turn % unweighted.len()).copied();
         }
         weighted.choose_weighted(&mut rand::rng(), |remote| u32::from(remote.record.weight)).ok().copied()
     }
+}
 
-    async fn probe_inactive(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(self.retry_delay).await;
-            for remote in self.remotes.iter().filter(|remote| !remote.is_active.load(Relaxed)) {
-                let address = remote.address();
-                match remote.connect().await {
-                    Ok(_) => remote.activate(),
-                    Err(error) => tracing::warn!(
-                        address,
-                        error = error.to_string(),
-                        "failed to activate endpoint (stay inactive for another interval)"
-                    ),
-                }
-            }
+/// Copies one direction of a connection to its end. An idle connection holds no buffer.
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    loop {
+        from.readable().await?;
+        let mut buffer = Vec::with_capacity(COPY_BYTES);
+        if from.read_buf(&mut buffer).await? == 0 {
+            return to.shutdown().await;
         }
+        to.write_all(&buffer).await?;
     }
 }
 
@@ -251,24 +230,22 @@ mod tests {
     }
 
     #[test]
-    fn equal_endpoints_take_turns_and_dead_ones_are_left_out() {
+    fn equal_endpoints_take_turns_and_each_is_picked_once() {
         let gateway = gateway(&[(0, 0), (0, 0), (0, 0), (9, 0)]);
         assert_eq!(picked(&gateway, 30), BTreeMap::from([(0, 10), (1, 10), (2, 10)]));
-        gateway.remotes[1].is_active.store(false, Relaxed);
-        assert_eq!(picked(&gateway, 30), BTreeMap::from([(0, 15), (2, 15)]));
-        for remote in &gateway.remotes[..3] {
-            remote.is_active.store(false, Relaxed);
+
+        let mut picked = Vec::new();
+        while let Some(remote) = gateway.pick(&picked) {
+            picked.push(remote);
         }
-        assert_eq!(picked(&gateway, 3), BTreeMap::from([(3, 3)]), "the next priority");
-        gateway.remotes[3].is_active.store(false, Relaxed);
-        assert!(gateway.pick(&[]).is_none());
+        assert_eq!((picked.len(), picked[3].record.port), (4, 3), "the next priority comes last");
     }
 
     #[tokio::test]
     async fn a_silent_endpoint_is_used_again_when_it_answers() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let remote = Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() });
+        let remote = Arc::new(Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() }));
         let retry_delay = Duration::from_secs(3_600);
         assert_eq!(remote.condition(retry_delay).await, Condition::Silent);
 
@@ -282,15 +259,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_endpoint_is_tried_before_its_retry_delay_ends() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let remote = Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() });
-        remote.is_active.store(false, Relaxed);
+    async fn an_endpoint_that_has_just_refused_is_tried_when_no_other_is_left() {
+        // A socket that is bound refuses connections until it listens.
+        let sockets = [(); 2].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
+        let remote = |socket: &tokio::net::TcpSocket| {
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let port = socket.local_addr().unwrap().port();
+            Remote::new(Srv { priority: 0, weight: 0, port, target: "127.0.0.1".to_owned() })
+        };
+        let gateway = Gateway::new(sockets.iter().map(remote).collect(), Duration::from_secs(3_600));
+        assert!(gateway.connect().await.is_none());
 
-        let gateway = Gateway::new(vec![remote], Duration::from_secs(3_600));
+        let [_refusing, started] = sockets;
+        let _listener = started.listen(8).unwrap();
         assert!(gateway.connect().await.is_some());
-        assert!(gateway.pick(&[]).is_some());
     }
 
     #[test]

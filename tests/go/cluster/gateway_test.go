@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"net/http"
 	"os/exec"
 	"strings"
 	"testing"
@@ -79,6 +80,35 @@ func TestGateway(t *testing.T) {
 		}
 		writing.end()
 		holdsAll(t, c.Members[0], writing.writes)
+	}
+}
+
+// With the default --retry-delay, a gateway that remembers refusals has no endpoint left after the last restart.
+func TestTheGatewayUsesEachMemberAgainAfterARollingRestart(t *testing.T) {
+	t.Parallel()
+	c, address := start(t), Address(t)
+	log := entrance(t, "ready to proxy client requests", Programs(t).Server, "gateway", "start", "--listen-addr", address,
+		"--endpoints="+strings.Join(clientURLs(c.Members), ","), "--retry-delay=1h")
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: ReadyLimit}
+	await := func(message string, s *Server) {
+		Eventually(t, ReadyLimit, message, func() error {
+			response, err := client.Get("http://" + address + "/version")
+			Must(t, err)
+			response.Body.Close()
+			if !strings.Contains(log.Text(), fmt.Sprintf(`%q,"address":%q`, message, s.Endpoint())) {
+				return Wanted("%s", log.Text())
+			}
+			return nil
+		})
+	}
+
+	for _, s := range c.Members {
+		s.Kill()
+		s.CloseConn()
+		await("deactivated endpoint", s)
+		c.Start(s)
+		s.AwaitReady()
+		await("activated", s)
 	}
 }
 
