@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -76,8 +77,8 @@ func (w *watcher) control(what string) *pb.WatchResponse {
 	return response
 }
 
-// events waits for count events of one watcher and records them. How many responses they come in and which head
-// revision those name is timing, not meaning; one revision's events must share a response unless it is a fragment.
+// events waits for count events of one watcher and records them. For a watcher that is behind, their division into
+// responses depends on timing; one revision's events must share a response unless it is a fragment.
 func (w *watcher) events(what string, id int64, count int) {
 	var shown []string
 	last := int64(0)
@@ -288,6 +289,53 @@ func TestWatch(t *testing.T) {
 			write(t, s, "h", "v")
 			w.events("still served", 0, 1)
 		}},
+	})
+}
+
+// Programs rely on both: some read only the first event of a response, and some resume a whole stream at its last revision.
+func TestLiveEventsComeOneRevisionAtATimeAndInOrder(t *testing.T) {
+	t.Parallel()
+	NewPair(t).Both(t, func(t *testing.T, s *Side) {
+		w := openWatch(t, s)
+		for _, request := range []*pb.WatchCreateRequest{watchSpan("0", "1", 0), watchSpan("1", "2", 0), watchSpan("0", "2", 0)} {
+			w.create(request)
+			w.control("create")
+		}
+
+		// The writes of a round are applied together, but are too few to leave a watcher of etcd behind.
+		const rounds, writes = 8, 20
+		var joined, misordered, wrongHeaders int
+		var last int64
+		for range rounds {
+			var writers sync.WaitGroup
+			for number := range writes {
+				writers.Go(func() {
+					value := "v"
+					if number == writes/2 {
+						value = strings.Repeat("v", 200_000)
+					}
+					write(t, s, fmt.Sprint(number%2, "/", number), value)
+				})
+			}
+			writers.Wait()
+
+			for events := 0; events < 2*writes; {
+				response := w.next()
+				events += len(response.Events)
+				revision := response.Events[0].Kv.ModRevision
+				if len(response.Events) > 1 {
+					joined++
+				}
+				if revision < last {
+					misordered++
+				}
+				if response.Header.Revision != revision {
+					wrongHeaders++
+				}
+				last = revision
+			}
+		}
+		s.Note("responses with several revisions, out of order, with another header", fmt.Sprint(joined, misordered, wrongHeaders))
 	})
 }
 

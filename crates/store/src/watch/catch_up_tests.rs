@@ -305,18 +305,20 @@ fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
     for bytes_max in [usize::MAX, 100_000] {
         let mut world = World::new(&mut SeededRandom::new(1));
         let put = |number: usize| {
-            let (key, value) = (format!("large/{number}").into(), vec![number as u8; number * 20_000].into());
+            let (key, value) = (format!("large/{number}").into(), vec![number as u8; number * 15_000].into());
             Operation::Put(PutRequest { key, value, ..PutRequest::default() })
         };
         world.apply((0..8).map(put).collect());
+        let delete = DeleteRangeRequest { key: "large/".into(), range_end: "large0".into(), prev_kv: false };
+        let start_revision = world.store.reader().revision() + 1;
+        world.apply(vec![put(3), Operation::DeleteRange(delete), put(4)]);
         let [whole, chunks] = [(); 2].map(|()| {
             let limits = StreamLimits { queue_bytes_max: 1 << 20, watchers_max: 1 };
             let stream = world.store.reader().watch_hub().open_stream(limits, Arc::new(|| ()));
-            stream.create(WatchSpec { prev_kv: true, ..watching(KeyRange::of_prefix(b"large/"), 0) }).unwrap();
+            let spec = watching(KeyRange::of_prefix(b"large/"), start_revision);
+            stream.create(WatchSpec { prev_kv: true, ..spec }).unwrap();
             stream
         });
-        let delete = DeleteRangeRequest { key: "large/".into(), range_end: "large0".into(), prev_kv: false };
-        world.apply(vec![put(3), Operation::DeleteRange(delete), put(4)]);
 
         let [Delivery::Events { events, revision, .. }] = &whole.next(usize::MAX)[..] else { panic!("no events") };
         let mut large = chunks.next_with_large(usize::MAX).0.remove(0);
@@ -381,4 +383,36 @@ fn watchers_that_resume_one_after_the_other_share_a_large_deletion() {
     let unread = Vec::from_iter((0..10).map(resume));
     let together: usize = unread.iter().map(|large| large.memory_use().bytes()).sum();
     assert!(together < 2 * alone, "{together} bytes, and {alone} for one watcher");
+}
+
+#[test]
+fn live_events_leave_a_stream_one_revision_at_a_time_and_in_order() {
+    // The second queue is full after one event, so that the others come from history.
+    for (queue_bytes_max, watchers) in [(1 << 20, 2), (1, 1)] {
+        let mut world = World::new(&mut SeededRandom::new(1));
+        let limits = StreamLimits { queue_bytes_max, watchers_max: 2 };
+        let stream = world.store.reader().watch_hub().open_stream(limits, Arc::new(|| ()));
+        for _ in 0..watchers {
+            stream.create(watching(KeyRange::of_prefix(b"live"), 0)).unwrap();
+        }
+        let first = world.store.reader().revision() + 1;
+        let put = |bytes| {
+            Operation::Put(PutRequest { key: "live".into(), value: vec![1; bytes].into(), ..PutRequest::default() })
+        };
+        world.apply([1, 1, 200_000, 1, 1].map(put).into());
+
+        let mut revisions = Vec::new();
+        loop {
+            let (large, deliveries) = stream.next_with_large(64 << 10);
+            if large.is_empty() && deliveries.is_empty() {
+                break;
+            }
+            revisions.extend(large.iter().map(|large| large.revision));
+            revisions.extend(deliveries.iter().map(|delivery| match delivery {
+                Delivery::Events { revision, events, .. } if events.len() == 1 => *revision,
+                other => panic!("{other:?}"),
+            }));
+        }
+        assert_eq!(revisions, Vec::from_iter((first..first + 5).flat_map(|revision| vec![revision; watchers])));
+    }
 }

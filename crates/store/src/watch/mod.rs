@@ -111,7 +111,7 @@ pub enum WatchRefused {
 /// A message for the client. Deliveries must be sent in the order in which the stream returns them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// Events of one watcher, whole revisions only.
+    /// Events of one watcher: one whole revision, or several while the watcher catches up.
     Events {
         /// The watcher.
         watch_id: i64,

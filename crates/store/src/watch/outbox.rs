@@ -347,35 +347,32 @@ impl Stream {
         }
     }
 
-    /// Takes items from the queue until their size reaches `bytes_max`. It exceeds the limit only to complete a
-    /// revision.
+    /// Takes whole revisions from the queue while they fit into `bytes_max`. A larger revision is taken alone.
     ///
     /// The limit bounds the memory of responses. While an event is queued, all streams share one copy of it. Once it is
     /// taken, each stream copies it into its own response.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
-        let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);
-        while let Some(next) = self.queue.front() {
-            if bytes >= bytes_max
-                && !matches!(&next.item, Item::Event { event, .. } if revision.is_none_or(|main| main == event.main))
-                && !taken.is_empty()
-            {
+        let (mut taken, mut total) = (Vec::new(), 0);
+        while !self.queue.is_empty() {
+            let (items, bytes) = self.measure_front();
+            total += bytes;
+            if total > bytes_max && !taken.is_empty() {
                 break;
             }
 
-            let queued = self.queue.pop_front().expect("looked at above");
-            self.held.remove(&queued, self.queue.front());
-            match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.generation == queued.generation) {
-                Some(watcher) => {
-                    watcher.queued -= 1;
-                    if let Item::Event { event, .. } = &queued.item {
-                        watcher.active = true;
-                        bytes += event.bytes() + if watcher.spec.prev_kv { event.previous_bytes as usize } else { 0 };
-                        revision = Some(event.main);
+            for _ in 0..items {
+                let queued = self.queue.pop_front().expect("counted above");
+                self.held.remove(&queued, self.queue.front());
+                match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.generation == queued.generation)
+                {
+                    Some(watcher) => {
+                        watcher.queued -= 1;
+                        watcher.active |= matches!(queued.item, Item::Event { .. });
+                        taken.push(queued);
                     }
-                    taken.push(queued);
+                    None => self.discarded -= 1,
                 }
-                None => self.discarded -= 1,
             }
         }
 
@@ -384,6 +381,22 @@ impl Stream {
             self.queue.shrink_to(KEPT_ITEMS_MAX);
         }
         taken
+    }
+
+    /// Returns the number of items at the front of the queue that must leave it together, and their bytes in responses.
+    fn measure_front(&self) -> (usize, usize) {
+        let (mut items, mut bytes, mut revision) = (0, 0, None);
+        for queued in &self.queue {
+            let Item::Event { event, .. } = &queued.item else { break };
+            if *revision.get_or_insert(event.main) != event.main {
+                break;
+            }
+            items += 1;
+            if let Some(watcher) = self.watchers.get(&queued.watch_id).filter(|it| it.generation == queued.generation) {
+                bytes += event.bytes() + if watcher.spec.prev_kv { event.previous_bytes as usize } else { 0 };
+            }
+        }
+        (items.max(1), bytes)
     }
 
     /// Empties the queue, except for `Item::End` items. Returns the watchers that must read their dropped events again,

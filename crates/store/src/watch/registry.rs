@@ -45,6 +45,8 @@ pub(super) struct Watcher {
     /// the items of an earlier watcher with the same id.
     pub(super) generation: u64,
     pub(super) stage: Stage,
+    /// The value of `Registry::published` when the watcher was created.
+    pub(super) created_at: i64,
     /// The first revision that the watcher needs. Older events are skipped.
     pub(super) first: i64,
     /// The revision of the last event that was queued for this watcher. Further events of that revision are queued even
@@ -199,6 +201,7 @@ impl Registry {
             spec,
             generation,
             stage,
+            created_at: published,
             first,
             admitted_revision: 0,
             visiting: 0,

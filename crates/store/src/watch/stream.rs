@@ -3,17 +3,19 @@
 
 use super::event::EventRecord;
 use super::interests::Address;
-use super::outbox::{End, Item};
+use super::outbox::{End, Item, Queued};
 use super::registry::{Registry, Stage};
 use super::{Delivery, LargeEvents, WatchHub, WatchRefused, WatchSpec};
 use crate::error::DiskError;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A watcher's events of this size are encoded while the client reads them. Smaller ones always fit into one message.
 const LARGE_BYTES: usize = 128 << 10;
 /// The most bytes that one call encodes for all watchers together.
 const ENCODED_BYTES_MAX: usize = 1 << 20;
+/// A watcher that has fallen behind by fewer revisions has only met a burst, and still gets one response for each.
+const BURST_REVISIONS: i64 = 1_024;
 
 /// The watchers of one client stream. Dropping the stream ends all of them.
 pub struct WatchStream {
@@ -31,22 +33,25 @@ impl Drop for WatchStream {
     }
 }
 
-/// The items that were taken from the queue for one watcher.
-#[derive(Default)]
-struct Taken {
+/// The events that were taken from the queue for one response.
+struct Batch {
     with_previous: bool,
     events: Vec<Arc<EventRecord>>,
     /// After `events` are sent, the watcher has all its events up to this revision.
     revision: i64,
-    /// The revision of a periodic progress notification (`progress_notify`), if one is due.
-    progress: Option<i64>,
-    end: Option<End>,
 }
 
-/// The result of `Registry::take`: the items that were removed from a stream's queue, grouped by watch id.
+/// The contents of one response.
+enum Taken {
+    Events(Batch),
+    Other(Delivery),
+}
+
+/// The result of `Registry::take`: the items that were removed from a stream's queue.
 #[derive(Default)]
 struct Dequeued {
-    watchers: BTreeMap<i64, Taken>,
+    /// The responses with their watch ids, in the order of the queue.
+    responses: Vec<(i64, Taken)>,
     /// The revision for the reply to a progress request. It is set only if all watchers have all events up to it.
     progress: Option<i64>,
     /// Whether the stream must call `WatchHub::work` itself, because some of its watchers wait for history and no
@@ -121,29 +126,33 @@ impl WatchStream {
     }
 
     /// Works like [`Self::next`], but returns large batches of events separately and not yet encoded. The caller must
-    /// send them before the deliveries, and before it uses the stream again.
+    /// send them before the deliveries, and before it uses the stream again. That keeps the order of the revisions if
+    /// `bytes_max` is less than a large batch, because a revision above `bytes_max` is taken alone.
     pub fn next_with_large(&self, bytes_max: usize) -> (Vec<LargeEvents>, Vec<Delivery>) {
         self.take(bytes_max, |dequeued| self.split_off_large(dequeued))
     }
 
     fn split_off_large(&self, dequeued: &mut Dequeued) -> Vec<LargeEvents> {
         let (mut large, mut encoded_bytes) = (Vec::new(), 0);
-        for (&watch_id, Taken { with_previous, events, revision, progress, .. }) in &mut dequeued.watchers {
+        dequeued.responses.retain_mut(|(watch_id, taken)| {
+            let Taken::Events(Batch { with_previous, events, revision }) = taken else { return true };
             let previous = *with_previous;
             let bytes =
                 |event: &Arc<EventRecord>| event.bytes() + usize::from(previous) * event.previous_bytes as usize;
             let new_bytes: usize = events.iter().filter(|event| !event.is_encoded(previous)).map(bytes).sum();
 
             if events.iter().map(bytes).sum::<usize>() >= LARGE_BYTES || encoded_bytes + new_bytes > ENCODED_BYTES_MAX {
-                let address = Address { stream: self.id, watch_id };
+                let address = Address { stream: self.id, watch_id: *watch_id };
                 large.push(LargeEvents::new(&self.hub, address, *revision, previous, std::mem::take(events)));
-                *progress = None;
-            } else if new_bytes > 0 {
+                return false;
+            }
+            if new_bytes > 0 {
                 // Further watchers of these events then find them encoded. `deliver` meets any error again.
                 encoded_bytes += new_bytes;
                 let _ = events.iter().try_for_each(|event| event.encoded(previous, &self.hub.core).map(drop));
             }
-        }
+            true
+        });
 
         // Large events may turn out to be corrupt, so no progress is reported before they are sent.
         if !large.is_empty() && dequeued.progress.take().is_some() {
@@ -162,7 +171,7 @@ impl WatchStream {
             let large = split_off(&mut dequeued);
 
             // If something was taken and nothing comes of it, a watcher was stopped. Its end may be in the queue now.
-            let (must_work, has_taken) = (dequeued.must_work, !dequeued.watchers.is_empty());
+            let (must_work, has_taken) = (dequeued.must_work, !dequeued.responses.is_empty());
             let deliveries = self.deliver(dequeued);
             if !large.is_empty() || !deliveries.is_empty() || !(has_taken || must_work && self.hub.work()) {
                 return (large, deliveries);
@@ -172,32 +181,28 @@ impl WatchStream {
 
     /// Encodes the taken items into deliveries.
     fn deliver(&self, dequeued: Dequeued) -> Vec<Delivery> {
-        let mut deliveries = Vec::with_capacity(dequeued.watchers.len());
-        let mut has_everything = true;
-        for (watch_id, taken) in dequeued.watchers {
-            if let Some(first) = taken.events.first() {
-                let encoded =
-                    taken.events.iter().map(|event| event.encoded(taken.with_previous, &self.hub.core)).collect();
-                match encoded {
-                    Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
-                    Err(error) => {
-                        has_everything = false;
-                        // A watcher that has ended is no longer registered, but its client does not know that yet.
-                        self.hub.stop_at(Address { stream: self.id, watch_id }, first.main, &error);
-                        deliveries.extend(taken.end.map(|_| Delivery::Unreadable { watch_id }));
-                        continue;
+        let mut deliveries = Vec::with_capacity(dequeued.responses.len());
+        let mut stopped = BTreeSet::new();
+        for (watch_id, taken) in dequeued.responses {
+            match taken {
+                Taken::Events(_) if stopped.contains(&watch_id) => {}
+                // A watcher that has ended is no longer registered, but its client does not know that yet.
+                Taken::Other(_) if stopped.contains(&watch_id) => deliveries.push(Delivery::Unreadable { watch_id }),
+                Taken::Other(delivery) => deliveries.push(delivery),
+                Taken::Events(Batch { with_previous, events, revision }) => {
+                    match events.iter().map(|event| event.encoded(with_previous, &self.hub.core)).collect() {
+                        Ok(events) => deliveries.push(Delivery::Events { watch_id, revision, events }),
+                        Err(error) => {
+                            stopped.insert(watch_id);
+                            self.hub.stop_at(Address { stream: self.id, watch_id }, events[0].main, &error);
+                        }
                     }
                 }
             }
-            deliveries.extend(taken.progress.map(|revision| Delivery::WatcherProgress { watch_id, revision }));
-            deliveries.extend(taken.end.map(|end| match end {
-                End::Compacted(compact_revision) => Delivery::Compacted { watch_id, compact_revision },
-                End::Unreadable => Delivery::Unreadable { watch_id },
-            }));
         }
 
         match dequeued.progress {
-            Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
+            Some(revision) if stopped.is_empty() => deliveries.push(Delivery::Progress { revision }),
             // One watcher's events could not be read, so a progress reply would wrongly claim that all watchers are up
             // to date.
             Some(_) => self.hub.with(|registry| registry.defer_progress(self.id)),
@@ -242,32 +247,53 @@ impl Registry {
         }
     }
 
-    /// Takes about `bytes_max` bytes of items from a stream's queue and groups them by watcher, keeping their order.
+    /// Takes up to `bytes_max` bytes of items from a stream's queue, and divides them into responses as etcd does.
+    ///
+    /// A watcher that keeps up gets one response for each revision, and the responses of a stream are in the order of their
+    /// revisions. Programs rely on both. Only the revisions that a watcher catches up with share a response.
     fn take(&mut self, stream_id: u64, bytes_max: usize) -> Dequeued {
         let mut dequeued = Dequeued::default();
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else { return dequeued };
         stream.moved_at = self.budget.now();
 
-        let mut ended = Vec::new();
-        for queued in stream.take(bytes_max) {
-            let Some(watcher) = stream.watchers.get(&queued.watch_id) else { continue };
-            let taken = dequeued.watchers.entry(queued.watch_id).or_default();
-            taken.with_previous = watcher.spec.prev_kv;
-            match queued.item {
-                Item::Event { event, .. } => {
-                    // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
-                    // But a watcher with nothing left in the queue has all events up to `reached`, the store's revision
-                    // when it last caught up. In that case, use the higher of the two.
-                    taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
-                    taken.events.push(event);
-                    taken.progress = None;
+        let (responses, mut last_batches, mut ended) = (&mut dequeued.responses, BTreeMap::new(), Vec::new());
+        for Queued { watch_id, item, .. } in stream.take(bytes_max) {
+            let Some(watcher) = stream.watchers.get(&watch_id) else { continue };
+            let taken = match item {
+                Item::Event { event, from_history } => {
+                    let revision = event.main;
+                    let catches_up = from_history && revision <= watcher.created_at.max(published - BURST_REVISIONS);
+                    if let Some((_, Taken::Events(batch))) =
+                        last_batches.get(&watch_id).and_then(|&index: &usize| responses.get_mut(index))
+                        && (catches_up || batch.revision == revision)
+                    {
+                        batch.revision = revision;
+                        batch.events.push(event);
+                        continue;
+                    }
+                    last_batches.insert(watch_id, responses.len());
+                    Taken::Events(Batch { with_previous: watcher.spec.prev_kv, events: vec![event], revision })
                 }
-                Item::Progress(revision) => taken.progress = Some(revision),
+                Item::Progress(revision) => Taken::Other(Delivery::WatcherProgress { watch_id, revision }),
                 Item::End(end) => {
-                    taken.end = Some(end);
-                    ended.push(queued.watch_id);
+                    ended.push(watch_id);
+                    Taken::Other(match end {
+                        End::Compacted(compact_revision) => Delivery::Compacted { watch_id, compact_revision },
+                        End::Unreadable => Delivery::Unreadable { watch_id },
+                    })
                 }
+            };
+            responses.push((watch_id, taken));
+        }
+
+        // A watcher with nothing left in the queue has all events up to `reached`, the store's revision when it last caught
+        // up. As in etcd, the header of its last response says so.
+        for (watch_id, index) in last_batches {
+            if let (Some(watcher), Taken::Events(batch)) = (stream.watchers.get(&watch_id), &mut responses[index].1)
+                && watcher.queued == 0
+            {
+                batch.revision = batch.revision.max(watcher.reached);
             }
         }
 

@@ -517,7 +517,7 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
         Delivery::Events { revision, events, .. } => (revision, events.len()),
         other => panic!("{other:?}"),
     });
-    assert_eq!(told.collect::<Vec<_>>(), [(5, 2)]);
+    assert_eq!(told.collect::<Vec<_>>(), [(4, 1), (5, 1)]);
 }
 
 /// Returns a member without peers that has put four values at one key, of which those in `broken` cannot be read.

@@ -498,14 +498,21 @@ fn created(result: Result<(i64, i64), WatchRefused>) -> String {
     }
 }
 
-/// What comes out of a stream in at most `calls` calls.
+/// What comes out of a stream in at most `calls` calls. etcd orders the watchers of a revision at random, so they are sorted.
 fn taken(stream: &WatchStream, bytes_max: usize, calls: usize) -> String {
     let mut text = String::new();
     for _ in 0..calls {
-        let deliveries = stream.next(bytes_max);
+        let mut deliveries = stream.next(bytes_max);
         if deliveries.is_empty() {
             break;
         }
+        deliveries.sort_by_key(|delivery| match *delivery {
+            Delivery::Events { watch_id, .. }
+            | Delivery::WatcherProgress { watch_id, .. }
+            | Delivery::Compacted { watch_id, .. }
+            | Delivery::Unreadable { watch_id } => watch_id,
+            Delivery::Progress { .. } => i64::MAX,
+        });
         deliveries.into_iter().for_each(|delivery| text.push_str(&delivery_text(delivery)));
     }
     text
