@@ -14,12 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The maximum number of concurrent connections. Further clients wait.
-const CONNECTIONS_MAX: usize = 16_384;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes that are copied at once.
 const COPY_BYTES: usize = 64 << 10;
@@ -119,23 +117,18 @@ impl Gateway {
         Self { remotes: remotes.into_iter().map(Arc::new).collect(), retry_delay, picks: AtomicUsize::new(0) }
     }
 
-    /// Serves clients until the process exits.
+    /// Serves clients until the process exits. The limit of open files bounds their number.
     pub(super) async fn run(self, listener: TcpListener) {
         let endpoints = self.remotes.iter().map(|remote| remote.address()).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, "ready to proxy client requests");
         notify_ready();
 
         let gateway = Arc::new(self);
-        let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let permit = connection_slots.clone().acquire_owned().await.expect("never closed");
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let gateway = gateway.clone();
-                    tokio::spawn(async move {
-                        gateway.serve(stream).await;
-                        drop(permit);
-                    });
+                    tokio::spawn(async move { gateway.serve(stream).await });
                 }
                 Err(error) => {
                     tracing::warn!(error = error.to_string(), "cannot accept a connection");

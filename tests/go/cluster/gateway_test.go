@@ -33,6 +33,20 @@ func gateway(t *testing.T, binary string, endpoints ...string) (string, *Log) {
 		"--endpoints="+strings.Join(endpoints, ","), "start", "--retry-delay", "200ms")
 }
 
+// connectUntilLogged opens connections, which go to one endpoint after the other, until the gateway logs the message about the member.
+func connectUntilLogged(t *testing.T, address string, log *Log, message string, member *Server) {
+	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: ReadyLimit}
+	Eventually(t, ReadyLimit, message, func() error {
+		response, err := client.Get("http://" + address + "/version")
+		Must(t, err)
+		response.Body.Close()
+		if !strings.Contains(log.Text(), fmt.Sprintf(`%q,"address":%q`, message, member.Endpoint())) {
+			return Wanted("%s", log.Text())
+		}
+		return nil
+	})
+}
+
 // A client of the gateway alone goes on while members die and come back; both gateways tell of it alike.
 func TestGateway(t *testing.T) {
 	t.Parallel()
@@ -54,29 +68,10 @@ func TestGateway(t *testing.T) {
 			s.Kill()
 			s.CloseConn()
 			writing.goesOn(t, "a death", 50)
-			// Each new connection goes to the next endpoint, so the dead one is found.
-			Eventually(t, ReadyLimit, "the dead endpoint", func() error {
-				probe, err := clientv3.New(clientv3.Config{Endpoints: []string{address}})
-				if err != nil {
-					return err
-				}
-				defer probe.Close()
-				if _, err := probe.Get(within(t), "k"); err != nil {
-					return err
-				}
-				if !strings.Contains(log.Text(), `"deactivated endpoint","address":"`+s.Endpoint()) {
-					return Wanted("%s", log.Text())
-				}
-				return nil
-			})
+			connectUntilLogged(t, address, log, "deactivated endpoint", s)
 			c.Start(s)
 			s.AwaitReady()
-			Eventually(t, ReadyLimit, "the endpoint again", func() error {
-				if !strings.Contains(log.Text(), `"activated","address":"`+s.Endpoint()) {
-					return Wanted("%s", log.Text())
-				}
-				return nil
-			})
+			connectUntilLogged(t, address, log, "activated", s)
 		}
 		writing.end()
 		holdsAll(t, c.Members[0], writing.writes)
@@ -89,26 +84,13 @@ func TestTheGatewayUsesEachMemberAgainAfterARollingRestart(t *testing.T) {
 	c, address := start(t), Address(t)
 	log := entrance(t, "ready to proxy client requests", Programs(t).Server, "gateway", "start", "--listen-addr", address,
 		"--endpoints="+strings.Join(clientURLs(c.Members), ","), "--retry-delay=1h")
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: ReadyLimit}
-	await := func(message string, s *Server) {
-		Eventually(t, ReadyLimit, message, func() error {
-			response, err := client.Get("http://" + address + "/version")
-			Must(t, err)
-			response.Body.Close()
-			if !strings.Contains(log.Text(), fmt.Sprintf(`%q,"address":%q`, message, s.Endpoint())) {
-				return Wanted("%s", log.Text())
-			}
-			return nil
-		})
-	}
-
 	for _, s := range c.Members {
 		s.Kill()
 		s.CloseConn()
-		await("deactivated endpoint", s)
+		connectUntilLogged(t, address, log, "deactivated endpoint", s)
 		c.Start(s)
 		s.AwaitReady()
-		await("activated", s)
+		connectUntilLogged(t, address, log, "activated", s)
 	}
 }
 
