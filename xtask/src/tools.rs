@@ -69,7 +69,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
         ],
     ),
     ("migration", &[ROOT, OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
-    ("cluster", &[ROOT, IP]),
+    ("cluster", &[ROOT, IP, command!("nginx", "nginx"), command!("haproxy", "haproxy")]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),
     (

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
 
@@ -87,7 +86,7 @@ func TestUnreadValuesAtAProxyTakeNoMemoryOfTheMember(t *testing.T) {
 	}
 }
 
-// The member holds these responses until they are read. The proxy must close their clients, and no others.
+// Together the unread responses exceed the member's budget. As with etcd's proxy, no other client may notice them.
 func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 	t.Parallel()
 	ranging := func(path string, request *pb.RangeRequest) func(*testing.T, *Side) error {
@@ -110,37 +109,18 @@ func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 			bystander, err := leaveUnread(t, proxy, rangePath, get("large"))
 			Must(t, err)
 
-			// On a slow machine, the proxy closes the first client before the member refuses one.
-			for stalled := 0; !strings.Contains(proxy.Server.LogText(), "closed a connection"); stalled++ {
-				if err := stall(t, proxy); err != nil && strings.Contains(err.Error(), rpctypes.ErrTooManyRequests.Error()) {
-					break
-				} else if err != nil || stalled == 200 {
-					t.Fatalf("no refusal after %d stalled clients: %v", stalled, err)
+			list := lister(t, proxy)
+			for stalled := range 40 {
+				Must(t, stall(t, proxy))
+				if stalled%4 == 3 {
+					Must(t, errors.Join(list(), watchFromStart(t, proxy, "quiet")))
 				}
 			}
 
-			awaitClosing(t, proxy.Server)
 			Must(t, only(proxy.KV.Put(timeout(t, ReadyLimit), put("other", large))))
-			list := lister(t, proxy)
-			Eventually(t, ReadyLimit, "reads beside stalled clients", func() error {
-				return errors.Join(list(), watchFromStart(t, proxy, "quiet"))
-			})
 			readsKeys(t, bystander, 1)
 		})
 	}
-}
-
-// refusedBesideUnreadLists leaves lists unread on the connection, until the member refuses one.
-func refusedBesideUnreadLists(t *testing.T, conn *grpc.ClientConn) {
-	for range 20 {
-		if _, err := leaveUnreadOn(t, conn, rangePath, longKeys()); err != nil {
-			if rpctypes.Error(err) != rpctypes.ErrTooManyRequests {
-				t.Fatal(err)
-			}
-			return
-		}
-	}
-	t.Fatal("the member refuses no list")
 }
 
 // busyClient returns a connection that reads a steady watch, until the test ends or the proxy closes it.
@@ -168,7 +148,10 @@ func TestABusyClientOfAProxyLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	member := withLargeAnswers(t, false)
 	proxy := NewSide(member.Server.StartProxy(ampleBudget))
-	refusedBesideUnreadLists(t, busyClient(t, member, proxy))
+	busy := busyClient(t, member, proxy)
+	for range 3 {
+		Must(t, only(leaveUnreadOn(t, busy, rangePath, longKeys())))
+	}
 
 	// Writes and locks have their own connection to the member, so they need not wait for the proxy to act.
 	Must(t, only(proxy.KV.Put(timeout(t, ReadyLimit), put("small", "v"))))

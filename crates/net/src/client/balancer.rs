@@ -3,7 +3,7 @@
 //!
 //! Invariant: a request that a server may have received is sent again only if its caller declares that harmless.
 
-use super::channel::{Channel, ChannelSettings, Responsiveness};
+use super::channel::{Admitted, Channel, ChannelSettings, Responsiveness};
 use super::channel_error::is_refused_stream;
 use super::failover::connect_first;
 use super::http2::{
@@ -11,9 +11,11 @@ use super::http2::{
 };
 use super::target::Target;
 use super::tls::Tls;
+use crate::grpc::failure::TOO_MANY_REQUESTS;
 use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
 use crate::grpc::status::{Code, Status};
+use crate::memory::CONGESTED;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -32,6 +34,8 @@ use tokio::sync::mpsc;
 const BACKOFF: Duration = Duration::from_secs(1);
 /// How often one call returns to an endpoint that has not processed it.
 const REPEATS_MAX: u32 = 3;
+/// How many further connections a read tries if a member refuses it because of the unread responses of others.
+const DETOURS_MAX: u32 = 8;
 const NO_ENDPOINT: &str = "there is no endpoint";
 /// The beginning of the error for a call that has had no effect at any endpoint.
 pub const NO_ENDPOINT_REACHED: &str = "no endpoint can be reached";
@@ -87,6 +91,8 @@ struct Server {
     streams: Channel,
     /// A snapshot cannot be resumed, and one that waits for a slow disk makes its connection the first to be closed.
     snapshots: Channel,
+    /// A renewal must not wait behind large writes.
+    renewals: Channel,
 }
 
 impl Server {
@@ -103,21 +109,22 @@ impl Server {
             };
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
-        let [calls, reads, snapshots] = [STREAM_WINDOW_BYTES; 3].map(channel);
-        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), snapshots, address }
+        let [calls, reads, snapshots, renewals] = [STREAM_WINDOW_BYTES; 4].map(channel);
+        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), snapshots, renewals, address }
     }
 
     fn channel_for(&self, method: Method) -> &Channel {
         match method {
             Method::Watch | Method::Observe => &self.streams,
+            Method::LeaseKeepAlive => &self.renewals,
             Method::Snapshot => &self.snapshots,
             _ if method.has(Property::ReadOnly) && !method.has(Property::NoData) => &self.reads,
             _ => &self.calls,
         }
     }
 
-    fn channels(&self) -> [&Channel; 4] {
-        [&self.calls, &self.reads, &self.streams, &self.snapshots]
+    fn channels(&self) -> [&Channel; 5] {
+        [&self.calls, &self.reads, &self.streams, &self.snapshots, &self.renewals]
     }
 
     /// Returns whether one of the connections is lost or has just failed. The server may hang then, and an idle connection would
@@ -204,8 +211,15 @@ impl Balancer {
 
     /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
     pub async fn is_congested(&self, timeout: Duration) -> bool {
-        let probes: FuturesUnordered<_> =
-            self.endpoints.lock().iter().flat_map(Server::channels).cloned().map(Channel::probe_congestion).collect();
+        let probes: FuturesUnordered<_> = self
+            .endpoints
+            .lock()
+            .iter()
+            .flat_map(Server::channels)
+            .flat_map(Channel::with_overflows)
+            .cloned()
+            .map(Channel::probe_congestion)
+            .collect();
         tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
     }
 
@@ -230,10 +244,10 @@ impl Balancer {
         }
 
         let mut last = NO_ENDPOINT.to_owned();
-        let (mut channels, mut repeats) = (VecDeque::from(channels), 0);
+        let (mut channels, mut repeats, mut detours) = (VecDeque::from(channels), 0, 0);
         while let Some(channel) = channels.pop_front() {
-            let mut sender = match channel.connect().await {
-                Ok(sender) => sender,
+            let Admitted { channel: used, mut sender, place } = match channel.admit().await {
+                Ok(admitted) => admitted,
                 Err(error) => {
                     last = channel.describe(&error);
                     continue;
@@ -243,13 +257,26 @@ impl Balancer {
             let request = channel.request(method, metadata.clone(), body);
             let mut failure = match sender.try_send_request(request).await {
                 Ok(response) => {
-                    let response = CallResponse::new(response);
-                    if let Err(status) = &response
-                        && status.code == Code::Unavailable
+                    let is_congested = response.headers().contains_key(CONGESTED);
+                    let status = match CallResponse::new(response) {
+                        Ok(response) => return Ok(response.holding(place)),
+                        Err(status) => status,
+                    };
+
+                    // A member limits each connection, so it still serves the read on one that holds no unread responses.
+                    if let Resend::Harmless(message) = &resend
+                        && is_congested
+                        && status == TOO_MANY_REQUESTS
+                        && detours < DETOURS_MAX
                     {
+                        (body, detours) = (message_body(message.clone()), detours + 1);
+                        channels.push_front(used.overflow().clone());
+                        continue;
+                    }
+                    if status.code == Code::Unavailable {
                         channel.record_failure(&status.message);
                     }
-                    return response;
+                    return Err(status);
                 }
                 Err(failure) => failure,
             };

@@ -5,8 +5,8 @@
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use super::channel_error::{ChannelError, first_cause, is_refused_stream};
 use super::connect::{CONNECT_TIMEOUT, set_socket_options};
 use super::dial::{DialError, Proxy, open_socket, socket_error, start_tls};
 use super::greeting::Greeted;
-use super::http2::{self, Pings, RequestBody, Sender, Windows, call_request, message_body};
+use super::http2::{self, Pings, RequestBody, Sender, StreamLimit, Windows, call_request, message_body};
 use super::replies::Replies;
 use super::target::{NO_HOST, Target};
 use super::tls::Tls;
@@ -39,6 +39,9 @@ const SIGN_OF_LIFE_BYTES: u64 = 512;
 
 /// The probe of a new connection may take half of the dial timeout, but no longer than this.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// How many further connections a channel opens when its own is full.
+const OVERFLOWS_MAX: usize = 255;
 
 /// The result of a channel's last probe, from the best to the worst. It only orders channels, and excludes none: a load balancer
 /// may refuse the probe, and pass the real calls.
@@ -91,22 +94,46 @@ struct Shared {
     connecting: tokio::sync::Mutex<()>,
     probing: tokio::sync::Mutex<()>,
     received_bytes: Arc<AtomicU64>,
+    /// Each call that [`Channel::admit`] has let in holds a clone.
+    calls: Arc<()>,
+    /// The channel to the same server for the calls for which this one has no room.
+    overflow: OnceLock<Channel>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     sender: Option<Sender>,
+    stream_limit: Option<StreamLimit>,
     responsiveness: Responsiveness,
     /// The time and the error of the latest failure. A new connection clears it.
     failure: Option<(Instant, DialError)>,
+}
+
+/// A call's place on a connection.
+pub(super) struct Admitted {
+    pub(super) channel: Channel,
+    pub(super) sender: Sender,
+    /// It must be kept until the call ends.
+    pub(super) place: Arc<()>,
 }
 
 impl Channel {
     /// Creates the channel without connecting. `label` names the server in the log.
     pub fn new(target: Target, label: String, settings: ChannelSettings) -> Self {
         let origin = origin(&target, if settings.tls.is_some() { "https" } else { "http" });
-        let (state, connecting, probing, received_bytes) = Default::default();
-        Self(Arc::new(Shared { target, label, settings, origin, state, connecting, probing, received_bytes }))
+        let (state, connecting, probing, received_bytes, calls, overflow) = Default::default();
+        Self(Arc::new(Shared {
+            target,
+            label,
+            settings,
+            origin,
+            state,
+            connecting,
+            probing,
+            received_bytes,
+            calls,
+            overflow,
+        }))
     }
 
     /// Sends one framed request, and returns its encoded reply of at most `bytes_max`.
@@ -224,6 +251,32 @@ impl Channel {
         }
     }
 
+    /// Returns the first of this channel and its overflows that has room for a call. Watches and waits for a lock may never end, so a
+    /// call must not queue behind them.
+    pub(super) async fn admit(&self) -> Result<Admitted, DialError> {
+        let (mut channel, mut overflows) = (self, 0);
+        loop {
+            let sender = channel.connect().await?;
+            // The channel's own reference counts for one stream, which stays free for probes.
+            let limit = channel.0.state.lock().stream_limit.as_ref().map_or(usize::MAX, StreamLimit::get);
+            if Arc::strong_count(&channel.0.calls) < limit.max(2) || overflows == OVERFLOWS_MAX {
+                return Ok(Admitted { channel: channel.clone(), sender, place: channel.0.calls.clone() });
+            }
+            (channel, overflows) = (channel.overflow(), overflows + 1);
+        }
+    }
+
+    /// Returns the next channel to the same server.
+    pub(super) fn overflow(&self) -> &Self {
+        let Shared { target, label, settings, overflow, .. } = &*self.0;
+        overflow.get_or_init(|| Self::new(target.clone(), label.clone(), settings.clone()))
+    }
+
+    /// Returns this channel and those of its overflows that exist.
+    pub(super) fn with_overflows(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |channel| channel.0.overflow.get())
+    }
+
     /// Begins to open the connection, unless it is open or another caller is at it. A failure is only logged.
     pub(super) fn connect_in_background(&self) {
         if self.connected().is_none() && self.0.connecting.try_lock().is_ok() {
@@ -305,7 +358,8 @@ impl Channel {
         let stream = start_tls(socket, target, settings.tls.as_ref()).await?;
         let (stream, greeted) = Greeted::new(stream, self.0.received_bytes.clone());
         let sender = http2::start_with(Box::new(stream), label.clone(), settings.windows, settings.pings).await;
-        let sender = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
+        let (sender, stream_limit) = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
+        self.0.state.lock().stream_limit = Some(stream_limit);
         Ok((sender, async { greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned()))) }))
     }
 

@@ -6,7 +6,7 @@ use crate::grpc::request::framed;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::{Method, Request, Uri, Version};
 use http_body::Frame;
@@ -14,9 +14,13 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use quorate_proto::Message;
 use std::convert::Infallible;
 use std::error::Error;
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The flow-control window of a stream: the bytes that a server may send before they are read.
@@ -100,7 +104,22 @@ pub async fn start(
     stream_window_bytes: u32,
     pings: Option<Pings>,
 ) -> hyper::Result<Sender> {
-    start_with(Box::new(stream), endpoint, Windows::per_stream(stream_window_bytes), pings).await
+    Ok(start_with(Box::new(stream), endpoint, Windows::per_stream(stream_window_bytes), pings).await?.0)
+}
+
+/// Tells how many calls the server allows on a connection at once. Further calls would wait until one ends.
+pub struct StreamLimit(Box<dyn Fn() -> usize + Send + Sync>);
+
+impl StreamLimit {
+    pub fn get(&self) -> usize {
+        self.0()
+    }
+}
+
+impl fmt::Debug for StreamLimit {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("StreamLimit").finish_non_exhaustive()
+    }
 }
 
 /// Works like [`start`], with both windows given. The stream and the future are boxed, so that hyper's client is
@@ -110,7 +129,7 @@ pub fn start_with(
     endpoint: String,
     windows: Windows,
     pings: Option<Pings>,
-) -> BoxFuture<'static, hyper::Result<Sender>> {
+) -> BoxFuture<'static, hyper::Result<(Sender, StreamLimit)>> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
@@ -126,11 +145,16 @@ pub fn start_with(
 
     Box::pin(async move {
         let (sender, connection) = builder.handshake(TokioIo::new(PromptWrites(stream))).await?;
+        let connection = Arc::new(Mutex::new(connection));
+        let weak = Arc::downgrade(&connection);
+        let limit =
+            move || weak.upgrade().map_or(usize::MAX, |connection| connection.lock().current_max_send_streams());
+
         tokio::spawn(async move {
-            if let Err(error) = connection.await {
+            if let Err(error) = poll_fn(|cx| connection.lock().poll_unpin(cx)).await {
                 tracing::debug!(endpoint, error = error.to_string(), "the connection to an endpoint ended");
             }
         });
-        Ok(sender)
+        Ok((sender, StreamLimit(Box::new(limit))))
     })
 }

@@ -22,9 +22,16 @@ use std::task::{Context, Poll, ready};
 #[derive(Debug)]
 pub struct CallResponse {
     headers: HeaderMap,
-    body: Incoming,
+    body: HeldBody,
     /// Whether the headers already carried an OK status, so that no messages follow.
     is_trailers_only: bool,
+}
+
+/// A body, and what its call holds until it ends.
+#[derive(Debug)]
+struct HeldBody {
+    frames: Incoming,
+    held: Option<Arc<()>>,
 }
 
 /// Why a response did not end in success.
@@ -78,7 +85,13 @@ impl CallResponse {
                 format!("unexpected HTTP status code received from server: {}", parts.status),
             ));
         }
-        Ok(Self { headers: parts.headers, body, is_trailers_only })
+        Ok(Self { headers: parts.headers, body: HeldBody { frames: body, held: None }, is_trailers_only })
+    }
+
+    /// Keeps `held` until the response is dropped.
+    pub(crate) fn holding(mut self, held: Arc<()>) -> Self {
+        self.body.held = Some(held);
+        self
     }
 
     /// Returns the single message of a unary call.
@@ -101,7 +114,7 @@ impl CallResponse {
             return Box::pin(stream::empty());
         }
         Box::pin(stream::try_unfold((self.body, MessageBounds::new(bytes_max)), |(mut body, mut bounds)| async move {
-            while let Some(frame) = body.frame().await {
+            while let Some(frame) = body.frames.frame().await {
                 match frame.map_err(ResponseError::Broken)?.into_data() {
                     Ok(bytes) if bytes.is_empty() => {}
                     Ok(bytes) => return Ok(Some((Chunk { messages: bounds.check(&bytes)?, bytes }, (body, bounds)))),
@@ -166,7 +179,7 @@ impl Messages {
 
 /// A body that records the call's result when the trailers arrive, the body ends or the connection fails.
 struct StatusRecorder {
-    body: Incoming,
+    body: HeldBody,
     outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
 }
 
@@ -175,7 +188,7 @@ impl Body for StatusRecorder {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+        match ready!(Pin::new(&mut self.body.frames).poll_frame(cx)) {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
                     *self.outcome.lock() = Some(outcome(Some(trailers)));

@@ -5,6 +5,7 @@
 
 use super::backlog::Recipient;
 use super::cache::Range;
+use super::identity::identity;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};
 use super::read_ahead::read_ahead;
 use super::upstream::{apply_namespace, call_buffered, call_streamed, messages, revision_of, send};
@@ -12,7 +13,7 @@ use super::{Proxy, Stopping, leases, registration, watch};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
-use http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
+use http::header::{CONTENT_LENGTH, HOST};
 use hyper::body::Incoming;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
@@ -33,8 +34,6 @@ use std::sync::atomic::Ordering::Relaxed;
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A larger request is not cached, since the cache keeps it.
 const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
-/// The headers that identify the caller, or require a leader.
-const IDENTITY: [&str; 3] = ["authorization", "hasleader", "token"];
 
 /// A call that the proxy forwards.
 struct ProxiedCall<'a> {
@@ -62,12 +61,9 @@ pub(super) async fn respond(
             let (metadata, reader) = (identity(&headers), reader(REQUEST_BYTES_MAX));
             Ok(Reply::Stream(watch::watch(proxy.clone(), connection.clone(), metadata, reader, stopping)))
         }
-        Method::LeaseKeepAlive => Ok(Reply::Stream(leases::keep_alive(
-            proxy.clone(),
-            identity(&headers),
-            reader(REQUEST_BYTES_MAX),
-            stopping,
-        ))),
+        Method::LeaseKeepAlive => {
+            Ok(Reply::Stream(leases::keep_alive(proxy, &identity(&headers), reader(REQUEST_BYTES_MAX), stopping)))
+        }
         _ => {
             let bytes_max = proxy.settings.request_bytes_max;
             let message = reader(bytes_max.max(REQUEST_BYTES_MAX)).unary().await?;
@@ -102,18 +98,6 @@ pub(super) async fn respond(
             })
         }
     }
-}
-
-/// Returns the headers that are listed in [`IDENTITY`].
-fn identity(headers: &HeaderMap) -> HeaderMap {
-    // The values are copied, so that they do not keep the connection's buffer alive.
-    let named = |name: &str| {
-        Some((
-            HeaderName::from_bytes(name.as_bytes()).ok()?,
-            HeaderValue::from_bytes(headers.get(name)?.as_bytes()).ok()?,
-        ))
-    };
-    IDENTITY.iter().filter_map(|name| named(name)).collect()
 }
 
 /// Removes the headers that concern only the client's connection. The proxy forwards messages uncompressed.
@@ -158,7 +142,7 @@ fn written_range(method: Method, message: &Bytes) -> Option<Range> {
 }
 
 async fn range(call: ProxiedCall<'_>) -> Result<Reply, Status> {
-    let is_anonymous = IDENTITY.iter().all(|name| !call.metadata.contains_key(*name));
+    let is_anonymous = identity(&call.metadata).is_empty();
     let request = RangeRequest::decode(call.message.clone()).ok().filter(|request| request.serializable);
     match request {
         Some(_) if call.proxy.newest_revision.is_some() => ordered_range(call).await,

@@ -6,6 +6,7 @@
 mod backlog;
 mod cache;
 mod calls;
+mod identity;
 mod leases;
 mod namespace;
 mod pages;
@@ -74,6 +75,7 @@ struct Proxy {
     backlog: Backlog,
     cache: Arc<Cache>,
     shared_watches: watch::SharedWatches,
+    renewers: identity::ByIdentity<leases::Renewer>,
     /// The newest revision in any response, with `--experimental-serializable-ordering`.
     newest_revision: Option<AtomicI64>,
     /// The lease under which this proxy is registered.
@@ -122,6 +124,7 @@ async fn run(flags: &Values) -> Result<(), String> {
         backlog: Backlog::default(),
         cache: Arc::default(),
         shared_watches: watch::SharedWatches::default(),
+        renewers: identity::ByIdentity::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
         registration_lease: Mutex::default(),
         calls: std::array::from_fn(|_| Counter::default()),

@@ -1,13 +1,15 @@
 //! Watches through the proxy.
 //!
 //! This module serves one client's stream: its watchers, their ids, and its progress notifications. [`source`] receives the
-//! events from the cluster, and [`shared`] coalesces equal watches.
+//! events from the cluster, [`shared`] coalesces equal watches, and [`multiplex`] puts many watches on one stream.
 
+mod multiplex;
 mod outbox;
 mod passthrough;
 mod progress;
 mod shared;
 mod source;
+mod upstream_call;
 
 pub(super) use shared::SharedWatches;
 
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use futures::stream;
 use http::HeaderMap;
 use hyper::body::Incoming;
+use multiplex::Multiplexer;
 use outbox::{Outbox, Outgoing, RelayChunk, WATCHERS_MAX, response_head};
 use parking_lot::Mutex;
 use progress::{PendingProgress, Progress};
@@ -60,6 +63,7 @@ pub(super) fn watch(
     let pending = Arc::new(Mutex::new(PendingProgress::default()));
     let client = ClientStream {
         proxy,
+        multiplexer: None,
         metadata,
         outbox: outbox.clone(),
         pending: pending.clone(),
@@ -182,6 +186,8 @@ impl WatcherHandle {
 
 struct ClientStream {
     proxy: Arc<Proxy>,
+    /// It is chosen for the first watcher.
+    multiplexer: Option<Arc<Multiplexer>>,
     metadata: HeaderMap,
     outbox: Arc<Outbox>,
     pending: Arc<Mutex<PendingProgress>>,
@@ -269,8 +275,13 @@ impl ClientStream {
         }
 
         let client = &self.outbox.connection;
+        let multiplexer = match &self.multiplexer {
+            Some(multiplexer) => multiplexer.clone(),
+            None => self.multiplexer.insert(Multiplexer::of_caller(&self.proxy, client, &params).await).clone(),
+        };
+
         let permit = client.take(Resource::Watchers, WATCHER_BYTES + 2 * params.bytes(), || Priority::Ordinary);
-        let source = Source::create(self.proxy.clone(), client, params.clone(), start_revision);
+        let source = Source::create(self.proxy.clone(), multiplexer, client, params.clone(), start_revision);
         let Some((_permit, source)) = permit.zip(source) else {
             return self.refuse(&TOO_MANY_REQUESTS.message).await;
         };

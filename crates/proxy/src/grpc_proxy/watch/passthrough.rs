@@ -8,6 +8,7 @@ use prost::encoding::decode_varint;
 
 /// The tags of `WatchResponse`, `Event` and `KeyValue`. A header's `revision` and a key's `mod_revision` have the same tag.
 const HEADER: u64 = 0x0a;
+const WATCH_ID: u64 = 0x10;
 const FRAGMENT: u64 = 0x38;
 const EVENT: u64 = 0x5a;
 const KV: u64 = 0x12;
@@ -29,6 +30,8 @@ pub(super) struct Passthrough<'a> {
     verbatim_bytes: usize,
     /// The tags of the enclosing nested messages, each with the value of `remaining` at its end.
     path: Vec<(u64, usize)>,
+    drops_id: bool,
+    pub(super) watch_id: i64,
     pub(super) header_revision: i64,
     pub(super) first_event_revision: Option<i64>,
     pub(super) last_event_revision: i64,
@@ -38,6 +41,11 @@ pub(super) struct Passthrough<'a> {
 impl<'a> Passthrough<'a> {
     pub(super) fn new(length: usize, namespace: &'a [u8]) -> Self {
         Self { namespace, remaining: length, ..Self::default() }
+    }
+
+    /// Returns a parser that leaves out the watch id, so the message gets shorter.
+    pub(super) fn without_id(length: usize) -> Self {
+        Self { drops_id: true, ..Self::new(length, &[]) }
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -78,6 +86,10 @@ impl<'a> Passthrough<'a> {
 
         match (&self.path[..], tag) {
             ([], HEADER | EVENT) | ([(EVENT, _)], KV | PREV_KV) => self.path.push((tag, end)),
+            ([], WATCH_ID) if self.drops_id => {
+                self.watch_id = value.cast_signed();
+                return Some(head.len());
+            }
             ([], FRAGMENT) => self.is_fragment = value != 0,
             ([(HEADER, _)], REVISION) => self.header_revision = value.cast_signed(),
             ([_, (KV, _)], REVISION) => {

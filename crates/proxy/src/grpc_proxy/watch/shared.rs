@@ -4,10 +4,13 @@
 //! has caught up, it joins an equal shared watch, or offers its own for sharing. A watcher with a slow client leaves again,
 //! so that it delays no others. A watcher gets every event exactly once and in order, whichever watch delivers it.
 
+use super::multiplex::Multiplexer;
 use super::outbox::{Outbox, Outgoing};
 use super::progress::Progress;
-use super::source::{EncodedResponse, RELAY_BYTES, Source, SourceEvent, WatchParams, event_revision, header_of};
+use super::source::{RELAY_BYTES, Source, SourceEvent, WatchParams, event_revision, header_of};
+use super::upstream_call::EncodedResponse;
 use crate::grpc_proxy::Proxy;
+use crate::grpc_proxy::identity::ByIdentity;
 use parking_lot::Mutex;
 use quorate_net::scheduler;
 use quorate_proto::Message;
@@ -92,6 +95,7 @@ struct SharedWatch {
 pub(in crate::grpc_proxy) struct SharedWatches {
     by_params: Mutex<HashMap<Arc<WatchParams>, SharedWatch>>,
     serials: AtomicU64,
+    pub(super) multiplexers: ByIdentity<Multiplexer>,
     /// The number of responses that sharing has saved the cluster.
     pub(in crate::grpc_proxy) events_coalesced: AtomicU64,
 }
@@ -335,7 +339,7 @@ async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify
                     watches.remove(&source.params);
                 }
                 drop(watches);
-                slow.into_iter().for_each(|watcher| resume_dedicated(&proxy, &source.params, watcher, first));
+                slow.into_iter().for_each(|watcher| resume_dedicated(&proxy, &source, watcher, first));
                 if !has_watchers {
                     return;
                 }
@@ -361,20 +365,19 @@ async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify
 
 /// Gives a dedicated watch to a watcher that has left a shared one. The watch starts at the `first` event that the watcher
 /// lacks, because the revisions without events before it may be compacted.
-fn resume_dedicated(proxy: &Arc<Proxy>, params: &Arc<WatchParams>, watcher: Watcher, first: i64) {
-    let own =
-        Source::resume(proxy.clone(), &watcher.outbox.connection, params.clone(), watcher.next_revision.max(first));
+fn resume_dedicated(proxy: &Arc<Proxy>, shared: &Source, watcher: Watcher, first: i64) {
+    let own = shared.fork(&watcher.outbox.connection, watcher.next_revision.max(first));
     spawn_watcher(proxy.clone(), own, watcher, None);
 }
 
 /// Lets each watcher read a large response at its own pace. One of them takes over the watch that they shared.
 fn dissolve(proxy: &Arc<Proxy>, source: Source, mut watchers: Vec<Watcher>, first: i64) {
-    let params = source.params.clone();
-    if let Some(position) = watchers.iter().position(|watcher| watcher.next_revision <= first) {
-        let successor = watchers.swap_remove(position);
+    let position = watchers.iter().position(|watcher| watcher.next_revision <= first);
+    let successor = position.map(|position| watchers.swap_remove(position));
+    watchers.into_iter().for_each(|watcher| resume_dedicated(proxy, &source, watcher, first));
+    if let Some(successor) = successor {
         spawn_watcher(proxy.clone(), source.charge_to(&successor.outbox.connection), successor, None);
     }
-    watchers.into_iter().for_each(|watcher| resume_dedicated(proxy, &params, watcher, first));
 }
 
 fn end_watchers(shared: Option<SharedWatch>, notify: impl FnMut(Watcher)) {

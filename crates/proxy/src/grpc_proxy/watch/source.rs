@@ -1,23 +1,27 @@
 //! One watch at the cluster, which survives the failure of members.
 //!
-//! It tracks its revision, and resumes from there at another member. Every event is delivered once and in order, and the
-//! events of one revision are delivered together.
+//! It usually shares a stream with other watches. It tracks its revision, and resumes from there after an interruption. Every
+//! event is delivered once and in order, and the events of one revision are delivered together.
 
+use super::multiplex::{KEY_BYTES_MAX, Multiplexer, Received, Stream, Subscription};
 use super::outbox::{RelayChunk, response_head};
 use super::passthrough::Passthrough;
 use super::progress::ALL_WATCHERS;
+use super::upstream_call::{
+    BUFFERED_BYTES_PER_WATCHER, EncodedResponse, NextResponse, UpstreamCall, malformed_response,
+};
 use crate::grpc_proxy::backlog::Recipient;
+use crate::grpc_proxy::identity::has_credentials;
 use crate::grpc_proxy::read_ahead::GRACE;
 use crate::grpc_proxy::{Proxy, is_retryable};
-use bytes::{Buf, Bytes, BytesMut};
-use futures::StreamExt;
+use bytes::{Buf, Bytes};
 use http::{HeaderMap, HeaderValue};
 use quorate_net::client::balancer::StreamingCall;
 use quorate_net::client::http2::WATCH_WINDOW_BYTES;
 use quorate_net::client::watch_cursor::WatchCursor;
-use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed};
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::memory::{ConnectionHandle, MemoryPermit, Priority, Resource};
@@ -29,6 +33,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::Method;
 use quorate_store::auth::AuthError;
+use quorate_store::meta::timeline::is_of_lost_timeline;
 use std::convert::Infallible;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -38,15 +43,12 @@ use tokio::sync::mpsc;
 /// The first and the longest delay of the exponential backoff before a reconnect.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// The memory of a watch at the cluster, with its tasks and its stream, but without its parameters.
-const SOURCE_BYTES: usize = 6 << 10;
+/// The memory of a watch at the cluster, with its task, but without its parameters.
+const SOURCE_BYTES: usize = 1_536;
+/// The memory of a stream to a member.
+const STREAM_BYTES: usize = 5 << 10;
 /// The most bytes that the proxy reads ahead of a slow client.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
-/// A response is buffered up to this size for each watcher that receives it.
-const BUFFERED_BYTES_PER_WATCHER: usize = 256 << 10;
-/// The bounds of that size for a shared watch. The lower one fits any single put with its previous value.
-const SHARED_BYTES_MIN: usize = 4 << 20;
-const SHARED_BYTES_MAX: usize = 32 << 20;
 /// The memory of a watch while it relays a large response.
 pub(super) const RELAY_BYTES: usize = WATCH_WINDOW_BYTES as usize + READ_AHEAD_BYTES_MAX;
 
@@ -71,7 +73,7 @@ impl WatchParams {
     /// Returns whether watchers with these parameters may share a watch. A watcher that falls behind needs a new watch, and its
     /// token may have expired by then. Each client has its own token, so such watchers would share little anyway.
     pub(super) fn can_be_shared(&self) -> bool {
-        !self.metadata.contains_key("token") && !self.metadata.contains_key("authorization")
+        !has_credentials(&self.metadata)
     }
 
     /// Returns the memory of one copy of the parameters.
@@ -87,13 +89,6 @@ impl Hash for WatchParams {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.hash.hash(state);
     }
-}
-
-/// A response together with its encoding, which has no watch id.
-#[derive(Clone, Debug)]
-pub(super) struct EncodedResponse {
-    pub(super) body: Bytes,
-    pub(super) response: WatchResponse,
 }
 
 /// The result of [`Source::receive`].
@@ -113,88 +108,17 @@ pub(super) enum SourceEvent {
     Canceled(EncodedResponse),
 }
 
-/// The call to a member, and the received bytes that are not consumed yet.
-struct UpstreamCall {
-    call: StreamingCall<ChunkStream>,
-    buffer: BytesMut,
-    failure: Option<Status>,
-    permit: Option<MemoryPermit>,
+/// How a watch reaches a member.
+enum Connection {
+    Multiplexed(Subscription),
+    /// A stream for this watch alone, on which the member sends a large response only as fast as the client reads it.
+    Own(Box<OwnStream>),
 }
 
-enum NextResponse {
-    Buffered(EncodedResponse),
-    Large { first: i64 },
-}
-
-impl UpstreamCall {
-    /// Reads until `bytes` have arrived, and charges them to `client`.
-    async fn fill(&mut self, bytes: usize, client: &ConnectionHandle) -> Result<(), Status> {
-        while self.buffer.len() < bytes {
-            if let Some(status) = &self.failure {
-                return Err(status.clone());
-            }
-            match self.call.answers.next().await {
-                Some(Ok(chunk)) => self.buffer.extend_from_slice(&chunk.bytes),
-                Some(Err(status)) => self.failure = Some(status),
-                None => self.failure = Some(Status::new(Code::Unavailable, "the server ended the watch")),
-            }
-            self.permit = None;
-            self.permit = client.charge_response(self.buffer.capacity().max(bytes));
-        }
-        Ok(())
-    }
-
-    async fn next_length(&mut self, client: &ConnectionHandle) -> Result<usize, Status> {
-        if self.buffer.len() < FRAME_HEAD_BYTES {
-            // A quiet watch keeps no buffer.
-            (self.buffer, self.permit) = (BytesMut::from(&self.buffer[..]), None);
-        }
-        self.fill(FRAME_HEAD_BYTES, client).await?;
-        Ok(announced(&self.buffer).expect("the head has arrived"))
-    }
-
-    /// Reads the revision of the next response's first event, without consuming the response.
-    async fn peek(&mut self, client: &ConnectionHandle) -> Result<NextResponse, Status> {
-        let length = self.next_length(client).await?;
-        loop {
-            let mut passthrough = Passthrough::new(length, &[]);
-            passthrough
-                .forward(&mut self.buffer[FRAME_HEAD_BYTES..].into(), &mut Vec::new())
-                .ok_or_else(malformed_response)?;
-            match passthrough.first_event_revision {
-                Some(first) => return Ok(NextResponse::Large { first }),
-                None if passthrough.is_complete() => return Err(malformed_response()),
-                None => self.fill((2 * self.buffer.len()).min(FRAME_HEAD_BYTES + length), client).await?,
-            }
-        }
-    }
-
-    /// Consumes the next response, unless it is a fragment or too large to buffer for this number of `watchers`.
-    async fn next(&mut self, watchers: usize, client: &ConnectionHandle) -> Result<NextResponse, Status> {
-        let end = FRAME_HEAD_BYTES + self.next_length(client).await?;
-        let bytes_max = match watchers {
-            ..=1 if client.can_buffer_response(end) => BUFFERED_BYTES_PER_WATCHER,
-            ..=1 => scheduler::LARGE_BYTES as usize,
-            _ => (watchers * BUFFERED_BYTES_PER_WATCHER).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
-        };
-        if end > bytes_max {
-            return self.peek(client).await;
-        }
-        self.fill(end, client).await?;
-
-        scheduler::record_work(end as u64);
-        let body = client.track_response(Bytes::copy_from_slice(&self.buffer[FRAME_HEAD_BYTES..end]));
-        let response = WatchResponse::decode(body.clone()).map_err(|_| malformed_response())?;
-        if response.fragment {
-            return self.peek(client).await;
-        }
-        self.buffer.advance(end);
-        Ok(NextResponse::Buffered(EncodedResponse { body, response }))
-    }
-}
-
-fn malformed_response() -> Status {
-    Status::new(Code::Internal, "the server answers what is no watch")
+struct OwnStream {
+    requests: mpsc::Sender<Bytes>,
+    call: UpstreamCall,
+    _permit: Option<MemoryPermit>,
 }
 
 /// One watch at the cluster, and its position.
@@ -205,7 +129,15 @@ pub(super) struct Source {
     is_created: bool,
     /// Whether the watch had caught up with the member's revision at the last response.
     pub(super) is_in_sync: bool,
-    connection: Option<UpstreamCall>,
+    multiplexer: Arc<Multiplexer>,
+    connection: Option<Connection>,
+    /// Keeps the last stream open while the watch is interrupted. The member knows its user even after the token has expired.
+    last_stream: Option<Arc<Stream>>,
+    /// Whether the next response is large, so that the watch needs a stream of its own.
+    expects_large: bool,
+    /// Whether the member is asked for the events from its present revision on, because it has not reached the cursor yet.
+    starts_early: bool,
+    awaits_progress: bool,
     backoff: Duration,
     /// The client that is charged for this watch's memory.
     client: ConnectionHandle,
@@ -217,24 +149,22 @@ impl Source {
     /// allow another watcher.
     pub(super) fn create(
         proxy: Arc<Proxy>,
+        multiplexer: Arc<Multiplexer>,
         client: &ConnectionHandle,
         params: Arc<WatchParams>,
         start_revision: i64,
     ) -> Option<Self> {
         let permit = client.take(Resource::Watchers, Self::bytes(&params), || Priority::Ordinary)?;
-        Some(Self::new(proxy, client, params, start_revision, Some(permit)))
+        Some(Self::new(proxy, multiplexer, client, params, start_revision, Some(permit)))
     }
 
-    /// Continues an existing watcher. This is never refused, because it is needed exactly when unread responses fill the
-    /// budget.
-    pub(super) fn resume(
-        proxy: Arc<Proxy>,
-        client: &ConnectionHandle,
-        params: Arc<WatchParams>,
-        start_revision: i64,
-    ) -> Self {
-        let permit = client.count(Resource::Watchers, Self::bytes(&params));
-        Self { is_created: true, ..Self::new(proxy, client, params, start_revision, permit) }
+    /// Returns another watch like this one, which continues an existing watcher of `client`. This is never refused, because it is
+    /// needed exactly when unread responses fill the budget.
+    pub(super) fn fork(&self, client: &ConnectionHandle, start_revision: i64) -> Self {
+        let permit = client.count(Resource::Watchers, Self::bytes(&self.params));
+        let (proxy, multiplexer, params) = (self.proxy.clone(), self.multiplexer.clone(), self.params.clone());
+        let new = Self::new(proxy, multiplexer, client, params, start_revision, permit);
+        Self { is_created: true, expects_large: self.expects_large, ..new }
     }
 
     fn bytes(params: &WatchParams) -> usize {
@@ -243,6 +173,7 @@ impl Source {
 
     fn new(
         proxy: Arc<Proxy>,
+        multiplexer: Arc<Multiplexer>,
         client: &ConnectionHandle,
         params: Arc<WatchParams>,
         start_revision: i64,
@@ -254,7 +185,12 @@ impl Source {
             cursor: WatchCursor::at(start_revision),
             is_created: false,
             is_in_sync: false,
+            multiplexer,
             connection: None,
+            last_stream: None,
+            expects_large: false,
+            starts_early: false,
+            awaits_progress: false,
             backoff: BACKOFF_MIN,
             client: client.clone(),
             _permit,
@@ -267,11 +203,17 @@ impl Source {
     }
 
     /// Requests a progress notification. The member sends it after all pending events.
-    pub(super) fn request_progress(&self) {
-        if let Some(connection) = &self.connection {
-            let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-            // If the queue is full, it already holds a progress request.
-            let _ = connection.call.requests.try_send(framed(&request));
+    pub(super) fn request_progress(&mut self) {
+        self.awaits_progress = true;
+        match &self.connection {
+            Some(Connection::Multiplexed(subscription)) => subscription.request_progress(),
+            Some(Connection::Own(own)) => {
+                let request =
+                    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
+                // If the queue is full, it already holds a progress request.
+                let _ = own.requests.try_send(framed(&request));
+            }
+            None => {}
         }
     }
 
@@ -282,7 +224,26 @@ impl Source {
     /// Waits for the next response. An error must be passed to the client. This is cancel-safe while the watch is connected.
     pub(super) async fn receive(&mut self, watchers: usize) -> Result<SourceEvent, Status> {
         let next = match &mut self.connection {
-            Some(connection) => connection.next(watchers, &self.client).await,
+            Some(Connection::Own(own)) => own.call.next(watchers, &self.client).await,
+            Some(Connection::Multiplexed(subscription)) => match subscription.next().await {
+                Ok(Received::Response(body)) => WatchResponse::decode(body.clone())
+                    .map(|response| NextResponse::Buffered(EncodedResponse { body, response }))
+                    .map_err(|_| malformed_response()),
+                Ok(Received::Progress { header, was_requested }) => {
+                    let response = WatchResponse { header: Some(header), watch_id: ALL_WATCHERS, ..Default::default() };
+                    if !was_requested {
+                        self.cursor.record(&response);
+                        return Ok(SourceEvent::Nothing);
+                    }
+                    Ok(NextResponse::Buffered(EncodedResponse { body: Bytes::new(), response }))
+                }
+                Ok(interruption @ (Received::Overflow { first } | Received::Large { first })) => {
+                    self.disconnect_before(first);
+                    self.expects_large = matches!(interruption, Received::Large { .. });
+                    return Ok(SourceEvent::Nothing);
+                }
+                Err(status) => Err(status),
+            },
             None => match self.connect().await {
                 Ok(()) => return Ok(SourceEvent::Nothing),
                 Err(status) => Err(status),
@@ -317,7 +278,10 @@ impl Source {
     /// Forwards the events for which [`Self::receive`] returned [`SourceEvent::Large`], as fast as the watcher `id` reads them.
     /// No other member can continue a partly sent message, so after an error the client has to resume.
     pub(super) async fn relay(&mut self, id: i64, chunks: &mpsc::Sender<RelayChunk>) -> Result<(), Status> {
-        let connection = self.connection.as_mut().expect("something was heard");
+        let Some(Connection::Own(own)) = &mut self.connection else {
+            unreachable!("only an own stream has large events")
+        };
+        let connection = &mut own.call;
         let namespace = self.proxy.settings.namespace.as_ref().map_or(&[][..], |namespace| namespace.prefix());
         loop {
             let length = connection.next_length(&self.client).await?;
@@ -347,10 +311,10 @@ impl Source {
         }
     }
 
-    /// Closes the call to the member. The next call starts at `first`, the revision of the [`SourceEvent::Large`] that was not
-    /// relayed.
+    /// Ends the watch at the member. The next one starts at `first`, the revision of the events that were not delivered.
     pub(super) fn disconnect_before(&mut self, first: i64) {
-        (self.connection, self.cursor, self.is_in_sync) = (None, WatchCursor::at(first), false);
+        (self.connection, self.is_in_sync) = (None, false);
+        self.cursor.record_delivered(first - 1);
     }
 
     /// Makes `client` pay for what this watch holds from now on.
@@ -363,8 +327,8 @@ impl Source {
     /// window.
     pub(super) async fn read_ahead(&mut self, recipient: &Recipient) -> Infallible {
         tokio::time::sleep(GRACE).await;
-        if let Some(connection) = &mut self.connection
-            && connection.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
+        if let Some(Connection::Own(own)) = &mut self.connection
+            && own.call.fill(READ_AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
             let _window = self.client.charge_response(WATCH_WINDOW_BYTES as usize);
             let _entry = self.proxy.backlog.enter(recipient);
@@ -374,15 +338,48 @@ impl Source {
     }
 
     async fn connect(&mut self) -> Result<(), Status> {
-        let create = WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.params.request.clone() };
-        let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let call = self
-            .proxy
-            .balancer
-            .open_stream_with(Method::Watch, &self.params.metadata, request, CallResponse::chunks)
-            .await?;
-        self.connection = Some(UpstreamCall { call, buffer: BytesMut::new(), failure: None, permit: None });
+        let mut create =
+            WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.params.request.clone() };
+        self.connection = Some(if self.expects_large || self.has_long_keys() {
+            self.starts_early = false;
+            let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+            let (balancer, metadata) = (&self.proxy.balancer, &self.params.metadata);
+            // The future is large, and would otherwise be a part of every watch's task.
+            let StreamingCall { requests, answers } =
+                Box::pin(balancer.open_stream_with(Method::Watch, metadata, request, CallResponse::chunks)).await?;
+            let _permit = self.client.count(Resource::Watchers, STREAM_BYTES);
+            Connection::Own(Box::new(OwnStream { requests, call: UpstreamCall::new(answers), _permit }))
+        } else {
+            if self.starts_early {
+                create.start_revision = 0;
+            }
+            let subscription = self.multiplexer.subscribe(&self.proxy, &self.client, create);
+            self.last_stream = Some(subscription.stream.clone());
+            Connection::Multiplexed(subscription)
+        });
+
+        if self.awaits_progress {
+            self.request_progress();
+        }
         Ok(())
+    }
+
+    fn has_long_keys(&self) -> bool {
+        self.params.request.key.len() + self.params.request.range_end.len() > KEY_BYTES_MAX
+    }
+
+    /// Creates a multiplexed watch again if it began in the wrong way at the member's `revision`.
+    ///
+    /// A watch that starts in the future would keep the member from reporting the progress of any watch on its stream. So it starts
+    /// early instead, and its first events are dropped. If the member has passed the cursor meanwhile, it needs the history after all.
+    fn correct_start(&mut self, start_revision: i64, revision: i64) {
+        let is_wrong = match self.starts_early {
+            true => start_revision <= revision,
+            false => start_revision > revision && !is_of_lost_timeline(start_revision, revision),
+        };
+        if is_wrong && matches!(self.connection, Some(Connection::Multiplexed(_))) {
+            (self.connection, self.starts_early) = (None, !self.starts_early);
+        }
     }
 
     /// Drops the connection and backs off. Returns the error if a retry at another member would not help.
@@ -408,12 +405,26 @@ impl Source {
             (response.created, response.watch_id) = (false, 0);
         }
 
+        let (start_revision, events) = (self.cursor.start_revision(), response.events.len());
+        response.events.retain(|event| event_revision(event).is_none_or(|revision| revision >= start_revision));
+        let has_dropped_events = response.events.len() < events;
+        let is_early = has_dropped_events || revision < start_revision - 1;
+        if is_early && response.events.is_empty() && !response.created && !response.canceled {
+            self.awaits_progress &= response.watch_id != ALL_WATCHERS;
+            return SourceEvent::Nothing;
+        }
+
+        // After a small response, the watch needs its own stream no longer.
+        if self.expects_large && !response.created && message.len() <= BUFFERED_BYTES_PER_WATCHER {
+            (self.connection, self.expects_large) = (None, false);
+        }
+
         let body = match &self.proxy.settings.namespace {
             Some(namespace) if !response.events.is_empty() => {
                 namespace.strip_events(&mut response);
                 response.encode_to_vec().into()
             }
-            _ if is_refused_again => response.encode_to_vec().into(),
+            _ if is_refused_again || has_dropped_events => response.encode_to_vec().into(),
             _ => message,
         };
 
@@ -427,6 +438,7 @@ impl Source {
         if response.created {
             // A watch that has no older events to catch up with is at the store's revision.
             self.is_in_sync = self.position() == revision;
+            self.correct_start(start_revision, revision);
             return if std::mem::replace(&mut self.is_created, true) {
                 SourceEvent::Nothing
             } else {
@@ -436,6 +448,7 @@ impl Source {
         if response.events.is_empty() {
             self.is_in_sync = true;
             let was_requested = response.watch_id == ALL_WATCHERS;
+            self.awaits_progress &= !was_requested;
             return SourceEvent::Progress { encoded, was_requested };
         }
         let revisions = || response.events.iter().filter_map(event_revision);
