@@ -45,7 +45,7 @@ storage:
 # Runs only the first pod, which waits until you restore a snapshot file.
 restore:
   enabled: false
-  # An image with sh, sleep and tar for the container that receives the file. If empty, busybox:1.37 is used.
+  # An image with sh, sleep and tar for the container that receives the file. If empty, docker.io/library/busybox:1.37 is used.
   image: ""
 
 # The storage quota (--quota-backend-bytes).
@@ -91,8 +91,11 @@ backup:
   # A Secret whose entry `key` contains the encryption key of the backup.
   keySecret: ""
 
-# The service account of the pods. Set it to access the object store with a cloud role instead of credentials.
+# The service account of all pods, also those of Jobs. Set it to access the object store with a cloud role instead of credentials.
 serviceAccountName: ""
+# The user and group ID of all pods, or `platform` to let the platform choose them. If empty, it is 65532, and `platform` for a new
+# release on OpenShift.
+userId: ""
 
 disruptionBudget:
   enabled: true
@@ -116,3 +119,6 @@ resources:
     memory: 1Gi
   limits:
     memory: 6Gi
+# The resources of the Jobs, and of the container that receives a snapshot file. If empty, each requests 100m and 64Mi, and is limited
+# to 500m and 256Mi.
+jobResources: {}

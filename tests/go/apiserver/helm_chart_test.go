@@ -32,6 +32,7 @@ func TestTheChart(t *testing.T) {
 		"Kept": keptCAs, "Rendered": renderedCAs, "Reset": resetValues,
 		"Generated": generatedPasswords, "Open": openRelease, "Own": ownPasswords,
 		"Changed": changedPasswords, "Doubtful": doubtfulPasswords, "Recreated": recreatedCertificates,
+		"Quota": underAQuota,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.

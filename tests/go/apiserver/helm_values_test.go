@@ -66,7 +66,7 @@ const ownPeerSecret = "--set=peerTls.secretName=peers"
 
 func TestTheChartRefusesWrongValues(t *testing.T) {
 	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true",
-		"image.tag=20261231235959123"} {
+		"image.tag=20261231235959123", "userId=0", "auth.enabled=true,auth.secretName=s,auth.users.web.read={a/*}"} {
 		if _, err := render(chart, ownPeerSecret, "--set="+withoutUsers, "--set="+wrong); err == nil {
 			t.Errorf("%s is accepted", wrong)
 		}
@@ -80,6 +80,37 @@ func TestTheChartRefusesWrongValues(t *testing.T) {
 		if !regexp.MustCompile(name).MatchString(said) {
 			t.Errorf("the error does not name %s: %s", name, said)
 		}
+	}
+}
+
+func TestAllPodsOfTheChartFitTheirPlatform(t *testing.T) {
+	const values = "--set=auth.enabled=true,auth.secretName=s,serviceAccountName=mine,readReplicas.count=1"
+	for flag, user := range map[string]string{"--set=userId=": "65532", "--set=userId=1000700000": "1000700000",
+		"--set=userId=platform": "", "--api-versions=security.openshift.io/v1": ""} {
+		said, err := render(chart, ownPeerSecret, values, "--api-versions=batch/v1/Job", flag)
+		pods := strings.Count(said, "runAsNonRoot: true")
+		if err != nil || pods != 4 || strings.Count(said, `serviceAccountName: "mine"`) != pods {
+			t.Fatalf("%s: %v: %s", flag, err, said)
+		}
+		for _, field := range []string{"runAsUser: ", "runAsGroup: ", "fsGroup: "} {
+			if found := strings.Count(said, field+user); user == "" && found != 0 || user != "" && found != pods {
+				t.Errorf("%s gives %d of %d pods %s%s", flag, found, pods, field, user)
+			}
+		}
+	}
+}
+
+// The API server refuses a pod that lacks an amount which a quota counts.
+func underAQuota(t *testing.T, i *installation) {
+	hard := object{"requests.cpu": "100", "requests.memory": "1Ti", "limits.cpu": "100", "limits.memory": "1Ti"}
+	used := object{"requests.cpu": "0", "requests.memory": "0", "limits.cpu": "0", "limits.memory": "0"}
+	Must(t, i.k.ask("POST", i.path("resourcequotas"), object{"metadata": object{"name": "all"}, "spec": object{"hard": hard}}, nil))
+	// The controller that would count the use does not run here.
+	Must(t, i.k.ask("PUT", i.path("resourcequotas")+"/all/status",
+		object{"metadata": object{"name": "all"}, "status": object{"hard": hard, "used": used}}, nil))
+
+	if said, err := i.helm("--set=replicas=1,resources.limits.cpu=2,auth.enabled=true,auth.secretName=passwords"); err != nil {
+		t.Fatalf("%v: %s", err, said)
 	}
 }
 

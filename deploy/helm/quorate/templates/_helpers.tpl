@@ -68,21 +68,45 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.tls.secretName | default (printf "%s-tls" (include "quorate.name" .)) }}
 {{- end }}
 
+{{/*
+The user and group of all pods. It is empty if the platform chooses them: OpenShift refuses a pod with an ID outside the range of its
+namespace. A release that has an ID there keeps it, because its exemption may assign no group that can write the volumes.
+*/}}
+{{- define "quorate.userId" -}}
+{{- if .Values.userId }}
+  {{- if ne (toString .Values.userId) "platform" }}{{ .Values.userId }}{{ end }}
+{{- else if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+  {{- with include "quorate.presentPod" . | fromJson | dig "securityContext" "runAsUser" 0 }}{{ int64 . }}{{ end }}
+{{- else }}
+  {{- 65532 }}
+{{- end }}
+{{- end }}
+
 {{/* The pod settings that members and Jobs share. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- with include "quorate.userId" . }}
+  runAsUser: {{ . }}
+  runAsGroup: {{ . }}
+  fsGroup: {{ . }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* A ResourceQuota refuses a container that lacks one of the amounts that it counts. */}}
+{{- define "quorate.jobResources" -}}
+{{ .Values.jobResources | default (fromYaml "{requests: {cpu: 100m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}") | toJson }}
 {{- end }}
 
 {{- define "quorate.container" -}}
@@ -129,6 +153,7 @@ spec:
           {{- include "quorate.container" .root | nindent 10 }}
           command: [quorate, ctl]
           args: {{ toJson .args }}
+          resources: {{ include "quorate.jobResources" .root }}
           env:
             - name: ETCDCTL_ENDPOINTS
               value: "

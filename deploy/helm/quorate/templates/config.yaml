@@ -12,6 +12,16 @@
 {{- if and .Values.auth.users (not $passwords) }}
 {{- fail "auth.users has no effect without auth.enabled=true" }}
 {{- end }}
+{{- /* A member refuses such a file, so the upgrade must fail before it restarts a pod. */}}
+{{- range $user, $rights := .Values.auth.users | default dict }}
+  {{- range $prefixes := $rights | default dict }}
+    {{- range $prefixes | default list }}
+      {{- if hasSuffix "*" (toString .) }}
+      {{- fail (printf "auth.users.%s takes prefixes, not patterns: write %q instead of %q" $user (trimSuffix "*" .) .) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- if and .Values.tls.requireClientCertificates (not (and .Values.tls.enabled .Values.tls.secretName)) }}
 {{- fail "tls.requireClientCertificates requires tls.enabled and tls.secretName, because the client certificates must come from your own certificate authority" }}
 {{- end }}

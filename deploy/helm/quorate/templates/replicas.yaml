@@ -7,7 +7,7 @@
 {{- range $setting, $value := pick .Values.readReplicas "resources" "nodeSelector" "tolerations" }}
 {{- if $value }}{{ $_ := set $values $setting $value }}{{ end }}
 {{- end }}
-{{- $replica := dict "Values" $values "Release" .Release "Chart" .Chart "isReplica" true }}
+{{- $replica := dict "Values" $values "Release" .Release "Chart" .Chart "Capabilities" .Capabilities "isReplica" true }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

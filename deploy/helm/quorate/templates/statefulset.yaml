@@ -91,9 +91,6 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
-      {{- with .Values.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
@@ -237,10 +234,10 @@ spec:
         {{- if and (include "quorate.isRestoring" .) (not .isReplica) }}
         # `kubectl cp` needs tar, which the member's image lacks.
         - name: files
-          {{- $files := dict "image" (.Values.restore.image | default "busybox:1.37" | toString) }}
+          {{- $files := dict "image" (.Values.restore.image | default "docker.io/library/busybox:1.37" | toString) }}
           {{- include "quorate.container" . | fromYaml | merge $files | toYaml | nindent 10 }}
           command: [sh, -c, "trap exit TERM; sleep 2147483647 & wait"]
-          resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 256Mi}}
+          resources: {{ include "quorate.jobResources" . }}
           volumeMounts:
             - {name: temporary, mountPath: /tmp}
         {{- end }}
