@@ -65,6 +65,9 @@ fn parse_account(name: &str, user: &Value, read: impl Fn(&str) -> Result<String,
         };
         let prefixes = prefixes.as_array().and_then(|list| list.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
         for prefix in prefixes.ok_or_else(|| format!("{field} must be a list of prefixes"))? {
+            if let Some(meant) = prefix.strip_suffix('*') {
+                return Err(format!("{field} takes prefixes, not patterns: write {meant:?} instead of {prefix:?}"));
+            }
             let (key, range_end) =
                 if prefix.is_empty() { (vec![0], vec![0]) } else { (prefix.into(), prefix_end(prefix.as_bytes())) };
             // A role has one permission for each range.

@@ -209,6 +209,7 @@ mod tests {
             (r#"{"password-file": ""}"#, "password is empty"),
             (r#"{"password-file": "w", "raed": []}"#, "unknown field"),
             (r#"{"password-file": "w", "read": "a"}"#, "list of prefixes"),
+            (r#"{"password-file": "w", "read": ["a/*"]}"#, r#"write "a/" instead of "a/*""#),
             (r#"{"password-file": "w\u0000"}"#, "zero byte"),
             (r#"{"password-file": "w", "read": ["a"], "read": ["b"]}"#, r#""read" is also set"#),
             ("{\"password-file\": \"w\"},\n\"web\": {}", r#"line 2: "web" is also set in line 1"#),
