@@ -56,6 +56,21 @@ func TestAnInstanceFollowsItsHTTPCheck(t *testing.T) {
 	s.after(p, "", 0, 0)
 }
 
+func TestAnHTTPCheckWaitsForTheBody(t *testing.T) {
+	s := newScene(t)
+	web := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, request *http.Request) {
+		if request.RequestURI == "/long" {
+			out.Write(make([]byte, 1<<20))
+		}
+		out.(http.Flusher).Flush()
+		<-request.Context().Done()
+	}))
+	t.Cleanup(web.Close)
+
+	s.after(s.register("10.0.0.7:80", "--check-http="+web.URL+"/stalled"), "no answer within", 1, 0)
+	s.after(s.register("10.0.0.7:80", "--check-http="+web.URL+"/long"), "registered", 1, 1)
+}
+
 func TestAnInstanceWhosePortClosesIsWithdrawn(t *testing.T) {
 	s := newScene(t)
 	web := httptest.NewServer(nil)

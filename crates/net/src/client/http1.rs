@@ -98,6 +98,17 @@ impl UnreadBody {
         let collected = Limited::new(&mut self.incoming, bytes_max).collect().await;
         Ok(collected.map_err(FetchError::Body)?.to_bytes())
     }
+
+    /// Discards the body until it ends, or until `bytes_max` of it have arrived.
+    pub async fn skip(mut self, bytes_max: usize) -> hyper::Result<()> {
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(frame) = self.incoming.frame().await
+        {
+            bytes += frame?.data_ref().map_or(0, Bytes::len);
+        }
+        Ok(())
+    }
 }
 
 /// Sends a request over an open connection, and waits for the head of the response. Dropping the future closes the

@@ -15,11 +15,14 @@ use quorate_net::client::tls::{Tls, TlsFiles};
 use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, handshake_text};
 
+/// An HTTP check passes after so many bytes of a body that goes on.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
 /// A way to find out whether an instance works.
 pub(super) enum Check {
     /// The instance accepts a connection.
     Tcp { host: String, port: u16 },
-    /// The answer to a GET has a status from 200 to 399.
+    /// The answer to a GET has a status from 200 to 399, and its body arrives.
     Http { url: Uri, host: String, port: u16, tls: Option<Tls> },
     /// A line for `sh -c` ends with the code 0.
     Command(String),
@@ -125,6 +128,11 @@ async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), 
             .body(Full::default())
             .map_err(|error| error.to_string())?;
 
-    let status = http1::send(stream, request).await.map_err(|error| error.to_string())?.head.status;
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("status {status}")) }
+    let http1::Response { head, body } = http1::send(stream, request).await.map_err(|error| error.to_string())?;
+    if !head.status.is_success() && !head.status.is_redirection() {
+        return Err(format!("status {}", head.status));
+    }
+
+    // A service that hangs may still send its headers.
+    body.skip(BODY_BYTES_MAX).await.map_err(|error| error.to_string())
 }
