@@ -6,6 +6,7 @@
 use super::records::TTL_S;
 use super::{APEX, NAME_SERVERS, Path, Zone};
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::opt::EdnsCode;
 use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
@@ -21,6 +22,8 @@ const EDNS_BYTES_MAX: u16 = 16 << 10;
 const RECORD_BYTES_MIN: u16 = 16;
 /// The most records of one type in a response over TCP.
 const RECORDS_MAX: usize = 1_000;
+/// BIND fails a lookup whose answer has more records of one type (`max-records-per-type`).
+const BIND_RECORDS_MAX: usize = 100;
 /// The most aliases that are followed within the zone.
 const ALIASES_MAX: usize = 8;
 /// The SOA record's times for secondary servers, in seconds. No server uses them, since the zone cannot be transferred.
@@ -94,8 +97,12 @@ impl Zone {
         } else if !is_current {
             ResponseCode::ServFail
         } else {
+            // Only BIND sends both of these by default. Other clients, such as HAProxy, need all instances.
+            let is_bind = |edns: &Edns| edns.flags().dnssec_ok && edns.option(EdnsCode::Cookie).is_some();
+            let count_max = if request.edns.as_ref().is_some_and(is_bind) { BIND_RECORDS_MAX } else { RECORDS_MAX };
+
             // One record more than can fit makes sure that a part of a set is marked as truncated.
-            self.answer(query, RECORDS_MAX.min(usize::from(bytes_max / RECORD_BYTES_MIN) + 1), &mut response)
+            self.answer(query, count_max.min(usize::from(bytes_max / RECORD_BYTES_MIN) + 1), &mut response)
         };
 
         let is_denial = self.is_denial(query, &response);
@@ -231,8 +238,8 @@ impl Zone {
             RecordType::SOA if path.is_empty() => vec![self.soa(name)],
             // Below the origin, such a record would delegate a part of the zone.
             RecordType::NS if !path.is_empty() => Vec::new(),
-            RecordType::NS if self.set(NAME_SERVERS, kind).is_some() => self.sample(name, NAME_SERVERS, kind, count),
-            RecordType::NS => vec![Record::from_rdata(name.clone(), TTL_S, RData::NS(NS(self.origin.clone())))],
+            // A resolver prefers this answer to the parent zone's delegation, so it must not name a server that nobody has set.
+            RecordType::NS => self.sample(name, NAME_SERVERS, kind, count),
             RecordType::A | RecordType::AAAA if !self.is_alias(located) => {
                 let has_apex = path.is_empty() && self.is_of_coredns && self.names.contains_key(APEX);
                 self.addresses(name, if has_apex { APEX } else { path }, kind, count)

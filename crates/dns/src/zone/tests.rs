@@ -355,3 +355,27 @@ fn a_tag_has_a_name() {
     zone.delete(b"web/a");
     assert_eq!(query_server(&zone, "_v1-2.web.@", RecordType::A), "NXDomain");
 }
+
+#[test]
+fn bind_gets_no_more_records_than_it_accepts() {
+    use hickory_proto::rr::rdata::opt::EdnsOption;
+
+    let instances: Vec<_> = (0..101).map(|number| (format!("web/{number}"), format!("10.0.0.{number}:80"))).collect();
+    let zone = zone(&instances.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect::<Vec<_>>());
+    for kind in [RecordType::A, RecordType::SRV] {
+        for (wants_dnssec, has_cookie, count) in [(true, true, 100), (true, false, 101), (false, true, 101)] {
+            let mut asked = query("web.@", kind);
+            let edns = asked.edns.insert(Edns::new()).set_dnssec_ok(wants_dnssec);
+            if has_cookie {
+                edns.options_mut().insert(EdnsOption::Unknown(10, vec![7; 8]));
+            }
+            let response = send(&zone, &asked, Transport::Tcp);
+            assert_eq!((response.answers.len(), response.metadata.truncation), (count, false));
+        }
+    }
+}
+
+#[test]
+fn a_zone_names_no_name_server_that_nobody_has_set() {
+    assert_eq!(query_server(&zone(&[("web/a", "10.0.0.1:80")]), "@", RecordType::NS), "");
+}
