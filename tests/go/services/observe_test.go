@@ -1,12 +1,9 @@
 package services
 
 import (
-	"os"
 	"strings"
 	"syscall"
 	"testing"
-
-	. "quorate/tests/harness"
 )
 
 func TestObserveRunsItsCommandAtEachChange(t *testing.T) {
@@ -27,17 +24,14 @@ func TestObserveRunsItsCommandAtEachChange(t *testing.T) {
 func TestObserveFindsAClusterThatWentBackAndHasPassedItsRevision(t *testing.T) {
 	s := newScene(t)
 	s.put("app/a", "old")
+	older := s.copyData()
 	observer := s.start("observe", "app/")
 	observer.says("old", 1)
 	s.put("app/gone", "watched")
 	observer.says("watched", 1)
 
 	observer.Process.Signal(syscall.SIGSTOP)
-	s.server.Kill()
-	Must(t, os.RemoveAll(s.server.DataDir))
-	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
-	s.server.AwaitReady()
-	s.client = Client(t, s.server)
+	s.returnWith(older)
 	s.put("app/a", "new")
 	for range 5 {
 		s.put("other", "")

@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -158,6 +159,8 @@ func TestRenderSurvivesOutagesAndCompactions(t *testing.T) {
 // A cluster that begins again from older data has smaller revisions than the watch waits for.
 func TestRenderAndObserveFollowAClusterThatWentBack(t *testing.T) {
 	s := newScene(t)
+	s.put("app/a", "older")
+	older := s.copyData()
 	for range 20 {
 		s.put("app/a", "old", "app/gone", "old")
 	}
@@ -170,11 +173,7 @@ func TestRenderAndObserveFollowAClusterThatWentBack(t *testing.T) {
 	s.awaitFile("out/last", "watched")
 	observer.says("watched", 1)
 
-	s.server.Kill()
-	Must(t, os.RemoveAll(s.server.DataDir))
-	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
-	s.server.AwaitReady()
-	s.client = Client(t, s.server)
+	s.returnWith(older)
 	s.put("app/a", "new")
 	s.awaitFile("out/a", "new")
 	s.holds("out/gone", absent)
@@ -393,4 +392,72 @@ func TestChangesWaitForTheQuietPeriodOrAHangup(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// Traefik loads every file below its directory that has the right extension, also a hidden one.
+func TestUncheckedContentStaysOutOfTheServicesDirectory(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", `{{ keys["a.yml"] }}`)
+	s.write("common/included", "")
+	s.write("out/a.yml", "good")
+	s.put("app/a.yml", "good")
+	s.run(0, "", "render", "app", "--to-folder=out", "--once")
+
+	s.put("app/a.yml", "refused")
+	for target, file := range map[string]string{"--to-folder=out": "$RENDERED/a.yml", "--template=t.j2 --to=out/a.yml": "$RENDERED"} {
+		check := fmt.Sprintf(`--check=f="%s"; echo "$f" > path; grep -q refused "$f" && test -e "${f%%/*}/../common/included" &&
+			! grep -R refused out && exit 7`, file)
+		s.run(1, "exit status 7", append(strings.Fields("render app --once "+target), check)...)
+		if left, _ := exec.Command("grep", "-R", "refused", s.path("out"), strings.TrimSpace(s.read("path"))).Output(); len(left) > 0 {
+			t.Errorf("%s leaves %s", target, left)
+		}
+	}
+}
+
+func TestAnEmptyTemplateKeepsTheFile(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", "good")
+	p := s.start("render", "app", "--template=t.j2", "--to=out")
+	s.awaitFile("out", "good")
+	s.write("t.j2", "")
+	s.put("app/a", "1")
+	p.says("is empty", 1)
+	s.holds("out", "good")
+}
+
+func TestAMountedFileIsOverwritten(t *testing.T) {
+	s := newScene(t)
+	mount := func(source, target string, flags uintptr) {
+		Must(t, syscall.Mount(s.path(source), s.path(target), "", syscall.MS_BIND|flags, ""))
+		t.Cleanup(func() { syscall.Unmount(s.path(target), syscall.MNT_DETACH) })
+	}
+	s.write("t.j2", "{{ keys.a }}")
+	s.write("host", "1")
+	s.write("an out/a", "")
+	s.write("read-only/a", "")
+	mount("read-only", "read-only", 0)
+	mount("read-only", "read-only", syscall.MS_REMOUNT|syscall.MS_RDONLY)
+	mount("host", "an out/a", 0)
+	mount("host", "read-only/a", 0)
+	s.put("app/a", "1")
+	s.run(0, "", "render", "app", "--once", "--to-folder=an out")
+
+	for value, target := range map[string][]string{"the longest": {"--template=t.j2", "--to=an out/a"}, "longer": {"--to-folder=an out"},
+		"short": {"--template=t.j2", "--to=read-only/a"}} {
+		s.put("app/a", value)
+		p := s.prepare(append([]string{"render", "app", "--once", "--check=true"}, target...)...)
+		p.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+		p.launch().endsWith(0, "wrote")
+		s.holds("host", value)
+	}
+}
+
+// The time until the report is longer than the pause between two rounds.
+func TestRenderReportsAnOutage(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "1")
+	p := s.start("render", "app", "--to-folder=out", "--command-timeout=6s")
+	s.awaitFile("out/a", "1")
+	s.server.Kill()
+	p.says("; waiting", 1)
 }

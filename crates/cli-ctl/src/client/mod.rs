@@ -92,6 +92,9 @@ pub(crate) struct Client {
     unreachable: Option<DialError>,
     /// Whether this client has ever connected. If so, a refused connection is probably a restart, and is retried.
     was_connected: bool,
+    /// Since when this client has tried to connect without a deadline, and whether it has said so. A caller may drop an
+    /// attempt and begin another one.
+    waiting: Option<(Instant, bool)>,
 }
 
 impl Client {
@@ -133,6 +136,7 @@ impl Client {
             channel: None,
             token: None,
             unreachable: None,
+            waiting: None,
             was_connected: false,
         };
         if let Identity::Token(token) = &settings.identity {
@@ -345,15 +349,18 @@ impl Client {
         let (route, settings, started) = (&self.route, &self.settings, Instant::now());
         let unreachable = &mut self.unreachable;
         let fails_fast = settings.fails_fast && deadline.is_some() && !self.was_connected;
-        let mut is_reported = self.settings.is_quiet;
+        let waiting = &mut self.waiting;
         // A command that waits without a deadline says once why it waits.
         let fail = |error: DialError| {
-            if deadline.is_none() && !is_reported && started.elapsed() >= self.settings.command_timeout {
+            if deadline.is_none()
+                && let (since, is_reported @ false) = waiting.get_or_insert((started, settings.is_quiet))
+                && since.elapsed() >= settings.command_timeout
+            {
                 match settings.is_quorate_ctl {
                     true => notice::warn(format!("{}; waiting", no_answer(route, &error))),
                     false => log_unreachable(route, &error),
                 }
-                is_reported = true;
+                *is_reported = true;
             }
             // A user at a terminal should not wait for the whole timeout if no server runs at all.
             let is_over = fails_fast && error.is_connection_refused() && started.elapsed() >= REFUSED_TIMEOUT;
@@ -374,7 +381,7 @@ impl Client {
                 return Err(CallError::deadline());
             }
         };
-        (self.unreachable, self.was_connected) = (None, true);
+        (self.unreachable, self.waiting, self.was_connected) = (None, None, true);
         self.preferred = endpoint;
         self.channel = Some(channel.clone());
         Ok(channel)
@@ -452,6 +459,11 @@ impl Client {
                 Arc::make_mut(&mut self.route).targets.push(target);
             }
         }
+    }
+
+    /// Returns how many endpoints this client can use.
+    pub(crate) fn endpoint_count(&self) -> usize {
+        self.route.targets.len()
     }
 
     /// Makes the next call reconnect, to another endpoint if there are several.

@@ -48,7 +48,7 @@ pub(crate) struct Watch {
     tracks_progress: bool,
     repeats_last: bool,
     reports_resumption: bool,
-    was_created: bool,
+    is_resuming: bool,
     /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped
     /// meanwhile.
     error: Option<CallError>,
@@ -68,7 +68,7 @@ impl Watch {
             tracks_progress: false,
             repeats_last: false,
             reports_resumption: false,
-            was_created: false,
+            is_resuming: false,
             error: None,
             retries: RetryState::default(),
         }
@@ -108,7 +108,8 @@ impl Watch {
     pub(crate) async fn next(&mut self) -> WatchReply {
         loop {
             if let Some(error) = self.error.clone() {
-                self.stream = None;
+                // Even the first stream may then reach a cluster with other data than its reader has seen.
+                (self.stream, self.is_resuming) = (None, true);
                 if let Err(error) = self.client.prepare_retry(error, &mut self.retries, None).await {
                     return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() };
                 }
@@ -183,7 +184,7 @@ impl Watch {
         }
         if reply.created {
             self.retries.end();
-            let is_reported = std::mem::replace(&mut self.was_created, true) && self.reports_resumption;
+            let is_reported = std::mem::take(&mut self.is_resuming) && self.reports_resumption;
             return is_reported.then(|| WatchReply { header: reply.header, ..WatchReply::default() });
         }
         if reply.watch_id == ALL_WATCHES && self.tracks_progress {

@@ -16,7 +16,9 @@ use quorate_go_compat::quote;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
+use super::mounts::Mounts;
 use super::permissions::Permissions;
+use super::preview::Preview;
 use super::staging::{STAGING_PREFIX, Staging, failed, has_content, hash_of, hash_of_file};
 use super::{Commands, Keys, report, resolve};
 
@@ -123,13 +125,14 @@ impl Directory {
             let changed = wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| path);
             changed.chain(&gone).try_for_each(|path| self.ensure_changeable(path))?;
 
-            let new = self.stage(&wanted, permissions, commands.check.is_some())?;
             if commands.check.is_some() {
+                let preview = self.preview(&wanted, permissions)?;
                 let leaving = gone.iter().copied().filter(|path| self.is_as_written(path, &owned)).collect();
-                self.stage_others(&new, Path::new(""), &leaving).map_err(|error| failed("read", &self.root, &error))?;
+                let staged = self.stage_others(preview.directory(), Path::new(""), &leaving);
+                staged.map_err(|error| failed("read", &self.root, &error))?;
+                commands.check(preview.directory()).await?;
             }
-            commands.check(&new).await?;
-            self.install(&new, &wanted, &gone, owned.clone())?;
+            self.install(&wanted, &gone, owned.clone(), permissions)?;
             permissions.observe(&self.staging, wanted.keys().copied())?;
         }
 
@@ -267,34 +270,39 @@ impl Directory {
             && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
     }
 
-    /// Writes the changed files into the hidden directory, and the others too if a check needs the whole set.
-    fn stage(
-        &self,
-        wanted: &BTreeMap<&Path, Wanted<'_>>,
-        permissions: &Permissions,
-        includes_unchanged: bool,
-    ) -> Result<PathBuf, String> {
-        let new = self.staging.clear()?;
-        for (path, file) in wanted.iter().filter(|(_, file)| includes_unchanged || !file.is_current) {
-            let staged = new.join(path);
-            let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
-                true => fs::copy(self.root.join(path), &staged).map(drop),
-                false => permissions.write(&self.staging, path, &staged, file.content),
+    /// Returns a preview with the files of all keys.
+    fn preview(&self, wanted: &BTreeMap<&Path, Wanted<'_>>, permissions: &Permissions) -> Result<Preview, String> {
+        let preview = Preview::create(&self.staging)?;
+        for (path, file) in wanted {
+            let copy = preview.directory().join(path);
+            let written = copy.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| {
+                fs::write(&copy, file.content)?;
+                permissions.set_mode(path, &copy)
             });
-            written.map_err(|error| failed("write", &self.root.join(path), &error))?;
+            written.map_err(|error| failed("write", &copy, &error))?;
         }
-        Ok(new)
+        Ok(preview)
     }
 
     /// Removes the files whose keys are gone, and moves the changed files into place.
     fn install(
         &self,
-        new: &Path,
         wanted: &BTreeMap<&Path, Wanted<'_>>,
         gone: &[&Path],
         mut owned: Manifest,
+        permissions: &Permissions,
     ) -> Result<(), String> {
         let changed = || wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| *path);
+
+        // All files are written before the first one moves, so that a full disk changes none.
+        let (new, mounts) = (&self.staging.clear()?, Mounts::read());
+        let mut staged = BTreeMap::new();
+        for path in changed().filter(|path| !mounts.has_file(&self.root.join(path))) {
+            let file = new.join(staged.len().to_string());
+            let written = permissions.write(&self.staging, path, &file, wanted[path].content);
+            written.map_err(|error| failed("write", &self.root.join(path), &error))?;
+            staged.insert(path, file);
+        }
 
         // The manifest lists a path before it is created. Otherwise a crash could leave a file that the next process
         // treats as foreign.
@@ -326,7 +334,14 @@ impl Directory {
         }
 
         for path in changed() {
-            self.move_in(new, path)?;
+            let full_path = self.root.join(path);
+            self.create_parents(path)?;
+            let replaced = match staged.get(path) {
+                Some(file) => fs::rename(file, &full_path),
+                None => permissions.overwrite(&full_path, wanted[path].content),
+            };
+            replaced.map_err(|error| failed("replace", &full_path, &error))?;
+            report("wrote", &full_path);
             owned.files.insert(path.to_owned(), [hash_of(wanted[path].content)].into());
         }
         self.write_manifest(&owned)?;
@@ -351,16 +366,12 @@ impl Directory {
         Ok(())
     }
 
-    fn move_in(&self, new: &Path, path: &Path) -> Result<(), String> {
+    fn create_parents(&self, path: &Path) -> Result<(), String> {
         // This fails where a symbolic link has appeared since the inspection.
         for parent in parents(path).filter(|parent| !self.is_directory(parent)) {
             let full_path = self.root.join(parent);
             fs::create_dir(&full_path).map_err(|error| failed("create", &full_path, &error))?;
         }
-
-        let full_path = self.root.join(path);
-        fs::rename(new.join(path), &full_path).map_err(|error| failed("replace", &full_path, &error))?;
-        report("wrote", &full_path);
         Ok(())
     }
 

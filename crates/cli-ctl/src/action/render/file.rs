@@ -1,26 +1,21 @@
 //! `render --template --to`: writes the one file that a template produces.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use super::mounts::Mounts;
 use super::permissions::Permissions;
+use super::preview::{Preview, is_writable, link_entries, temporary_directory};
 use super::staging::{Staging, failed, has_content};
 use super::{Commands, Keys, report, resolve, template};
-
-/// The most bytes of a file's name that fit into the name of its candidate.
-const NAME_END_BYTES_MAX: usize = 200;
 
 /// A file and its template.
 pub(super) struct File {
     template: PathBuf,
     /// The absolute path of the file, without symbolic links.
     path: PathBuf,
-    /// The path of the new file while it is checked. It is in the same directory, from which programs resolve relative
-    /// includes. Its name is hidden from patterns such as `*.conf`, and ends in the file's, since some checks go by the
-    /// extension.
-    candidate: PathBuf,
     prefix: String,
     staging: Staging,
 }
@@ -41,13 +36,12 @@ impl File {
             return Err("--template and --to name the same file".to_owned());
         }
 
-        let staging = Staging::open(parent, &[b"file ", name.as_bytes()].concat())?;
-        let name_end = &name.as_bytes()[name.len().saturating_sub(NAME_END_BYTES_MAX)..];
-        let candidate = staging.path().with_extension(OsStr::from_bytes(name_end));
-
-        // A process that was killed during its check has left this file.
-        let _ = fs::remove_file(&candidate);
-        Ok(Self { template, path, candidate, prefix: prefix.to_owned(), staging })
+        let staging = if !is_writable(parent) && Mounts::read().has_file(&path) {
+            Staging::open_in(&temporary_directory(parent), parent, path.as_os_str().as_bytes())?
+        } else {
+            Staging::open(parent, &[b"file ", name.as_bytes()].concat())?
+        };
+        Ok(Self { template, path, prefix: prefix.to_owned(), staging })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -74,21 +68,43 @@ impl File {
             return Ok(());
         }
 
-        // The file leaves the hidden directory only when it has its permissions.
-        let new = self.staging.clear()?.join(name);
-        permissions
-            .write(&self.staging, name, &new, content.as_bytes())
-            .and_then(|()| fs::rename(&new, &self.candidate))
-            .map_err(|error| failed("write", &self.path, &error))?;
-        self.install(commands).await.inspect_err(|_| drop(fs::remove_file(&self.candidate)))?;
+        if commands.check.is_some() {
+            let preview = self.preview(name, content.as_bytes(), permissions)?;
+            commands.check(&preview.directory().join(name)).await?;
+        }
+
+        let replaced = if Mounts::read().has_file(&self.path) {
+            self.staging.begin_change()?;
+            permissions.overwrite(&self.path, content.as_bytes())
+        } else {
+            let new = self.staging.clear()?.join("0");
+            let written = permissions.write(&self.staging, name, &new, content.as_bytes());
+            written.map_err(|error| failed("write", &self.path, &error))?;
+            self.staging.begin_change()?;
+            fs::rename(&new, &self.path)
+        };
+        replaced.map_err(|error| failed("replace", &self.path, &error))?;
 
         report("wrote", &self.path);
         permissions.observe(&self.staging, [name])
     }
 
-    async fn install(&self, commands: &Commands) -> Result<(), String> {
-        commands.check(&self.candidate).await?;
-        self.staging.begin_change()?;
-        fs::rename(&self.candidate, &self.path).map_err(|error| failed("replace", &self.path, &error))
+    /// Returns the new file among links to its neighbours.
+    fn preview(&self, name: &Path, content: &[u8], permissions: &Permissions) -> Result<Preview, String> {
+        let preview = Preview::create(&self.staging)?;
+        let new = preview.directory().join(name);
+
+        // Other users get in only if the copy has the permissions of the file in use.
+        let written = match permissions.write(&self.staging, name, &new, content) {
+            Ok(()) if self.path.exists() => preview.open_like(self.staging.parent()),
+            Ok(()) => Ok(()),
+            Err(_) => {
+                fs::write(&new, content).and_then(|()| fs::set_permissions(&new, PermissionsExt::from_mode(0o600)))
+            }
+        };
+        written.map_err(|error| failed("write", &new, &error))?;
+
+        link_entries(self.staging.parent(), preview.directory(), usize::MAX);
+        Ok(preview)
     }
 }

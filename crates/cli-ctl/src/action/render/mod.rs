@@ -1,12 +1,14 @@
 //! `render`: keeps a file, or a directory of files, up to date with the keys below a prefix.
 //!
-//! Each round starts from the keys of one revision. It writes the new files under other names, lets the user's command
-//! check them, renames them, and then runs the user's command that reloads the service. A round that changes no byte
+//! Each round starts from the keys of one revision. It lets the user's command check a preview of the new files, writes them
+//! under other names, renames them, and then runs the user's command that reloads the service. A round that changes no byte
 //! runs neither command. A round that fails leaves the old files, and is repeated.
 
 mod directory;
 mod file;
+mod mounts;
 mod permissions;
+mod preview;
 mod staging;
 mod template;
 
@@ -16,6 +18,7 @@ use std::time::Duration;
 
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
+use quorate_proto::Message;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -37,6 +40,8 @@ use staging::Staging;
 /// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that
 /// others changed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// The state file that lists the keys of the last round. It tells a later process which keys the cluster has lost.
+const LISTING: &str = "keys";
 /// Linux follows no more symbolic links in one path.
 const LINKS_MAX: usize = 40;
 
@@ -62,6 +67,8 @@ struct Job {
     target: Target,
     permissions: Permissions,
     commands: Commands,
+    /// Whether the last round has left a [`LISTING`]. If that is gone, an operator has removed it.
+    has_listing: bool,
 }
 
 /// The user's commands.
@@ -97,7 +104,7 @@ pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
     let (shutdown, is_shutting_down) = watch::channel(false);
     let commands = Commands::read(&invocation.values, is_shutting_down)?;
     let permissions = Permissions::load(target.staging(), mode);
-    let mut job = Job { prefix, spec, target, permissions, commands };
+    let mut job = Job { prefix, spec, target, permissions, commands, has_listing: false };
 
     invocation.is_long_running = !is_once;
 
@@ -112,17 +119,25 @@ pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
 
     // A long-running process may start before its cluster.
     let start = async {
-        match is_once {
-            true => WatchCache::start(Client::new(&settings).await?, &job.prefix).await,
-            false => WatchCache::start_with_deadline(Client::waiting(&settings, None).await?, &job.prefix, None).await,
-        }
+        let (mut cache, _) = match is_once {
+            true => WatchCache::start(Client::new(&settings).await?, &job.prefix).await?,
+            false => {
+                WatchCache::start_with_deadline(Client::waiting(&settings, None).await?, &job.prefix, None).await?
+            }
+        };
+        let listing = fs::read(job.target.staging().state_file(LISTING)).unwrap_or_default();
+        cache.recall(Message::decode(&listing[..]).unwrap_or_default()).await.map(|()| cache)
     };
-    let (cache, _) = tokio::select! {
+    let mut cache = tokio::select! {
         started = start => started?,
         () = job.commands.wait_for_shutdown() => return if is_once { Err(super::lock::canceled()) } else { Ok(()) },
     };
 
-    if is_once { job.round(&cache).await.map_err(Failure::failed) } else { job.follow(cache, debounce, hangup).await }
+    if is_once {
+        job.round(&mut cache).await.map_err(Failure::failed)
+    } else {
+        job.follow(cache, debounce, hangup).await
+    }
 }
 
 async fn print(mut invocation: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
@@ -136,7 +151,7 @@ impl Job {
     async fn follow(mut self, mut cache: WatchCache, debounce: Debounce, mut hangup: Signal) -> Result<(), Failure> {
         let mut last_error = None;
         loop {
-            let error = self.round(&cache).await.err();
+            let error = self.round(&mut cache).await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 notice::warn(format!("Error: {error}"));
             }
@@ -159,12 +174,28 @@ impl Job {
         }
     }
 
-    async fn round(&mut self, cache: &WatchCache) -> Result<(), String> {
-        let Self { prefix, spec, target, permissions, commands } = self;
+    async fn round(&mut self, cache: &mut WatchCache) -> Result<(), String> {
+        let Self { prefix, spec, target, permissions, commands, has_listing } = self;
 
         // The hidden directory, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
         if !target.staging().is_intact() || resolve(spec.path()) != target.path() {
             *target = spec.open(prefix)?;
+        } else if matches!(target.staging().state_file(LISTING).try_exists(), Ok(false)) && *has_listing {
+            cache.accept_loss();
+        }
+
+        *has_listing = false;
+        target.staging().write_state_file(LISTING, &cache.listing().encode_to_vec())?;
+        *has_listing = true;
+
+        let loss = cache.has_lost_keys().then(|| {
+            format!(
+                "the cluster has lost keys below {prefix:?}. Restore them or write them again. To treat them as deleted, remove {}",
+                target.staging().state_file(LISTING).display()
+            )
+        });
+        if !cache.is_complete() {
+            return Err(format!("the files stay as they are, because {}", loss.unwrap_or_default()));
         }
 
         // After an error there is no reload, since a directory may be half changed.
@@ -175,7 +206,7 @@ impl Job {
         };
 
         let errors: Vec<String> =
-            skipped.into_iter().chain(commands.reload_if_due(target.staging()).await.err()).collect();
+            loss.into_iter().chain(skipped).chain(commands.reload_if_due(target.staging()).await.err()).collect();
         if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
     }
 }

@@ -110,6 +110,26 @@ impl Permissions {
         }
         file.sync_all()
     }
+
+    /// Gives a private `copy` the mode of the job's file at the relative `path`.
+    pub(super) fn set_mode(&self, path: &Path, copy: &Path) -> io::Result<()> {
+        let mode = self.mode.or_else(|| Some(self.seen.get(&name_of(path))?.mode));
+        mode.map_or(Ok(()), |mode| fs::set_permissions(copy, fs::Permissions::from_mode(mode)))
+    }
+
+    /// Writes into a file that cannot be replaced. It is never empty meanwhile, and keeps its owner.
+    pub(super) fn overwrite(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        let mut file = File::options().write(true).open(path)?;
+        if let Some(mode) = self.mode
+            && !self.has_mode(&file.metadata()?)
+        {
+            file.set_permissions(fs::Permissions::from_mode(mode))?;
+        }
+
+        file.write_all(content)?;
+        file.set_len(content.len() as u64)?;
+        file.sync_all()
+    }
 }
 
 impl FilePermissions {

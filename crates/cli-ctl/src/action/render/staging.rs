@@ -1,6 +1,7 @@
 //! The hidden directory in which `render` prepares files and keeps its state.
 //!
-//! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it.
+//! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it. Some
+//! services load files by their extension even from hidden directories, so no name in it has the extension of a key's file.
 //! A marker in it says that files have changed and the service was not reloaded, so a reload is not lost when the
 //! process is killed.
 
@@ -22,17 +23,24 @@ const HASH_BYTES: usize = 16;
 /// A hidden directory that this process has locked.
 pub(super) struct Staging {
     path: PathBuf,
+    /// The directory of the job's files.
+    parent: PathBuf,
     lock: File,
 }
 
 impl Staging {
     /// Opens the hidden directory in `parent` for one job. Jobs with different names can share a parent.
     pub(super) fn open(parent: &Path, job: &[u8]) -> Result<Self, String> {
-        let path = parent.join(format!("{STAGING_PREFIX}{}", hex(&digest(&SHA256, job).as_ref()[..6])));
+        Self::open_in(parent, parent, job)
+    }
+
+    /// Opens a hidden directory in `host`, for a job whose files are in `parent`.
+    pub(super) fn open_in(host: &Path, parent: &Path, job: &[u8]) -> Result<Self, String> {
+        let path = host.join(format!("{STAGING_PREFIX}{}", hex(&digest(&SHA256, job).as_ref()[..6])));
 
         // New files may hold secrets, and have their final permissions only when they are whole.
         match DirBuilder::new().mode(0o700).create(&path) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed("write in", parent, &error)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed("write in", host, &error)),
             _ => {}
         }
         let found = fs::symlink_metadata(&path).map_err(|error| failed("open", &path, &error))?;
@@ -42,7 +50,11 @@ impl Staging {
 
         let lock = File::open(&path).map_err(|error| failed("open", &path, &error))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path, lock }),
+            Ok(()) => {
+                // A process that was killed may have left new files.
+                let staging = Self { path, parent: parent.to_owned(), lock };
+                staging.clear().map(|_| staging)
+            }
             Err(TryLockError::WouldBlock) => {
                 Err(format!("another process renders the same files in {}", parent.display()))
             }
@@ -62,7 +74,7 @@ impl Staging {
 
     /// Returns the directory of the job's files.
     pub(super) fn parent(&self) -> &Path {
-        self.path.parent().expect("it was opened in a directory")
+        &self.parent
     }
 
     /// Atomically replaces a state file, unless it has this content.

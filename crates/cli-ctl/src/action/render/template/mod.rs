@@ -56,7 +56,13 @@ pub(super) fn render(path: &Path, prefix: &str, keys: &Keys<'_>) -> Result<Strin
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    user_file::read(path).map_err(|error| failed("read", path, &error))
+    let source = user_file::read(path).map_err(|error| failed("read", path, &error))?;
+
+    // Editors and `cp` empty a file before they write it.
+    if source.trim().is_empty() {
+        return Err(format!("the template {} is empty", path.display()));
+    }
+    Ok(source)
 }
 
 fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
