@@ -3,6 +3,7 @@
 
 mod completion;
 mod help;
+mod huge_pages;
 mod pid1;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod static_resolver;
@@ -17,6 +18,8 @@ use std::process::ExitCode;
 static ALLOCATOR: Sampled<mimalloc::MiMalloc> = Sampled(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
+    // This comes before the first allocation, which would already take a huge page.
+    let had_huge_pages = huge_pages::disable();
     pid1::exit_on_signals();
     let report = std::panic::take_hook();
     quorate_net::thread::abort_on_panic(move |panic| {
@@ -31,6 +34,13 @@ fn main() -> ExitCode {
     let program = arguments.next().unwrap_or_default();
     let mut arguments: Vec<String> = arguments.collect();
     let name = program.rsplit('/').next().unwrap_or_default();
+
+    // The tools start other programs, which would inherit the setting.
+    let names_server = |command: &String| matches!(command.as_str(), "server" | "gateway" | "grpc-proxy");
+    if had_huge_pages && name != "etcd" && !arguments.first().is_some_and(names_server) {
+        huge_pages::enable();
+    }
+
     let code = match name {
         "etcd" => serve(&arguments, entry::Called::AsEtcd),
         "etcdctl" if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") => {

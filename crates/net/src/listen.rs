@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
-/// Connections waiting to be accepted.
-const LISTEN_BACKLOG: u32 = 4_096;
+/// Connections waiting to be accepted. Linux lowers the number to `net.core.somaxconn`, so that setting decides, as for etcd.
+const LISTEN_BACKLOG: u32 = i32::MAX as u32;
 /// The idle time before the first TCP keepalive probe, and the interval between probes, as in etcd.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long to retry an address that an exiting process may still hold, and the pause between two attempts.

@@ -18,9 +18,9 @@ const KEYS: u64 = 1_000_000;
 const CONFIG: RevLogConfig = RevLogConfig { segment_bytes: 64 << 20, buffer_bytes: 1 << 20 };
 
 fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/statm").expect("Linux tells a process's memory");
-    let pages = status.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("the second number");
-    pages * 4096
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells a process's memory");
+    let kib = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1);
+    kib.and_then(|kib| kib.parse::<u64>().ok()).expect("the resident size") << 10
 }
 
 /// Nanoseconds that this thread ran.

@@ -22,13 +22,16 @@ pub struct ProcessStats {
 
 /// Kernel ticks of `/proc/self/stat`; 100 a second on every Linux.
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
-const PAGE_BYTES: u64 = 4096;
 
 /// Reads the statistics from `/proc`.
 pub fn stats() -> ProcessStats {
     let mut stats = ProcessStats::default();
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         read_stat(&stat, &mut stats);
+    }
+    // `stat` counts this in pages, whose size differs between machines.
+    if let Ok(status) = fs::read_to_string("/proc/self/status") {
+        stats.resident_bytes = field(&status, "VmRSS:").unwrap_or(0) << 10;
     }
     if let Some(boot) = fs::read_to_string("/proc/stat").ok().and_then(|text| field(&text, "btime ")) {
         stats.start_time_seconds += boot as f64;
@@ -71,7 +74,6 @@ fn read_stat(stat: &str, stats: &mut ProcessStats) {
     stats.threads = number(17);
     stats.start_time_seconds = number(19) as f64 / TICKS_PER_SECOND;
     stats.virtual_bytes = number(20);
-    stats.resident_bytes = number(21) * PAGE_BYTES;
 }
 
 #[cfg(test)]
@@ -87,7 +89,6 @@ mod tests {
         assert_eq!(stats.start_time_seconds, 10.0);
         assert_eq!(stats.virtual_bytes, 8192);
         assert_eq!(stats.threads, 5);
-        assert_eq!(stats.resident_bytes, 3 * PAGE_BYTES);
     }
 
     #[test]

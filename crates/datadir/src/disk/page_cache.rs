@@ -8,12 +8,10 @@ use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 /// Bytes that are copied and dropped at a time.
 const CHUNK_BYTES: usize = 2 << 20;
-/// A block of the file system. Writing a whole one needs no read.
-const BLOCK_BYTES: usize = 4096;
 
 /// Lets the next reads of `file` come from the disk. Errors are left to the reads and the sync that follow.
 pub(super) fn forget(file: &File) {
@@ -27,7 +25,9 @@ pub(super) fn forget(file: &File) {
 
 /// Writes the blocks again that only the cache can deliver, and returns their number.
 fn rewrite_unreadable(file: &File) -> io::Result<usize> {
-    let length = file.metadata()?.len();
+    let found = file.metadata()?;
+    // Writing a whole block of the file system needs no read.
+    let (length, block_bytes) = (found.len(), (found.blksize() as usize).clamp(512, CHUNK_BYTES));
     let (mut buffer, mut probe) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut rewritten = 0;
     for start in (0..length).step_by(CHUNK_BYTES) {
@@ -39,7 +39,7 @@ fn rewrite_unreadable(file: &File) -> io::Result<usize> {
         if file.read_exact_at(&mut probe[..cached.len()], start).is_ok() {
             continue;
         }
-        for (block, offset) in cached.chunks(BLOCK_BYTES).zip((start..).step_by(BLOCK_BYTES)) {
+        for (block, offset) in cached.chunks(block_bytes).zip((start..).step_by(block_bytes)) {
             if file.read_exact_at(&mut probe[..block.len()], offset).is_err() {
                 file.write_all_at(block, offset)?;
                 rewritten += 1;
