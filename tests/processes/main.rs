@@ -5,3 +5,4 @@ mod cluster;
 mod failover;
 mod golden;
 mod process;
+mod system;

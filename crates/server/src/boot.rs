@@ -109,8 +109,11 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
         }
     });
     match network.map(JoinHandle::join) {
-        Ok(Ok(())) => 0,
-        _ => 1,
+        Ok(outcome) => i32::from(outcome.is_err()),
+        Err(error) => {
+            tracing::error!(target: FATAL, error = format!("cannot start the network thread: {error}"), "cannot start");
+            1
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use quorate_go_compat::secrets::redact;
 use quorate_net::version;
 use quorate_server_config::{Config, ConfigError, Parsed};
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 /// This flag is not a setting: it has no variable and no key in the file, and it also applies with `--config-file`.
 const CHECK_FLAG: &str = "check-config";
@@ -106,7 +106,10 @@ fn check(config: Result<Config, String>) -> i32 {
 
 /// Logs why the settings are invalid, with the default log settings. Returns the exit code.
 fn report_invalid(reason: &str) -> i32 {
-    let _ = logging::start_default("info");
+    if logging::start_default("info").is_err() {
+        // A log that goes to a file needs a thread, which the system may refuse.
+        let _ = writeln!(std::io::stderr(), "cannot start: {}", redact(reason));
+    }
     tracing::error!(target: FATAL, error = reason, "failed to verify flags");
     1
 }

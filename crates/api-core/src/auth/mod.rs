@@ -28,6 +28,7 @@ pub use simple::KEY_BYTES as TOKEN_KEY_BYTES;
 pub use token_cache::Session;
 pub(crate) use tokens::{TokenError, Tokens, fingerprint};
 
+use anyhow::Context;
 use quorate_server_config::auth_token::TokenOptions;
 
 /// Authenticates the callers of this member.
@@ -40,6 +41,7 @@ pub struct Authenticator {
 impl Authenticator {
     /// Loads the token keys that the options name, and starts the threads that hash passwords.
     pub fn start(options: &TokenOptions, bcrypt_cost: u64) -> anyhow::Result<Self> {
-        Ok(Self { tokens: Tokens::load(options)?, passwords: Passwords::start(bcrypt_cost)? })
+        let tokens = Tokens::load(options)?;
+        Ok(Self { tokens, passwords: Passwords::start(bcrypt_cost).context("cannot start the threads for passwords")? })
     }
 }

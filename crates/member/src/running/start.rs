@@ -38,6 +38,7 @@ use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::{Disk, wait_while_busy};
 use quorate_store::store::Store;
 use quorate_telemetry::metrics::Metrics;
+use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -102,9 +103,11 @@ impl RunningMember {
         }
 
         // The connections between members run on the node's thread, so that no message costs the wake-up of another thread.
+        // An error must not drop this runtime inside the caller's, because tokio would panic and so hide the error.
         let node_runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
+            .map(ManuallyDrop::new)
             .context("cannot start the node's runtime")?;
         let peers = wiring.transport(first_timeline(&store, &recovered), dialer, trust, node_runtime.handle().clone());
         if config.initial_check || integrity::is_single_node_with_corrupt_alarm(&wiring.reader) {
@@ -130,6 +133,7 @@ impl RunningMember {
             wiring.spawn_apply_thread(store, apply_tasks, &peers)?,
             // tokio polls its driver once more whenever the future of `block_on` is woken, but not for a task.
             thread::spawn("node", move || {
+                let node_runtime = ManuallyDrop::into_inner(node_runtime);
                 drop(node_runtime.block_on(node_runtime.spawn(async move { node.run(tick).await })))
             })
             .context("cannot start the node thread")?,

@@ -21,6 +21,7 @@ use quorate_net::thread::spawn_low_priority;
 use quorate_server_config::DnsSettings;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
+use std::mem::ManuallyDrop;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
@@ -72,7 +73,8 @@ impl DnsServer {
         let Self { settings, tcp, udp } = self;
         tracing::info!(address = tcp.local_addr()?.to_string(), "serving DNS");
 
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        // An error must not drop this runtime inside the caller's, because tokio would panic and so hide the error.
+        let runtime = ManuallyDrop::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
         let (tcp, udp) = {
             let _entered = runtime.enter();
             (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?)

@@ -1,0 +1,33 @@
+package overload
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// Each start may have one more thread, as under a limit on a container's processes, until the member serves.
+func TestAMemberThatLacksAThreadSaysSo(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has other threads")
+	}
+	refusal := regexp.MustCompile(`(cannot start|can't spawn) [^"]*thread[^"]*: [Rr]esource temporarily unavailable`)
+	for threads, isServing := 1, false; !isServing; threads++ {
+		s := NewServer(t, Programs(t).Server, "m0", "--quorate-dns-listen="+Address(t))
+		// The limit counts all threads of a real user ID, and does not bind a process with one of these capabilities.
+		s.Wrapper = []string{"prlimit", fmt.Sprint("--nproc=", threads),
+			"setpriv", fmt.Sprint("--ruid=", 1<<30+os.Getpid()), "--bounding-set=-sys_admin,-sys_resource", "--inh-caps=-all"}
+		s.Start("", "new")
+		Eventually(t, ReadyLimit, fmt.Sprint("service or a reason with ", threads, " threads"), func() error {
+			err := s.Healthy()
+			if isServing = err == nil; isServing || refusal.MatchString(s.LogText()) {
+				return nil
+			}
+			return fmt.Errorf("%w: %s", err, s.LogText())
+		})
+		s.Kill()
+	}
+}
