@@ -1,4 +1,4 @@
-package overload
+package cluster
 
 import (
 	"fmt"
