@@ -4,7 +4,7 @@
 //! the keys of nested transactions. An unknown action is denied.
 
 use super::action::AuthAction;
-use super::user::User;
+use super::user::{Grants, User};
 use super::view::AuthView;
 use crate::error::auth::AuthError;
 use crate::kv::lock_queue::Queue;
@@ -71,15 +71,15 @@ impl AuthView {
             }
             AuthAction::LeaseRevoke(id) | AuthAction::LeaseRenew(id) => {
                 self.user_of(caller)?.is_root()
-                    || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.write)?
+                    || self.covers_attached_keys(caller, keys_of(leases, id), |grants| &grants.write)?
             }
             AuthAction::LeaseTimeToLive { id, keys: true } => {
                 self.user_of(caller)?.is_root()
-                    || self.covers_attached_keys(caller, keys_of(leases, id), |user| &user.read)?
+                    || self.covers_attached_keys(caller, keys_of(leases, id), |grants| &grants.read)?
             }
             AuthAction::LeaseLeases => {
                 let keys = leases.iter().map(|(_, lease)| &lease.keys);
-                self.user_of(caller)?.is_root() || self.covers_attached_keys(caller, keys, |user| &user.read)?
+                self.user_of(caller)?.is_root() || self.covers_attached_keys(caller, keys, |grants| &grants.read)?
             }
             AuthAction::Range(_)
             | AuthAction::Put(_)
@@ -93,7 +93,7 @@ impl AuthView {
             | AuthAction::Resign(_)
             | AuthAction::Observe(_) => {
                 let user = self.user_for_keys(caller)?;
-                user.is_root() || user.permits(action, leases)
+                user.is_root() || user.grants(&self.roles).permits(action, leases)
             }
         };
 
@@ -142,10 +142,10 @@ impl AuthView {
         &self,
         caller: Option<&Caller>,
         keys: impl Iterator<Item = &'a BTreeSet<Bytes>>,
-        spans: fn(&User) -> &KeyUnion,
+        spans: fn(&Grants) -> &KeyUnion,
     ) -> Result<bool, AuthError> {
         for keys in keys.filter(|keys| !keys.is_empty()) {
-            if !spans(self.user_for_keys(caller)?).covers_all(keys) {
+            if !spans(self.user_for_keys(caller)?.grants(&self.roles)).covers_all(keys) {
                 return Ok(false);
             }
         }
@@ -164,7 +164,7 @@ fn keys_of(leases: &Leases, id: i64) -> impl Iterator<Item = &BTreeSet<Bytes>> {
     leases.get(id).map(|lease| &lease.keys).into_iter()
 }
 
-impl User {
+impl Grants {
     /// Returns whether the user's key permissions allow the action. The role root is not considered here.
     fn permits(&self, action: AuthAction<'_>, leases: &Leases) -> bool {
         match action {

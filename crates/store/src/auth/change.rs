@@ -83,7 +83,7 @@ impl AuthView {
         if !self.enabled || !self.token_key.is_empty() || key.is_empty() {
             return Changed::No;
         }
-        self.token_key = key.clone();
+        self.token_key = Bytes::copy_from_slice(key);
         Changed::Yes
     }
 
@@ -98,7 +98,8 @@ impl AuthView {
         let password_hash = if no_password { Bytes::new() } else { password_hash(&request.hashed_password)? };
         self.revision += 1;
         let (identity_revision, grants_revision) = (self.revision, self.revision);
-        let user = User { password_hash, no_password, identity_revision, grants_revision, ..User::default() };
+        let name = request.name.as_str().into();
+        let user = User { name, password_hash, no_password, identity_revision, grants_revision, ..User::default() };
         self.users.insert(request.name.clone(), Arc::new(user));
         Ok(Changed::Yes)
     }
@@ -107,7 +108,8 @@ impl AuthView {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidAuthManagement);
         }
-        self.users.remove(name).ok_or(AuthError::UserNotFound)?;
+        let user = self.users.remove(name).ok_or(AuthError::UserNotFound)?;
+        user.roles.iter().for_each(|role| self.remove_holder(role, name));
         self.revision += 1;
         Ok(Changed::Yes)
     }
@@ -135,8 +137,8 @@ impl AuthView {
         self.revision += 1;
         let user = Arc::make_mut(user);
         user.roles.insert(place, role.to_owned());
-        user.grants_revision = self.revision;
-        user.compile(&self.roles);
+        user.outdate_grants(self.revision);
+        self.holders.entry(role.to_owned()).or_default().insert(user.name.clone());
         Ok(Changed::Yes)
     }
 
@@ -151,8 +153,8 @@ impl AuthView {
         self.revision += 1;
         let user = Arc::make_mut(user);
         user.roles.retain(|held| held != role);
-        user.grants_revision = self.revision;
-        user.compile(&self.roles);
+        user.outdate_grants(self.revision);
+        self.remove_holder(role, name);
         Ok(Changed::Yes)
     }
 
@@ -167,7 +169,7 @@ impl AuthView {
         self.revision += 1;
         // Only the role root can have been granted before it existed.
         if name == ROOT {
-            self.recompile(name);
+            self.outdate_holders(name);
         }
         Ok(Changed::Yes)
     }
@@ -178,11 +180,10 @@ impl AuthView {
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
         self.revision += 1;
-        for user in self.users.values_mut().filter(|user| user.holds(name)) {
-            let user = Arc::make_mut(user);
+        for holder in self.holders.remove(name).unwrap_or_default() {
+            let user = Arc::make_mut(self.users.get_mut(&*holder).expect("a holder exists"));
             user.roles.retain(|held| held != name);
-            user.grants_revision = self.revision;
-            user.compile(&self.roles);
+            user.outdate_grants(self.revision);
         }
         Ok(Changed::Yes)
     }
@@ -195,7 +196,7 @@ impl AuthView {
         let role = self.roles.get_mut(&request.name).ok_or(AuthError::RoleNotFound)?;
         Arc::make_mut(role).grant(permission);
         self.revision += 1;
-        self.recompile(&request.name);
+        self.outdate_holders(&request.name);
         Ok(Changed::Yes)
     }
 
@@ -205,16 +206,20 @@ impl AuthView {
             return Err(AuthError::PermissionNotGranted);
         }
         self.revision += 1;
-        self.recompile(&request.role);
+        self.outdate_holders(&request.role);
         Ok(Changed::Yes)
     }
 
-    /// Recomputes the permissions of all users that hold a role, after the role has changed.
-    fn recompile(&mut self, role: &str) {
-        for user in self.users.values_mut().filter(|user| user.holds(role)) {
-            let user = Arc::make_mut(user);
-            user.grants_revision = self.revision;
-            user.compile(&self.roles);
+    /// Outdates the permissions of all users that hold a role, after the role has changed.
+    fn outdate_holders(&mut self, role: &str) {
+        for holder in self.holders.get(role).into_iter().flatten() {
+            Arc::make_mut(self.users.get_mut(&**holder).expect("a holder exists")).outdate_grants(self.revision);
+        }
+    }
+
+    fn remove_holder(&mut self, role: &str, name: &str) {
+        if self.holders.get_mut(role).is_some_and(|holders| holders.remove(name) && holders.is_empty()) {
+            self.holders.remove(role);
         }
     }
 }

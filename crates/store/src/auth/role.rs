@@ -7,16 +7,32 @@ use super::ROOT;
 use bytes::Bytes;
 use quorate_proto::authpb;
 use quorate_proto::authpb::permission::Type;
+use std::ops::Range;
 
 /// One role.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Role {
     pub(super) permissions: Vec<authpb::Permission>,
+    /// The bytes of the keys and range ends of all permissions.
+    pub(super) range_bytes: usize,
+}
+
+/// Returns a copy that does not keep the permission's log entry or checkpoint in memory.
+fn detached(permission: &authpb::Permission) -> authpb::Permission {
+    let (key, range_end) = (Bytes::copy_from_slice(&permission.key), Bytes::copy_from_slice(&permission.range_end));
+    authpb::Permission { perm_type: permission.perm_type, key, range_end }
+}
+
+fn range_bytes(permission: &authpb::Permission) -> usize {
+    permission.key.len() + permission.range_end.len()
 }
 
 impl Role {
     pub(super) fn load(record: &authpb::Role) -> Self {
-        Self { permissions: record.key_permission.clone() }
+        let mut permissions: Vec<_> = record.key_permission.iter().map(detached).collect();
+        // A search by key must also find the permissions of an imported file.
+        permissions.sort_by(|left, right| left.key.cmp(&right.key));
+        Self { range_bytes: permissions.iter().map(range_bytes).sum(), permissions }
     }
 
     pub(super) fn record(&self, name: &str) -> authpb::Role {
@@ -39,21 +55,28 @@ impl Role {
 
     /// Grants a permission, and replaces any permission on exactly the same range.
     pub(super) fn grant(&mut self, permission: &authpb::Permission) {
-        let same =
-            |held: &&mut authpb::Permission| held.key == permission.key && held.range_end == permission.range_end;
-        if let Some(held) = self.permissions.iter_mut().find(same) {
+        let places = self.places_of(&permission.key);
+        let same = |held: &&mut authpb::Permission| held.range_end == permission.range_end;
+        if let Some(held) = self.permissions[places.clone()].iter_mut().find(same) {
             held.perm_type = permission.perm_type;
             return;
         }
-        let place = self.permissions.partition_point(|held| held.key <= permission.key);
-        self.permissions.insert(place, permission.clone());
+        self.permissions.insert(places.end, detached(permission));
+        self.range_bytes += range_bytes(permission);
     }
 
     /// Revokes the permission on exactly this range. Returns whether there was one.
     pub(super) fn revoke(&mut self, key: &[u8], range_end: &[u8]) -> bool {
-        let before = self.permissions.len();
-        self.permissions.retain(|held| held.key != key || held.range_end != range_end);
-        self.permissions.len() < before
+        let places = self.places_of(key);
+        let count = self.permissions.extract_if(places, |held| held.range_end == range_end).count();
+        self.range_bytes -= count * (key.len() + range_end.len());
+        count > 0
+    }
+
+    /// Returns the positions of the permissions that begin at a key.
+    fn places_of(&self, key: &[u8]) -> Range<usize> {
+        let start = self.permissions.partition_point(|held| held.key < key);
+        start..start + self.permissions[start..].partition_point(|held| held.key == key)
     }
 }
 

@@ -15,10 +15,7 @@ fn user_bytes(name: &str, user: &User) -> u64 {
 }
 
 fn role_bytes(name: &str, role: &Role) -> u64 {
-    let permissions = role.permissions().iter();
-    let permissions: usize =
-        permissions.map(|permission| permission.key.len() + permission.range_end.len() + ENTRY_BYTES).sum();
-    CHANGE_BYTES + (name.len() + permissions) as u64
+    CHANGE_BYTES + (name.len() + role.range_bytes + role.permissions.len() * ENTRY_BYTES) as u64
 }
 
 impl AuthView {
@@ -41,7 +38,10 @@ impl AuthView {
             Operation::AuthUserGrantRole(request) => user(&request.user),
             Operation::AuthUserRevokeRole(request) => user(&request.name),
             Operation::AuthRoleAdd(request) => role(&request.name),
-            Operation::AuthRoleDelete(_) => self.bytes(),
+            Operation::AuthRoleDelete(request) => {
+                let holders = self.holders.get(&request.role).map_or(0, |holders| holders.len());
+                role(&request.role) + (holders * (request.role.len() + ENTRY_BYTES)) as u64
+            }
             Operation::AuthRoleGrantPermission(request) => role(&request.name),
             Operation::AuthRoleRevokePermission(request) => role(&request.role),
             _ => 0,

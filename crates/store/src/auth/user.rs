@@ -1,6 +1,6 @@
 //! A user: a password hash, roles, and, compiled from the roles, what it may read and write.
 //!
-//! Invariants: role names are sorted, each once; `read` and `write` are what the roles permit at this auth revision.
+//! Invariants: role names are sorted, each once; `grants` is unset, or what the roles permit at this auth revision.
 
 use super::ROOT;
 use super::role::{Role, reads, writes};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_proto::authpb;
 use quorate_proto::quoratepb::UserRecord;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// One user.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,16 +20,35 @@ pub struct User {
     pub(super) roles: Vec<String>,
     pub(super) identity_revision: u64,
     pub(super) grants_revision: u64,
+    pub(super) name: Arc<str>,
+    /// They are compiled at their first use, so that a series of changes to a role does not compile it each time.
+    pub(super) grants: Derived<Grants>,
+}
+
+/// The keys that a user's roles permit.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Grants {
     pub(super) read: KeyUnion,
     pub(super) write: KeyUnion,
 }
 
+/// A value that is computed from other fields when it is needed. It plays no part in comparisons.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Derived<T>(pub(super) OnceLock<T>);
+
+impl<T> PartialEq for Derived<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
 impl User {
-    /// Loads a user from a checkpoint's record. The caller must then call `compile`.
+    /// Loads a user from a checkpoint's record.
     pub(super) fn load(record: &UserRecord) -> Self {
         let user = record.user.clone().unwrap_or_default();
         Self {
-            password_hash: user.password,
+            name: String::from_utf8_lossy(&user.name).into(),
+            password_hash: Bytes::copy_from_slice(&user.password),
             no_password: user.options.is_some_and(|options| options.no_password),
             roles: user.roles,
             identity_revision: record.identity_revision,
@@ -88,12 +107,18 @@ impl User {
         self.grants_revision
     }
 
-    pub(super) fn compile(&mut self, roles: &BTreeMap<String, Arc<Role>>) {
+    /// Notes that the user's roles or their permissions have changed at this auth revision.
+    pub(super) fn outdate_grants(&mut self, revision: u64) {
+        (self.grants_revision, self.grants) = (revision, Derived::default());
+    }
+
+    /// Returns what the user's roles permit. `roles` are those of the view that holds the user.
+    pub(super) fn grants(&self, roles: &BTreeMap<String, Arc<Role>>) -> &Grants {
         let union = |permits: fn(&authpb::Permission) -> bool| {
             let permissions = self.roles.iter().filter_map(|role| roles.get(role)).flat_map(|role| &role.permissions);
             let permitting = permissions.filter(|permission| permits(permission));
             permitting.map(|permission| KeyRange::new(permission.key.clone(), permission.range_end.clone())).collect()
         };
-        (self.read, self.write) = (union(reads), union(writes));
+        self.grants.0.get_or_init(|| Grants { read: union(reads), write: union(writes) })
     }
 }

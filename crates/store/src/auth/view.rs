@@ -4,7 +4,7 @@ use super::role::Role;
 use super::user::User;
 use bytes::Bytes;
 use quorate_proto::quoratepb::AuthRecord;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The auth revision of a cluster whose users and roles were never changed, as in etcd.
@@ -17,6 +17,8 @@ pub struct AuthView {
     pub(super) revision: u64,
     pub(super) users: BTreeMap<String, Arc<User>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
+    /// The names of the users that hold each role. No set is empty.
+    pub(super) holders: BTreeMap<String, BTreeSet<Arc<str>>>,
     pub(super) token_key: Bytes,
 }
 
@@ -27,6 +29,7 @@ impl Default for AuthView {
             revision: FIRST_REVISION,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            holders: BTreeMap::new(),
             token_key: Bytes::new(),
         }
     }
@@ -42,17 +45,22 @@ impl AuthView {
         let name = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let roles: BTreeMap<_, _> =
             record.roles.iter().map(|role| (name(&role.name), Arc::new(Role::load(role)))).collect();
-        let users = record.users.iter().map(|user| {
-            let mut loaded = User::load(user);
-            loaded.compile(&roles);
-            (name(user.user.as_ref().map_or(&[], |user| &user.name)), Arc::new(loaded))
-        });
+        let users: BTreeMap<_, _> =
+            record.users.iter().map(User::load).map(|user| (user.name.to_string(), Arc::new(user))).collect();
+
+        let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+        for user in users.values() {
+            for role in &user.roles {
+                holders.entry(role.clone()).or_default().insert(user.name.clone());
+            }
+        }
         Self {
             enabled: record.enabled,
             revision: record.revision.max(FIRST_REVISION),
-            users: users.collect(),
-            roles: roles.clone(),
-            token_key: record.token_key.clone(),
+            users,
+            roles,
+            holders,
+            token_key: Bytes::copy_from_slice(&record.token_key),
         }
     }
 

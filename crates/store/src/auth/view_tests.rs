@@ -7,7 +7,8 @@ use prost::Message;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest,
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{AuthRecord, Checkpoint};
@@ -62,7 +63,7 @@ fn what_is_read_back_is_what_was_written() {
     let record = view().record();
     let read = AuthRecord::decode(&record.clone().unwrap().encode_to_vec()[..]).unwrap();
     let again = AuthView::load(Some(&read));
-    assert_eq!(again, view(), "compiled permissions included");
+    assert_eq!(again, view(), "the holders of roles included");
     assert_eq!(again.record(), record);
 }
 
@@ -73,4 +74,38 @@ fn a_checkpoint_without_auth_opens_with_auth_off() {
     assert!(!view.enabled());
     assert_eq!((view.revision(), view.users().len(), view.roles().len()), (1, 0, 0));
     assert_eq!(view.record(), None, "and is written as it was");
+}
+
+#[test]
+fn a_grant_compiles_nothing_and_keeps_none_of_its_entry() {
+    let mut view = view();
+    let permits = |view: &AuthView| view.users["a"].grants(&view.roles).read.contains(b"x");
+    assert!(!permits(&view));
+    let earlier = view.clone();
+
+    let entry = bytes::Bytes::from(b"xy".to_vec());
+    let perm = Some(Permission { perm_type: Type::Read as i32, key: entry.slice(..1), range_end: entry.slice(1..) });
+    view.change(&Operation::AuthRoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm }))
+        .unwrap();
+    assert!(entry.is_unique());
+    assert!(view.users["a"].grants.0.get().is_none());
+    assert!(permits(&view) && !permits(&earlier));
+
+    let file = bytes::Bytes::from(view.record().unwrap().encode_to_vec());
+    let loaded = AuthView::load(Some(&AuthRecord::decode(file.clone()).unwrap()));
+    assert!(file.is_unique() && permits(&loaded));
+}
+
+#[test]
+fn a_deletion_leaves_no_holder_and_frees_its_bytes() {
+    for operation in [
+        Operation::AuthRoleDelete(AuthRoleDeleteRequest { role: "r".to_owned() }),
+        Operation::AuthUserDelete(AuthUserDeleteRequest { name: "a".to_owned() }),
+    ] {
+        let mut view = view();
+        let others = view.bytes() - view.bytes_named_by(&operation);
+        view.change(&operation).unwrap();
+        let loaded = AuthView::load(view.record().as_ref());
+        assert_eq!((&view, others + view.bytes_named_by(&operation)), (&loaded, loaded.bytes()));
+    }
 }
