@@ -12,6 +12,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::kv::lock_queue::{Queue, QueueEntry, found, range, revision};
+use quorate_store::kv::range::KeyRange;
 
 pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
     let _admitted = admit_waiter(call)?;
@@ -19,15 +20,19 @@ pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Byte
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
     let mut txn = QueueEntry::create(&key, Bytes::new(), lease);
-    // Read the oldest key in the same transaction, so that an uncontended lock needs no further read.
-    for operations in [&mut txn.success, &mut txn.failure] {
-        operations.push(range(queue.oldest()));
+    // Read the oldest key in the same transaction, so that an uncontended lock needs no further read. In a queue that read is of
+    // little use, and measuring the transaction's work would visit every waiter.
+    let seems_free = !call.reader().any(&KeyRange::of_prefix(queue.prefix()));
+    if seems_free {
+        for operations in [&mut txn.success, &mut txn.failure] {
+            operations.push(range(queue.oldest()));
+        }
     }
 
     let response = enqueue(call, &queue, &key, txn).await?;
     let (place, _) = QueueEntry::from_response(key.clone(), &response);
     let granted = |revision: i64| framed(&LockResponse { header: Some(call.header(revision)), key });
-    if found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {
+    if seems_free && found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {
         return Ok(granted(revision(response.header.as_ref())));
     }
 

@@ -95,6 +95,7 @@ impl<'a> Change<'a> {
         let location = self.log.append(at, deletion, self.scratch, self.author)?;
         let version = Version { location, ..version };
         let previous = self.state.index.append(key, version);
+        self.state.queue_order.note(key, previous, version);
 
         if !self.state.limits.0.is_empty() {
             let size = |version: Version| (!version.is_deletion()).then(|| version.stored_bytes(key));

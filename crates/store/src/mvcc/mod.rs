@@ -4,6 +4,7 @@ pub(crate) mod compaction;
 pub mod compaction_hashes;
 pub(crate) mod hash;
 pub(crate) mod known_counts;
+pub(crate) mod queue_order;
 pub mod scan;
 pub mod scrub;
 pub(crate) mod state;

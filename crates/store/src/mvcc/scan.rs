@@ -12,9 +12,9 @@ pub use items::{KeptFiles, RangeItems};
 
 use crate::error::Error;
 use crate::kv::encode::TAG_RANGE_KVS;
-use crate::kv::range::{KeyRange, RangeEnd};
+use crate::kv::range::{KeyRange, RangeEnd, prefix_end};
 use crate::kv::tie_order;
-use crate::mvcc::state::{Core, State, decode_key_value, key_work};
+use crate::mvcc::state::{Core, State, decode_key_value, key_work, visible};
 use crate::storage::key_index::Version;
 use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
@@ -209,6 +209,29 @@ impl<'a> Plan<'a> {
         Some(KeyRange { start: start.into(), ..self.keys.clone() })
     }
 
+    /// If the request asks for the oldest or newest key of a lock's queue, returns that key and its neighbour, which shows
+    /// that there are more. Returns `None` if only a scan can tell.
+    fn end_of_queue<'s>(&self, state: &'s State, revision: i64) -> Option<Vec<&'s Bytes>> {
+        let request = self.request;
+        let asks_for_end = request.sort_target == SortTarget::Create as i32
+            && request.limit == 1
+            && self.gather_max == 0
+            && !request.count_only
+            && [request.min_mod_revision, request.max_mod_revision, request.min_create_revision] == [0; 3];
+        if !asks_for_end
+            || revision < state.revision
+            || request.range_end != prefix_end(&request.key)
+            || state.queue_order.length(&request.key)? != state.index.count_live(&self.keys)
+        {
+            return None;
+        }
+
+        let newest = if request.max_create_revision == 0 { i64::MAX } else { request.max_create_revision };
+        let keys = state.queue_order.up_to(&request.key, newest);
+        let is_descending = request.sort_order == SortOrder::Descend as i32;
+        Some(if is_descending { keys.rev().take(2).collect() } else { keys.take(2).collect() })
+    }
+
     pub(crate) fn sorts_values(&self) -> bool {
         self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
     }
@@ -337,13 +360,21 @@ pub(crate) fn range_in(
     let mut gathered = Gathered::new(core);
 
     let tail = plan.tail(state, revision);
-    if !request.count_only {
+    let queue_end = plan.end_of_queue(state, revision);
+    if let Some(keys) = &queue_end {
+        for key in keys {
+            let version = visible(state.index.get(key), revision).expect("the keys of a queue exist");
+            plan.note_hit(&mut gathered, &state.view, key, &version);
+            gathered.work += key_work(key);
+        }
+    } else if !request.count_only {
         let mut resume = plan.gather(state, tail.as_ref().unwrap_or(&plan.keys), revision, &mut gathered);
         while let Some(start) = resume {
             resume = plan.gather(state, &KeyRange { start, ..plan.keys.clone() }, revision, &mut gathered);
         }
     }
-    let count = (request.count_only || gathered.more || tail.is_some()).then(|| state.count(&plan.keys, revision));
+    let has_skipped = gathered.more || tail.is_some() || queue_end.is_some();
+    let count = (request.count_only || has_skipped).then(|| state.count(&plan.keys, revision));
 
     if plan.is_sorted {
         plan.sort(&mut gathered)?;
@@ -449,6 +480,10 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     let revision = state.read_revision(request.revision, current)?;
     let reading = Reading { core, request, revision, work_max };
     let plan = Plan::new(request);
+    if plan.end_of_queue(&state, revision).is_some() {
+        return Ok(range_in(core, &state, request, current)?);
+    }
+
     let mut gathered = Gathered::new(core);
     let tail = plan.tail(&state, revision);
     let mut count = tail.is_some().then(|| state.count(&plan.keys, revision));

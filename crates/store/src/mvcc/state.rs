@@ -21,6 +21,7 @@ use crate::meta::timeline::{PAUSE_LEASE, is_pause_lease};
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::known_counts::KnownCounts;
+use crate::mvcc::queue_order::QueueOrder;
 use crate::storage::disk::Disk;
 use crate::storage::health::Health;
 use crate::storage::key_index::{KeyIndex, Version, Versions};
@@ -81,6 +82,7 @@ pub(crate) struct State {
     pub(crate) view: Arc<SegmentSet>,
     /// Counts that readers have taken from `index`. They are not replicated, and a snapshot replaces them with the index.
     pub(crate) known_counts: Arc<parking_lot::Mutex<KnownCounts>>,
+    pub(crate) queue_order: QueueOrder,
     /// The newest revision; an empty store is at 1.
     pub(crate) revision: i64,
     /// The revision of the latest compaction; -1 if there was none.

@@ -14,6 +14,7 @@ use crate::meta::members::Membership;
 use crate::meta::times::Times;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::compaction_hashes::CompactionHashes;
+use crate::mvcc::queue_order::QueueOrder;
 use crate::mvcc::state::{Alarm, Core, Counters, State, auth_generation};
 use crate::storage::disk::Disk;
 use crate::storage::health::Health;
@@ -232,6 +233,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         index,
         view: log.view(),
         known_counts: Arc::default(),
+        queue_order: QueueOrder::default(),
         revision: checkpoint.revision.max(FIRST_REVISION),
         compact_revision: checkpoint.compact_revision,
         leases,

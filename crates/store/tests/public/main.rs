@@ -12,6 +12,7 @@ mod nested_txn;
 mod nfs;
 mod plain_store;
 mod prefix_quota;
+mod queue_order;
 mod range_responses;
 mod record_repair;
 mod request_cost;
