@@ -11,7 +11,7 @@ use quorate_store::v2::{Event, Fault, Image, KEYS};
 use std::io::Write as _;
 
 /// The largest answer to a read.
-const READ_BYTES_MAX: usize = 384 << 20;
+pub(super) const READ_BYTES_MAX: usize = 384 << 20;
 
 /// The work of encoding one byte of JSON. One unit is the time to encode one byte of a v3 reply.
 const ENCODE_WORK_PER_BYTE: u64 = 4;
@@ -129,7 +129,7 @@ fn bytes_max(image: &Image) -> usize {
 }
 
 /// The bytes of a node and of all below it, if nothing is escaped.
-pub(super) fn plain_bytes(image: &Image) -> usize {
+fn plain_bytes(image: &Image) -> usize {
     estimated_bytes(image) + image.children.iter().map(plain_bytes).sum::<usize>()
 }
 

@@ -19,6 +19,7 @@ use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::quoratepb::{V2Change, v2_change};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
+use quorate_store::reader::StoreReader;
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
 use quorate_telemetry::metrics::V2Method;
 use std::num::NonZeroUsize;
@@ -258,21 +259,31 @@ async fn handle_read(
         return call_failure(error);
     }
     scheduler::acquire_slot(call.connection()).await;
-    let (index, found) = call.reader().v2().get(path, recursive, now_ns(call.member()));
-    let mut image = match found {
-        Ok(image) => image,
-        Err(fault) => return failure(&fault),
-    };
-
-    let is_long = json::plain_bytes(&image) > SHORT_READ_BYTES_MAX;
-    let mut render = move || {
+    let now_ns = now_ns(call.member());
+    let read = move |reader: &StoreReader, path: &[u8], bytes_max| {
+        let (index, found) = reader.v2().get_within(path, recursive, now_ns, bytes_max)?;
+        let mut image = match found {
+            Ok(image) => image,
+            Err(fault) => return Some(Err(fault)),
+        };
         if !sorted {
             rotate_children(&mut image, index);
         }
-        json::fits(&image).then(|| json::read(&image))
+        json::fits(&image).then(|| Ok((index, json::read(&image))))
     };
-    let text = if is_long { Box::pin(call.read_on_blocking_thread(true, render)).await } else { render() };
-    let Some(text) = text else { return call_failure(Error::AnswerTooLarge.into()) };
+
+    // A long read copies no node before it has its turn, so that waiting reads hold no memory.
+    let mut answer = read(call.reader(), path, SHORT_READ_BYTES_MAX);
+    if answer.is_none() {
+        let (reader, path) = (call.reader().clone(), path.to_vec());
+        let long_read = move || read(&reader, &path, json::READ_BYTES_MAX);
+        answer = Box::pin(call.read_on_blocking_thread(true, long_read)).await;
+    }
+    let (index, text) = match answer {
+        Some(Ok(answer)) => answer,
+        Some(Err(fault)) => return failure(&fault),
+        None => return call_failure(Error::AnswerTooLarge.into()),
+    };
     json::charge_work(&text);
     success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
 }

@@ -225,7 +225,7 @@ impl<'a> BackupReader<'a> {
         let objects: Vec<&ObjectInfo> = logs.into_iter().map(|log| series.object(ObjectName::Log(log))).collect();
         self.read(&objects, bytes_read, progress, |header, body| {
             replay.apply_chunk(header, body, store)?;
-            if store.bytes_since_checkpoint() > CHECKPOINT_BYTES {
+            if store.bytes_since_checkpoint() > CHECKPOINT_BYTES && store.is_checkpoint_worthwhile() {
                 self.compact_and_checkpoint(store)?;
             }
             Ok(())

@@ -65,7 +65,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
 
 /// Describes the data of the v2 API, if there is any.
 fn v2_text(tree: &V2Record) -> Option<String> {
-    let count = |directory: &[u8]| tree.nodes.iter().filter(|node| node.path.starts_with(directory)).count();
+    let count = |directory: &[u8]| quorate_store::v2::count_nodes(tree, directory);
     let (keys, users, roles) = (count(b"/1/"), count(b"/2/users/"), count(b"/2/roles/"));
     let text =
         format!("Of the v2 API: {keys} keys and directories, {users} users, {roles} roles, index {}", tree.index);

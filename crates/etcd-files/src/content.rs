@@ -16,7 +16,7 @@ use quorate_store::meta::admissions::{Admission, Admissions};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::LIMITS_MAX;
 use quorate_store::reader::space::client_alarms;
-use quorate_store::v2::Replay;
+use quorate_store::v2::{Replay, level_of};
 use std::collections::BTreeMap;
 use thiserror::Error;
 
@@ -198,6 +198,7 @@ fn complete(checkpoint: &mut Checkpoint) {
     // Rebuilding the tree drops everything that no valid tree could hold.
     let tree = checkpoint.v2.take().filter(|tree| *tree != V2Record::default());
     checkpoint.v2 = tree.map(|tree| Replay::begin(tree).record());
+    checkpoint.feature_level = checkpoint.feature_level.max(checkpoint.v2.as_ref().map_or(0, |tree| level_of(tree).0));
     // Our store gives each lease a distinct sequence number (`renewals`).
     checkpoint.leases.retain(|lease| lease.id != 0);
     checkpoint.leases.sort_unstable_by_key(|lease| (lease.id, lease.ttl_s));

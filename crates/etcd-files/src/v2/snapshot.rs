@@ -186,7 +186,7 @@ fn take_node(path: String, node: Node, into: &mut Vec<V2Node>) -> Result<(), Str
         modified_index: node.modified_index,
         created_index: node.created_index,
         expiration_ns: time(&node.expire_time)?,
-        ttl_s: 0,
+        ..V2Node::default()
     });
     children.into_iter().try_for_each(|(name, child)| take_node(format!("{path}/{name}"), child, into))
 }
@@ -201,6 +201,7 @@ fn event_of(event: Event) -> Result<V2Event, String> {
             created_index: node.created_index,
             expiration_ns: node.expiration.as_deref().map_or(Ok(0), time)?,
             ttl_s: node.ttl,
+            shared_bytes: 0,
         })
     };
     let no_value = event.node.value.is_none() && !event.node.dir;

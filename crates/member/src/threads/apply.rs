@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-/// A checkpoint starts after this many bytes of changes.
+/// A checkpoint starts after this many bytes of changes, or more if it is large itself.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// If this many bytes change while a checkpoint is being written, the apply thread waits for the checkpoint.
 const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
@@ -421,9 +421,9 @@ impl ApplyThread {
         if bytes >= UNSAVED_BYTES_MAX {
             self.await_checkpoint();
         }
-        if (self.is_checkpoint_wanted || self.entries_since_checkpoint >= entries_max || bytes >= CHECKPOINT_BYTES)
-            && !self.checkpoints.is_under_way()
-        {
+        let is_due = (self.entries_since_checkpoint >= entries_max || bytes >= CHECKPOINT_BYTES)
+            && self.apply_loop.store.is_checkpoint_worthwhile();
+        if (self.is_checkpoint_wanted || is_due) && !self.checkpoints.is_under_way() {
             self.checkpoint();
         }
     }

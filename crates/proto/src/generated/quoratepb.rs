@@ -2481,6 +2481,10 @@ pub struct V2Node {
     /// In events only: the seconds that were left.
     #[prost(int64, tag = "7")]
     pub ttl_s: i64,
+    /// From feature level 6 on, and never in events: the bytes that `path` omits at its start. They are those of the whole path of
+    /// the node before.
+    #[prost(uint32, tag = "8")]
+    pub shared_bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct V2Event {

@@ -1,7 +1,7 @@
 //! Read access to the tree of the v2 API.
 
 use crate::mvcc::state::Core;
-use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
+use crate::v2::{Action, Fault, Image, StatsCounts, Tree, Wake, WatchSpec, Watcher};
 use bytes::Bytes;
 use std::sync::atomic::Ordering::Acquire;
 
@@ -15,11 +15,23 @@ impl V2Reader<'_> {
     /// Reads a node of the v2 tree from the applied state. Returns the tree's index, and the node or an error.
     /// Remaining TTLs are computed relative to `now_ns`.
     pub fn get(&self, path: &[u8], recursive: bool, now_ns: i64) -> (u64, Result<Image, Fault>) {
-        let (index, found) = {
-            let state = self.core.state.read();
-            (state.v2.index(), state.v2.get(path, recursive, now_ns))
-        };
+        self.get_from(&self.core.state.read().v2, path, recursive, now_ns)
+    }
 
+    /// Like [`Self::get`], but returns `None` if the node with its paths, values and children exceeds `bytes_max`.
+    pub fn get_within(
+        &self,
+        path: &[u8],
+        recursive: bool,
+        now_ns: i64,
+        bytes_max: usize,
+    ) -> Option<(u64, Result<Image, Fault>)> {
+        let state = self.core.state.read();
+        state.v2.get_fits(path, recursive, bytes_max).then(|| self.get_from(&state.v2, path, recursive, now_ns))
+    }
+
+    fn get_from(&self, tree: &Tree, path: &[u8], recursive: bool, now_ns: i64) -> (u64, Result<Image, Fault>) {
+        let (index, found) = (tree.index(), tree.get(path, recursive, now_ns));
         self.core.v2_stats.count(Action::Get, found.is_ok());
         if recursive {
             self.core.v2_stats.count_recursive_get();

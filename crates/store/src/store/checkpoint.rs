@@ -12,8 +12,13 @@ use crate::storage::index_file::{self, IndexWriter};
 use crate::storage::persist::replace_checkpoint;
 use crate::storage::revlog::Syncing;
 use crate::store::Store;
+use prost::Message;
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef, Timeline};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A checkpoint of up to this size is cheap enough to be written after any number of changes.
+const SMALL_CHECKPOINT_BYTES: u64 = 4 << 20;
 
 /// A checkpoint that has begun. Any thread may write it.
 pub struct CheckpointWriting {
@@ -59,7 +64,7 @@ impl Store {
         let segments = self.log.begin_sync()?;
         let checkpoint = self.checkpoint_of(Vec::new());
         self.is_checkpoint_under_way = true;
-        self.bytes_since_checkpoint = 0;
+        (self.bytes_since_checkpoint, self.checkpoint_bytes) = (0, checkpoint.encoded_len() as u64);
         let index = self.saving.written.take();
         Ok(CheckpointWriting {
             disk: self.disk.clone(),
@@ -90,6 +95,21 @@ impl Store {
     /// entries again.
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.bytes_since_checkpoint
+    }
+
+    /// Returns whether enough has changed to pay for another checkpoint.
+    ///
+    /// A checkpoint holds all v2 keys, leases, users and roles. If it waits until the changes are about as large as the last one,
+    /// the bytes written stay proportional to the changes, and a restart applies no more bytes than it loads.
+    pub fn is_checkpoint_worthwhile(&self) -> bool {
+        let paid_bytes = self.bytes_since_checkpoint + SMALL_CHECKPOINT_BYTES;
+        if paid_bytes >= self.checkpoint_bytes {
+            return true;
+        }
+
+        // After deletions the next checkpoint is smaller than the last one, and frees its space.
+        let state = self.core.state.read();
+        paid_bytes >= state.bytes_beside_log() + state.v2.history_bytes() + self.core.counters.auth_bytes.load(Relaxed)
     }
 
     /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
@@ -154,7 +174,7 @@ impl Store {
             live_bytes: self.log.live_bytes(),
             lease_count: state.leases.count(),
             auth: state.auth.record(),
-            v2: Some(state.v2.record()),
+            v2: Some(state.v2.record(state.feature_level)),
             received_index: self.received_index_at(state.applied_index),
             ..Checkpoint::default()
         };

@@ -62,11 +62,12 @@ impl Store {
     }
 
     /// Returns whether any background work must wait for the next checkpoint. Such work is deleting obsolete files,
-    /// putting a newly saved key index file into use, or compressing new segments.
+    /// putting a newly saved key index file into use, or compressing new segments. Compression alone does not
+    /// justify a large checkpoint.
     pub fn awaits_checkpoint(&self) -> bool {
         self.log.retired_bytes() > 0
             || self.saving.written.is_some()
-            || (self.may_compress() && self.log.has_unsynced_segments())
+            || (self.may_compress() && self.log.has_unsynced_segments() && self.is_checkpoint_worthwhile())
     }
 
     /// Returns the bytes of memory that compacted versions still occupy. [`Self::free_garbage`] or the next sweep frees it.

@@ -90,6 +90,8 @@ pub struct Store {
     /// The applied index of the last snapshot that the store installed from another member; 0 if there was none.
     pub(crate) received_index: u64,
     pub(crate) bytes_since_checkpoint: u64,
+    /// The encoded size of the latest checkpoint.
+    checkpoint_bytes: u64,
     pub(crate) is_checkpoint_under_way: bool,
     compaction: Compaction,
     saving: IndexSaving,

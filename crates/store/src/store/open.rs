@@ -26,6 +26,7 @@ use crate::storage::revlog::RevLog;
 use crate::v2;
 use crate::watch::WatchHub;
 use parking_lot::{Mutex, RwLock};
+use prost::Message;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::Checkpoint;
 use std::collections::BTreeSet;
@@ -128,6 +129,7 @@ impl Store {
             log,
             core,
             hub,
+            checkpoint_bytes: checkpoint.encoded_len() as u64,
             conf_state: checkpoint.conf_state.unwrap_or_default(),
             received_index: checkpoint.received_index,
             scratch: Vec::new(),
@@ -209,6 +211,7 @@ impl Store {
         }
 
         self.core.health.note_replaced();
+        self.checkpoint_bytes = checkpoint.encoded_len() as u64;
         self.conf_state = checkpoint.conf_state.unwrap_or_default();
         self.received_index = checkpoint.received_index;
         self.bytes_since_checkpoint = 0;

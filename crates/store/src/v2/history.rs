@@ -41,6 +41,10 @@ impl History {
         }
     }
 
+    pub(super) fn values_bytes(&self) -> usize {
+        self.values_bytes
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Event>> {
         self.events.iter()
     }

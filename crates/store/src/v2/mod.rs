@@ -22,6 +22,7 @@ pub use event::{Action, Event, Image};
 pub use fault::{Code, Fault};
 pub use hub::{STREAM_BYTES_MAX, STREAM_EVENTS_MAX, SWEEP_BYTES, WATCHERS_MAX, Wake, WatchPoll, WatchSpec, Watcher};
 pub use path::{DEPTH_MAX, clean, clean_url, is_clean};
+pub use record::{count_nodes, level_of};
 pub use replay::Replay;
 pub use stats::StatsCounts;
 

@@ -88,15 +88,27 @@ impl Node {
         true
     }
 
-    /// Returns the node as a response shows it. Descendants whose names begin with `_` are left out.
+    /// Returns the children that a response shows, and how much of each. Those whose names begin with `_` are left out.
+    fn shown(&self, depth: Depth) -> impl Iterator<Item = (&[u8], &Self, Depth)> {
+        let deeper = if depth == Depth::All { Depth::All } else { Depth::Node };
+        let own = self.children().filter(|_| depth != Depth::Node).into_iter().flatten();
+        own.filter(|(name, _)| name.first() != Some(&b'_')).map(move |(name, child)| (&name[..], child, deeper))
+    }
+
+    /// Subtracts the size of [`Self::image`] from `bytes`. Returns `None` as soon as nothing is left.
+    pub(super) fn bytes_after_image(&self, path_bytes: usize, depth: Depth, bytes: usize) -> Option<usize> {
+        let mut bytes = bytes.checked_sub(size_of::<Image>() + path_bytes + self.value().map_or(0, Bytes::len))?;
+        for (name, child, deeper) in self.shown(depth) {
+            bytes = child.bytes_after_image(path_bytes + 1 + name.len(), deeper, bytes)?;
+        }
+        Some(bytes)
+    }
+
+    /// Returns the node as a response shows it.
     pub(super) fn image(&self, path: &[u8], depth: Depth, now_ns: i64) -> Image {
         let mut children = Vec::new();
-        if depth != Depth::Node
-            && let Some(own) = self.children()
-        {
-            let deeper = if depth == Depth::All { Depth::All } else { Depth::Node };
-            let shown = own.iter().filter(|(name, _)| name.first() != Some(&b'_'));
-            children.extend(shown.map(|(name, child)| child.image(&join(path, name), deeper, now_ns)));
+        for (name, child, deeper) in self.shown(depth) {
+            children.push(child.image(&join(path, name), deeper, now_ns));
         }
         Image {
             path: Bytes::copy_from_slice(path),
@@ -110,11 +122,15 @@ impl Node {
         }
     }
 
-    /// Visits the node and all its descendants, parents first.
-    pub(super) fn walk(&self, path: &[u8], visit: &mut dyn FnMut(&[u8], &Self)) {
+    /// Visits the node, which is not the root, and all its descendants, parents first. `path` is the same afterwards.
+    pub(super) fn walk(&self, path: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8], &Self)) {
         visit(path, self);
+        let own_bytes = path.len();
         for (name, child) in self.children().into_iter().flatten() {
-            child.walk(&join(path, name), visit);
+            path.push(b'/');
+            path.extend_from_slice(name);
+            child.walk(path, visit);
+            path.truncate(own_bytes);
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Imports the v2 tree of another store: first its recorded state, then the changes that followed.
 
 use super::hub::Hub;
+use super::record::level_of;
 use super::stats::Stats;
 use super::tree::Tree;
+use crate::meta::feature_level::FeatureLevel;
 use quorate_proto::quoratepb::{V2Change, V2Record};
 
 /// A tree without watchers. Replaying the same changes in the same order reproduces their indexes.
@@ -10,6 +12,7 @@ pub struct Replay {
     tree: Tree,
     hub: Hub,
     stats: Stats,
+    level: FeatureLevel,
 }
 
 impl Replay {
@@ -20,7 +23,7 @@ impl Replay {
         let whole = (0..count).rev().zip((0..=record.index).rev()).take_while(|&(at, index)| index_of(at) == index);
         let kept = whole.count();
         record.events.drain(..count - kept);
-        Self { tree: Tree::load(Some(&record)), hub: Hub::default(), stats: Stats::default() }
+        Self { tree: Tree::load(Some(&record)), hub: Hub::default(), stats: Stats::default(), level: level_of(&record) }
     }
 
     /// Applies a client's change. A change that was originally refused is refused again.
@@ -43,8 +46,8 @@ impl Replay {
         self.tree.note_version();
     }
 
-    /// Returns the resulting tree.
+    /// Returns the resulting tree, in a record of the same feature level as the first one.
     pub fn record(&self) -> V2Record {
-        self.tree.record()
+        self.tree.record(self.level)
     }
 }

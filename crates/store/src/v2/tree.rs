@@ -3,7 +3,7 @@
 use super::event::{Action, Event, Image};
 use super::fault::{Code, Fault};
 use super::history::History;
-use super::node::{Content, Depth, Node};
+use super::node::{Children, Content, Depth, Node};
 use super::path::{DEPTH_MAX, ancestry, cleaned, is_too_deep, join, names, split};
 use super::record::member_path;
 use super::{ChangeOutcome, Hub, KEYS, Stats};
@@ -11,7 +11,6 @@ use bytes::Bytes;
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::v2_change::Method;
 use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// An expiration time before this one (2000-01-01) is the result of an overflow, and means that the node never expires.
@@ -55,30 +54,29 @@ impl Tree {
         Self { root, index: 0, bytes: 0, deadlines: BTreeSet::new(), history: History::default(), time_ns: 0 }
     }
 
-    pub(super) fn load_node(&mut self, parent: &[u8], name: &[u8], node: Node, path: &[u8]) {
-        // The top-level directories exist in every tree. This store never records a node without its parent, but an imported
-        // record may do so.
-        let expiration_ns = node.expiration_ns;
-        let children = if is_too_deep(path) { None } else { self.find_mut(parent).and_then(Node::children_mut) };
-        if let Some(Entry::Vacant(place)) = children.map(|children| children.entry(name.into())) {
-            let bytes = node.bytes(name);
-            place.insert(node);
-            self.bytes += bytes;
-            if expiration_ns != 0 {
-                self.deadlines.insert((expiration_ns, path.into()));
-            }
-        }
+    /// Returns the top-level directories, for loading. [`Self::finish_load`] must follow.
+    pub(super) fn top_level(&mut self) -> &mut Children {
+        self.root.children_mut().expect("the root is a directory")
     }
 
     pub(super) fn finish_load(&mut self, index: u64, history: History) {
-        self.index = index;
-        self.history = history;
+        let (mut bytes, mut deadlines) = (0, BTreeSet::new());
+        self.walk(&mut |path, node| {
+            // Every tree has the directory of the keys, so it is free.
+            if path != KEYS {
+                bytes += node.bytes(split(path).1);
+            }
+            if node.expiration_ns != 0 {
+                deadlines.insert((node.expiration_ns, path.into()));
+            }
+        });
+        (self.index, self.history, self.bytes, self.deadlines) = (index, history, bytes, deadlines);
     }
 
     /// Everything but the root, parents first.
     pub(super) fn walk(&self, visit: &mut dyn FnMut(&[u8], &Node)) {
         for (name, child) in self.root.children().into_iter().flatten() {
-            child.walk(&join(b"/", name), visit);
+            child.walk(&mut join(b"/", name), visit);
         }
     }
 
@@ -94,6 +92,11 @@ impl Tree {
     /// Returns the bytes that the nodes count toward the quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns the bytes of the values in the newest events.
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.history.values_bytes() as u64
     }
 
     /// Returns the earliest expiration time, in ns since 1970.
@@ -142,6 +145,13 @@ impl Tree {
         let path = cleaned(path);
         let depth = if recursive { Depth::All } else { Depth::Children };
         Ok(self.find(&path)?.image(&path, depth, now_ns))
+    }
+
+    /// Returns whether the result of [`Self::get`] has at most `bytes_max` bytes, without building it.
+    pub(crate) fn get_fits(&self, path: &[u8], recursive: bool, bytes_max: usize) -> bool {
+        let path = cleaned(path);
+        let depth = if recursive { Depth::All } else { Depth::Children };
+        self.find(&path).ok().is_none_or(|node| node.bytes_after_image(path.len(), depth, bytes_max).is_some())
     }
 
     /// A file's content.
@@ -405,7 +415,7 @@ impl Tree {
         let (parent, name) = split(path);
         let node = self.find_mut(parent)?.children_mut()?.remove(name)?;
         let (deadlines, bytes) = (&mut self.deadlines, &mut self.bytes);
-        node.walk(path, &mut |path, node| {
+        node.walk(&mut path.to_vec(), &mut |path, node| {
             *bytes -= node.bytes(split(path).1);
             if node.expiration_ns != 0 {
                 deadlines.remove(&(node.expiration_ns, path.into()));

@@ -9,13 +9,18 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::etcdserverpb::Member;
+use quorate_proto::etcdserverpb::{Member, PutRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, CommandBatch, ConfState, V2Change, V2Expire, v2_change};
+use quorate_proto::quoratepb::{
+    Command, CommandBatch, ConfState, FeatureLevelSet, V2Change, V2Expire, V2Node, V2Record, v2_change,
+};
 use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
-use quorate_store::v2::{Event, Fault, Image, KEYS, WatchPoll, WatchSpec, Watcher, clean};
+use quorate_store::v2::{
+    DEPTH_MAX, Event, Fault, Image, KEYS, Replay, WatchPoll, WatchSpec, Watcher, clean, count_nodes, level_of,
+};
 use quorate_testing::MemoryDisk;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -344,7 +349,7 @@ fn watchers_that_take_nothing_share_a_bound() {
 #[test]
 fn a_key_has_a_bounded_number_of_names() {
     let mut machine = Machine::new();
-    let deep = "/a".repeat(quorate_store::v2::DEPTH_MAX - 1);
+    let deep = "/a".repeat(DEPTH_MAX - 1);
     assert!(machine.run(&format!("put {deep} dir")).starts_with("set"));
     assert!(machine.run("get / recursive").contains(&deep));
     for line in [format!("put {deep}/a value=1"), format!("put {} value=1", "/b".repeat(30_000))] {
@@ -353,4 +358,84 @@ fn a_key_has_a_bounded_number_of_names() {
     }
     machine.run("delete /a recursive");
     assert!(machine.run(&format!("post {deep}")).contains("at most 999 names"));
+}
+
+/// Members of the previous release get whole paths. Later, a checkpoint is about as large as the names in the tree.
+#[test]
+fn a_checkpoint_repeats_no_long_path_from_level_6_on() {
+    let mut machine = Machine::new();
+    let deep = format!("/{}", "n".repeat(60)).repeat(200);
+    for key in [format!("/a{deep}/x"), format!("/a{deep}/y/z"), format!("/a{deep}y"), format!("/b{deep}"), "/c".into()]
+    {
+        assert!(machine.run(&format!("put {key} value=1 ttl=100")).starts_with("set"));
+    }
+    let listing = machine.run("get / recursive");
+
+    for level in [FeatureLevel::V0_5, FeatureLevel::V0_8] {
+        machine.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, timeline: 1 }));
+        let record = machine.store().snapshot().checkpoint.v2.unwrap();
+        let path_bytes: usize = record.nodes.iter().map(|node| node.path.len()).sum();
+        if level == FeatureLevel::V0_8 {
+            assert!(path_bytes < 3 * deep.len(), "{path_bytes}");
+            assert_eq!(level_of(&record), level);
+        } else {
+            assert!(record.nodes.iter().all(|node| node.shared_bytes == 0 && node.path.starts_with(KEYS)));
+        }
+        assert_eq!(count_nodes(&record, b"/1/b/"), 200);
+        assert_eq!(Replay::begin(record.clone()).record().nodes, record.nodes);
+
+        for step in ["checkpoint", "crash", "snapshot"] {
+            machine.run(step);
+            assert!(machine.run("get / recursive") == listing, "{level:?}, {step}");
+        }
+    }
+
+    machine.now_s += 101;
+    machine.run("expire");
+    assert!(!machine.run("get / recursive").contains("=1"));
+}
+
+#[test]
+fn an_imported_tree_loses_only_the_nodes_that_have_no_place() {
+    let node = |path: &str| V2Node { path: path.to_owned().into(), dir: !path.ends_with('f'), ..V2Node::default() };
+    let deepest = format!("/1{}", "/d".repeat(DEPTH_MAX - 1));
+    let mut paths = vec!["/1/a", "/1/ab", "", "/1/a/f", "/1/a/f/g", "/1/none/f", "/1/a", "bare", "/1/ab/f", "/2"];
+    let too_deep = format!("{deepest}/d");
+    paths.extend((2..=DEPTH_MAX + 1).map(|names| &too_deep[..2 * names]));
+
+    let record =
+        Replay::begin(V2Record { nodes: paths.into_iter().map(node).collect(), ..V2Record::default() }).record();
+    let kept: Vec<_> = record.nodes.iter().map(|node| String::from_utf8_lossy(&node.path)).collect();
+    assert_eq!(kept[..5], ["/1", "/1/a", "/1/a/f", "/1/ab", "/1/ab/f"]);
+    assert_eq!(kept[5 + DEPTH_MAX - 2..], [&deepest, "/2"]);
+}
+
+#[test]
+fn a_large_checkpoint_waits_for_changes_of_its_size() {
+    let mut machine = Machine::new();
+    let value = "x".repeat(1 << 20);
+    for number in 0..8 {
+        assert!(machine.store().is_checkpoint_worthwhile());
+        machine.run(&format!("put /large/{number} value={value}"));
+    }
+    // The events hold the values once more.
+    machine.run("checkpoint");
+    machine.run("crash");
+    let mut puts = 0;
+    while !machine.store().is_checkpoint_worthwhile() {
+        assert!(!machine.store().awaits_checkpoint());
+        machine.apply(Operation::Put(PutRequest {
+            key: "a".into(),
+            value: value.clone().into(),
+            ..PutRequest::default()
+        }));
+        puts += 1;
+    }
+    assert!((12..=13).contains(&puts), "{puts}");
+
+    machine.run("checkpoint");
+    machine.run("delete /large recursive");
+    assert!(!machine.store().is_checkpoint_worthwhile());
+    machine.run("many 1000");
+    assert!(machine.store().is_checkpoint_worthwhile());
 }
