@@ -12,7 +12,7 @@ use crate::manifest;
 use crate::names::{BaseName, ObjectName};
 use crate::object::ReadBack;
 use crate::storage::{ObjectInfo, StorageError};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::discriminant;
 
 /// The rate for old objects that this uploader has not read yet, bytes per ms.
@@ -25,6 +25,8 @@ const REQUEST_BYTES: u64 = 16 << 10;
 const REREAD_PAUSE_MS: (u64, u64) = (60_000, 24 * 3_600_000);
 /// The maximum number of requests in one tick.
 const TICK_REQUESTS: usize = 32;
+/// While intact objects are read for the first time, the coverage is computed about this often, whatever their number.
+const COVERAGE_STEPS: usize = 16;
 
 /// The pause after an old object could not be read, ms.
 const RETRY_MS: u64 = 2_000;
@@ -74,6 +76,10 @@ pub(super) struct Inventory {
     /// The newest entry that had been uploaded at the time of the listing.
     index: u64,
     results: BTreeMap<String, ReadResult>,
+    /// The names in `results` that are not intact.
+    faulty: BTreeSet<String>,
+    /// The objects that were first found intact since the last report of a change.
+    unreported: usize,
     queue: VecDeque<(Priority, ObjectInfo)>,
     reading: Option<(Priority, ReadBack)>,
     /// An object whose read-back was interrupted for urgent ones.
@@ -92,12 +98,12 @@ impl Inventory {
 
     /// The objects whose bytes are wrong.
     pub(super) fn damaged(&self) -> impl Iterator<Item = &str> {
-        self.results.iter().filter(|(_, result)| result.state == ObjectState::Damaged).map(|(name, _)| name.as_str())
+        self.faulty.iter().filter(|name| self.results[*name].state == ObjectState::Damaged).map(String::as_str)
     }
 
     /// Returns the objects that the storage fails to return, each with its error.
     pub(super) fn unreadable(&self) -> impl Iterator<Item = (&str, &StorageError)> {
-        self.results.iter().filter_map(|(name, result)| match &result.state {
+        self.faulty.iter().filter_map(|name| match &self.results[name].state {
             ObjectState::Unreadable(error) => Some((name.as_str(), error)),
             ObjectState::Intact | ObjectState::Damaged => None,
         })
@@ -115,6 +121,8 @@ impl Inventory {
             self.results.entry(object.name.clone()).or_insert(result);
         }
         self.results.retain(|name, _| listing.objects.contains_key(name));
+        let faulty = self.results.iter().filter(|(_, result)| result.state != ObjectState::Intact);
+        self.faulty = faulty.map(|(name, _)| name.clone()).collect();
 
         let is_listed = |(_, read_back): &(Priority, ReadBack)| {
             listing.objects.get(&read_back.object().name) == Some(read_back.object())
@@ -126,6 +134,9 @@ impl Inventory {
 
     /// Forgets objects that the uploader has removed. Returns whether any of them was still to be read.
     pub(super) fn forget(&mut self, names: &[String]) -> bool {
+        if names.is_empty() {
+            return false;
+        }
         let before = self.queue.len();
         self.queue.retain(|(_, object)| !names.contains(&object.name));
         self.queue.len() < before
@@ -192,7 +203,7 @@ impl Inventory {
             }
             match stepped? {
                 None => self.reading = Some((priority, read_back)),
-                Some(state) => has_changed |= self.record(read_back.object().clone(), state, now_ms),
+                Some(state) => has_changed |= self.record(read_back.object().clone(), state, priority, now_ms),
             }
             bytes += step_bytes;
             if bytes >= context.budget.bytes() {
@@ -202,19 +213,32 @@ impl Inventory {
         Ok(has_changed)
     }
 
-    /// Records an object's state. Returns whether the state has changed.
-    fn record(&mut self, object: ObjectInfo, state: ObjectState, now_ms: u64) -> bool {
+    /// Records an object's state. Returns whether the coverage should be computed again.
+    fn record(&mut self, object: ObjectInfo, state: ObjectState, priority: Priority, now_ms: u64) -> bool {
         let is_new = self.state(&object.name).map(discriminant) != Some(discriminant(&state));
+        let was_faulty = self.faulty.remove(&object.name);
         let last_pause_ms = self.results.get(&object.name).filter(|_| !is_new).map_or(0, |result| result.pause_ms);
         let (pause_ms, is_intact) =
             ((4 * last_pause_ms).clamp(REREAD_PAUSE_MS.0, REREAD_PAUSE_MS.1), state == ObjectState::Intact);
+        self.faulty.extend((!is_intact).then(|| object.name.clone()));
         self.results.insert(object.name.clone(), ReadResult { object, state, read_ms: now_ms, pause_ms });
 
         // The newest restore point may now need older objects.
         if !is_intact {
             self.rebuild_queue(now_ms);
         }
-        is_new
+
+        // An unread object already counts as usable, so finding it intact can only extend the verified range. The coverage takes
+        // a pass over all objects, so such news is gathered until this kind of reading ends.
+        let is_expected = is_intact && !was_faulty;
+        self.unreported += usize::from(is_new && is_expected);
+        let goes_on = self.queue.front().is_some_and(|(next, _)| *next == priority);
+        let is_due = (is_new && !is_expected)
+            || (self.unreported > 0 && (!goes_on || self.unreported * COVERAGE_STEPS >= self.listing.objects.len()));
+        if is_due {
+            self.unreported = 0;
+        }
+        is_due
     }
 
     /// Reads the next part. A failure counts against the object only if the manifest can be read at the same time.
@@ -272,5 +296,51 @@ impl Inventory {
         let verified_base = reaching(&self.listing.filtered(|path| self.state(path) == Some(&ObjectState::Intact)))
             .map(|range| range.from);
         Coverage { range, kept, newest, verified_base, is_reading: self.is_reading() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::LogName;
+
+    /// Returns the inventory of a log with this many objects, which lie between two bases.
+    fn inventory(logs: u64) -> Inventory {
+        let base = |index| BaseName { index, revision: 1, unix_s: 1 };
+        let mut listing = StoredSeries {
+            bases: vec![base(0), base(logs)],
+            logs: (1..=logs).map(|index| LogName { first: index, last: index, revision: 1, unix_s: 1 }).collect(),
+            ..StoredSeries::default()
+        };
+        let object = |name: ObjectName| ObjectInfo { name: name.path(""), bytes: 1, version: String::new() };
+        listing.objects = listing.names().map(object).map(|object| (object.name.clone(), object)).collect();
+
+        let mut inventory = Inventory::default();
+        inventory.replace(listing, logs, &[], 0);
+        inventory
+    }
+
+    #[test]
+    fn a_longer_backup_needs_no_more_passes_over_its_listing() {
+        for logs in [100, 1_000] {
+            let (mut inventory, mut verified) = (inventory(logs), Vec::new());
+            while let Some((priority, object)) = inventory.queue.pop_front() {
+                if inventory.record(object, ObjectState::Intact, priority, 0) {
+                    verified.push(inventory.coverage().verified_base.map(|base| base.index));
+                }
+            }
+            assert!(verified.len() <= COVERAGE_STEPS + 1, "{}", verified.len());
+            assert_eq!((verified[0], verified[verified.len() - 1]), (Some(logs), Some(0)));
+        }
+    }
+
+    #[test]
+    fn damage_and_its_end_are_reported_at_once() {
+        let mut inventory = inventory(100);
+        let (priority, object) = inventory.queue[50].clone();
+        assert!(inventory.record(object.clone(), ObjectState::Damaged, priority, 0));
+        assert!(inventory.damaged().eq([object.name.as_str()]));
+        assert!(inventory.record(object, ObjectState::Intact, priority, 0));
+        assert_eq!(inventory.damaged().count(), 0);
     }
 }
