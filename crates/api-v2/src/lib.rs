@@ -154,9 +154,7 @@ async fn read_streamed_body(
     loop {
         let next = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
-            Poll::Pending => {
-                arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_deadline(cx)).map(|()| None)
-            }
+            Poll::Pending => PartialRequest::poll_late(&mut arriving, cx).map(|()| None),
         });
         let Some(frame) = next.await.ok_or(BodyError::Refused(TOO_SLOW))? else { return Ok(bytes.freeze()) };
         if let Ok(data) = frame.map_err(|_| BodyError::TooLong)?.into_data() {

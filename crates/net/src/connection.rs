@@ -15,6 +15,7 @@ mod head;
 mod http1;
 mod huffman;
 mod metered;
+mod partial_head;
 mod ping_pacer;
 mod stop;
 mod streaming_response;

@@ -124,7 +124,7 @@ func TestHTTPAsItComes(t *testing.T) {
 	})
 }
 
-// Half of a large request takes memory that other requests need. It is refused after a minute, over HTTP/1 and v2, too, and its
+// Half of a request takes memory that other requests need. It is refused after a minute, over HTTP/1 and v2, too, and its
 // client gets the reason.
 func TestHalfRequestsEnd(t *testing.T) {
 	if !OursIsQuorate(t) {
@@ -133,7 +133,11 @@ func TestHalfRequestsEnd(t *testing.T) {
 	t.Parallel()
 	s := Single(t, Programs(t).Server)
 	var wait sync.WaitGroup
-	for _, line := range []string{"POST /v3/kv/put", "PUT /v2/keys/a"} {
+	for _, c := range []struct {
+		line  string
+		bytes int
+	}{{"POST /v3/kv/put", 100_000}, {"PUT /v2/keys/a", 100_000}, {"POST /v3/kv/put", 4}, {"PUT /v2/keys/a", 4}} {
+		line := c.line
 		wait.Go(func() {
 			connection, err := net.Dial("tcp", s.Endpoint())
 			if err != nil {
@@ -141,7 +145,7 @@ func TestHalfRequestsEnd(t *testing.T) {
 				return
 			}
 			defer connection.Close()
-			fmt.Fprintf(connection, "%s HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n{\"key\":\"%s", line, strings.Repeat("A", 100_000))
+			fmt.Fprintf(connection, "%s HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n{\"key\":\"%s", line, strings.Repeat("A", c.bytes))
 			connection.SetReadDeadline(time.Now().Add(60*time.Second + ReadyLimit))
 			reply, err := http.ReadResponse(bufio.NewReader(connection), nil)
 			if err != nil {

@@ -45,6 +45,8 @@ pub(super) struct JsonValues<B> {
     /// The connection that is charged for the buffered bytes.
     connection: ConnectionHandle,
     arriving: Option<PartialRequest>,
+    /// Whether a value was complete.
+    has_value: bool,
     ended: bool,
     /// Whether the body was cut off. A truncated body must not count as an empty request.
     disconnected: bool,
@@ -61,6 +63,7 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
             scanner,
             connection,
             arriving: None,
+            has_value: false,
             ended: false,
             disconnected: false,
         }
@@ -85,7 +88,10 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
             }
             if self.scanner.is_at_start() {
                 // Nothing but blanks so far.
-                (self.buffer, self.scanned, self.arriving) = (BytesMut::new(), 0, None);
+                if !self.buffer.is_empty() {
+                    self.arriving = None;
+                }
+                (self.buffer, self.scanned) = (BytesMut::new(), 0);
             }
             if self.buffer.len() > self.value_bytes_max {
                 self.ended = true;
@@ -102,7 +108,9 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
                 return Poll::Ready(self.refuse(MEMORY_EXHAUSTED));
             }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-                let late = self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_deadline(cx));
+                // A stream may rest between its values. A body that has announced its length owes at least one value.
+                let is_owed = !self.buffer.is_empty() || (!self.has_value && self.body.size_hint().lower() > 0);
+                let late = if is_owed { PartialRequest::poll_late(&mut self.arriving, cx) } else { Poll::Pending };
                 return late.map(|()| self.refuse(TOO_SLOW));
             };
             match frame {
@@ -129,7 +137,7 @@ impl<B: Body<Data = Bytes> + Unpin> JsonValues<B> {
             // The rest must not keep the value's buffer alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        self.arriving = None;
+        (self.arriving, self.has_value) = (None, true);
         self.scanner = Scanner::default();
         let blanks = value.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
         value.advance(blanks);
@@ -265,6 +273,17 @@ mod tests {
 
     fn value(text: &'static str) -> NextValue {
         NextValue::Value(Bytes::from_static(text.as_bytes()))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_value_has_a_deadline_and_a_resting_stream_has_none() {
+        for (wire, expected) in [("{\"a\":", Some(NextValue::Refused(TOO_SLOW))), ("{}\n", None), ("", None)] {
+            let first = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(wire)))]);
+            let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
+            let reading = all(JsonValues::new(body, 100, connection()));
+            let ended = tokio::time::timeout(std::time::Duration::from_secs(3_600), reading).await;
+            assert_eq!(ended.ok().and_then(|mut values| values.pop()), expected, "{wire}");
+        }
     }
 
     #[tokio::test]

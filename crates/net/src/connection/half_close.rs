@@ -4,6 +4,7 @@
 //! only half-close after their request. So this module delays the end briefly while a response is due, and for as long
 //! as a write is blocked.
 
+use super::partial_head::PartialHead;
 use crate::grpc::body::ReplyBody;
 use http::Response;
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ pub(super) struct Exchange {
 pub(super) struct HalfClose<S> {
     stream: S,
     exchange: Arc<Exchange>,
+    head: Arc<PartialHead>,
     /// Whether the client has closed its sending side.
     has_read_eof: bool,
     /// The delay before hyper sees the end of file.
@@ -44,8 +46,8 @@ pub(super) struct HalfClose<S> {
 }
 
 impl<S> HalfClose<S> {
-    pub(super) fn new(stream: S, exchange: Arc<Exchange>) -> Self {
-        Self { stream, exchange, has_read_eof: false, eof_delay: None }
+    pub(super) fn new(stream: S, exchange: Arc<Exchange>, head: Arc<PartialHead>) -> Self {
+        Self { stream, exchange, head, has_read_eof: false, eof_delay: None }
     }
 
     pub(super) fn into_inner(self) -> S {
@@ -75,8 +77,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClose<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if !self.has_read_eof {
             let before = out.filled().len();
-            ready!(Pin::new(&mut self.stream).poll_read(cx, out))?;
+            if Pin::new(&mut self.stream).poll_read(cx, out)?.is_pending() {
+                return self.head.poll_refusal(cx).map(Err);
+            }
             if out.filled().len() > before || out.remaining() == 0 {
+                self.head.receive(&out.filled()[before..]);
                 return Poll::Ready(Ok(()));
             }
             self.has_read_eof = true;

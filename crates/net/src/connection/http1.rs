@@ -6,11 +6,12 @@
 
 use super::half_close::{Exchange, HalfClose};
 use super::head::begin_head;
+use super::partial_head::{PartialHead, ServedBody};
 use super::stop::Stop;
 use super::streaming_response::{Ended, StreamingResponse};
 use super::{HEAD_BYTES_MAX, Rewound, ServeError};
 use crate::grpc::body::ReplyBody;
-use crate::memory::{ConnectionHandle, CountedBody};
+use crate::memory::ConnectionHandle;
 use crate::routes::waits_for_others;
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue};
@@ -46,8 +47,10 @@ where
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let exchange = Arc::<Exchange>::default();
-    let (shared, counted) = (exchange.clone(), connection.clone());
+    let head = PartialHead::new(connection.clone());
+    let (shared, shared_head, counted) = (exchange.clone(), head.clone(), connection.clone());
     let mut service = service_fn(move |request: Request<Incoming>| {
+        let serving = shared_head.complete();
         let may_detach = may_detach(&request);
         let ends = |value: &HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
         let closes = may_detach && request.headers().get(CONNECTION).is_some_and(ends);
@@ -71,12 +74,12 @@ where
                 // `serve_with_hyper` takes the response from there, and drops this future together with hyper's state.
                 return pending().await;
             }
-            Ok::<_, Infallible>(response.map(|body| call.attach_to_body(body, None)))
+            Ok::<_, Infallible>(response.map(|body| serving.attach(call.attach_to_body(body, None))))
         }
     });
     loop {
         // The box frees hyper's state while a response is streamed.
-        let serving = Box::pin(serve_with_hyper(stream, service, &exchange, shutdown.clone()));
+        let serving = Box::pin(serve_with_hyper(stream, service, &exchange, &head, shutdown.clone()));
         let Some((detached, kept)) = serving.await? else { return Ok(()) };
         let (parts, body) = detached.response.into_parts();
         if let ReplyBody::Upgraded(upgrade_handler) = body {
@@ -130,13 +133,14 @@ async fn serve_with_hyper<S, V>(
     stream: Rewound<S>,
     service: V,
     exchange: &Arc<Exchange>,
+    head: &Arc<PartialHead>,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Option<(Detached<S>, V)>, ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
-    V: HttpService<Incoming, ResBody = CountedBody<ReplyBody>, Error = Infallible>,
+    V: HttpService<Incoming, ResBody = ServedBody, Error = Infallible>,
 {
-    let io = TokioIo::new(HalfClose::new(stream, exchange.clone()));
+    let io = TokioIo::new(HalfClose::new(stream, exchange.clone(), head.clone()));
     // No timer is set, so an idle connection may stay open, as in etcd. TCP keepalive detects a client whose machine is gone.
     let mut builder = Builder::new();
     builder.max_header_size(HEAD_BYTES_MAX).max_buf_size(HEAD_BYTES_MAX).title_case_headers(true);

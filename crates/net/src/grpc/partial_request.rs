@@ -1,8 +1,8 @@
 //! Limits the memory and the time that a partly received request may use.
 //!
 //! A request counts against the memory limit for requests ([`crate::memory`]) as its bytes arrive. The length that it
-//! announces is not reserved in advance. A request that would exceed the limit is refused at once. A request that holds
-//! memory and stays incomplete fails after [`ARRIVAL_TIMEOUT`].
+//! announces is not reserved in advance. A request that would exceed the limit is refused at once. A request that
+//! stays incomplete fails after [`ARRIVAL_TIMEOUT`].
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
@@ -31,33 +31,39 @@ pub struct PartialRequest(Box<Reservation>);
 
 #[derive(Debug)]
 struct Reservation {
-    permit: MemoryPermit,
+    /// `None` while the request is too small to be counted.
+    held: Option<(MemoryPermit, StallGuard)>,
     deadline: Pin<Box<Sleep>>,
-    _rest: StallGuard,
 }
 
 impl PartialRequest {
+    fn begin() -> Self {
+        Self(Box::new(Reservation { held: None, deadline: Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT)) }))
+    }
+
     /// Grows the memory reservation of a partly received request to `bytes` in total. Returns false if that would
     /// exceed the memory limit for requests.
     ///
-    /// `this` is `None` until the request's first reservation succeeds. That reservation also starts `ARRIVAL_TIMEOUT`.
+    /// The request's first reservation also starts `ARRIVAL_TIMEOUT`, unless that is running.
     pub fn reserve(this: &mut Option<Self>, connection: &ConnectionHandle, bytes: usize) -> bool {
-        if let Some(Self(reservation)) = this {
-            return reservation.permit.grow_to(bytes);
+        if let Some((permit, _)) = this.as_mut().and_then(|this| this.0.held.as_mut()) {
+            return permit.grow_to(bytes);
         }
 
-        let permit = connection.take(Resource::Requests, bytes, || Priority::Ordinary);
-        *this = permit.map(|permit| {
-            let deadline = Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT));
-            Self(Box::new(Reservation { permit, deadline, _rest: connection.wait_for_client(Direction::Requests) }))
-        });
-        this.is_some()
+        let Some(permit) = connection.take(Resource::Requests, bytes, || Priority::Ordinary) else { return false };
+        this.get_or_insert_with(Self::begin).0.held = Some((permit, connection.wait_for_client(Direction::Requests)));
+        true
     }
 
     /// Like [`Self::reserve`], but for a JSON request or a form-encoded v2 request. If `bytes` is at most `SMALL_BYTES`,
     /// this function succeeds without reserving memory.
     pub fn reserve_text(this: &mut Option<Self>, connection: &ConnectionHandle, bytes: usize) -> bool {
         bytes <= SMALL_BYTES || Self::reserve(this, connection, bytes)
+    }
+
+    /// Like [`Self::poll_deadline`], but starts the deadline of a request that has reserved nothing.
+    pub fn poll_late(this: &mut Option<Self>, cx: &mut Context<'_>) -> Poll<()> {
+        this.get_or_insert_with(Self::begin).poll_deadline(cx)
     }
 
     /// Returns `Ready` when the request's deadline has passed.

@@ -138,6 +138,41 @@ async fn a_request_may_come_in_pieces() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn incomplete_headers_are_counted_and_time_out_but_an_idle_connection_stays() {
+    let long = format!("GET / HTTP/1.1\r\nX-Long: {}", "x".repeat(30_000));
+    let slow_body = REQUESTS[2].trim_end_matches('1');
+    for (pieces, stays) in [
+        (&[REQUESTS[0]][..], true),
+        (&[REQUESTS[7]], true),
+        (&[REQUESTS[2], "\r\n"], true),
+        (&[&REQUESTS[0][..9], &REQUESTS[0][9..]], true),
+        (&[slow_body, "1"], true),
+        (&["GET / HT"], false),
+        (&[REQUESTS[0], "G"], false),
+        (&[REQUESTS[7], long.as_str()], false),
+    ] {
+        let (mut client, server) = duplex(1 << 16);
+        let answer = |request: Request<Incoming>| async {
+            let (parts, body) = request.into_parts();
+            reflect(Request::from_parts(parts, body.collect().await.expect("a body").to_bytes()))
+        };
+        let ((_stop, stopping), pool) = (watch::channel(false), MemoryPool::new());
+        let connection = pool.unattributed();
+        let stream = Rewound { first: Bytes::new(), stream: server };
+        let mut serving = pin!(http1::serve(stream, answer, &connection, stopping));
+        for piece in pieces {
+            client.write_all(piece.as_bytes()).await.expect("the server listens");
+            assert!(tokio::time::timeout(Duration::from_secs(1), &mut serving).await.is_err());
+        }
+
+        let counted = connection.held(crate::memory::Resource::Requests);
+        assert_eq!(counted, if pieces.contains(&long.as_str()) { long.len() } else { 0 });
+        let ended = tokio::time::timeout(Duration::from_secs(3_600), serving).await;
+        assert_eq!(ended.is_err(), stays, "{:.40}", pieces.concat());
+    }
+}
+
 /// A client may send further requests behind a v2 watch. The bytes that hyper has not read must survive the end of the watch:
 /// without them the rest of a value would be read as a request.
 #[tokio::test]
