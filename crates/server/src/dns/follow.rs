@@ -182,6 +182,7 @@ impl ZoneUpdater<'_> {
         // Serial numbers wrap around (RFC 1982).
         zone.serial = revision as u32;
         self.state.metrics.counts.dns_keys.set(zone.keys() as i64);
+        self.state.metrics.counts.dns_zone_full.set(self.full_since.is_some().into());
         self.state.changed.notify_waiters();
     }
 

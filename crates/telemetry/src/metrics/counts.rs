@@ -66,6 +66,8 @@ counted! {
             "DNS messages that have arrived, malformed ones included.";
         dns_keys: Gauge, "quorate_dns_keys",
             "Keys that are published in DNS.";
+        dns_zone_full: Gauge, "quorate_dns_zone_full",
+            "1 while the DNS zone lacks keys because of its memory limit.";
         dns_keys_skipped: Counter, "quorate_dns_skipped_keys_total",
             "Times that a key below the DNS prefix could not be published. The log has the reason.";
         leases_renewed: Counter, "etcd_debugging_lease_renewed_total",
