@@ -2,12 +2,12 @@
 //!
 //! Invariant: a typed password is never echoed.
 
-use std::io::{BufRead, IsTerminal, Read};
+use std::io::{IsTerminal, Read};
 use std::process::{Child, Command, Stdio};
 
 use crate::failure::Failure;
 use crate::print::write_out;
-use quorate_go_compat::word;
+use quorate_go_compat::{user_file, word};
 
 /// Shows a prompt and reads a line.
 ///
@@ -32,10 +32,8 @@ pub fn read() -> Result<String, Failure> {
 
 /// Reads a line; the end of the input ends it as well.
 fn read_line() -> Result<Vec<u8>, Failure> {
-    let mut line = Vec::new();
-    let reading = std::io::stdin().lock().read_until(b'\n', &mut line);
-    reading.map_err(|error| Failure::input(error.to_string()))?;
-    Ok(line)
+    user_file::read_line(std::io::stdin().lock())
+        .map_err(|error| Failure::input(format!("cannot read the standard input: {error}")))
 }
 
 /// Asks for a new password, twice.

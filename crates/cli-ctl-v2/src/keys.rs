@@ -5,9 +5,8 @@ use super::http::HttpRequest;
 use super::show::{self, KeyResponse, is_dir, text};
 use super::{CommandError, SERVER, USAGE};
 use quorate_go_compat::percent::escaped;
-use quorate_go_compat::word;
+use quorate_go_compat::{user_file, word};
 use quorate_store::v2::clean;
-use std::io::Read;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
@@ -51,10 +50,10 @@ fn value_of(context: &Context) -> Result<String, CommandError> {
     if let Some(value) = context.words().get(1) {
         return Ok(value.clone());
     }
-    let mut bytes = Vec::new();
-    match std::io::stdin().lock().read_to_end(&mut bytes) {
-        Ok(_) if !bytes.is_empty() => Ok(word::from_bytes(&bytes)),
-        _ => Err(CommandError::plain(USAGE, "value required")),
+    match user_file::read_stream(std::io::stdin()) {
+        Ok(bytes) if bytes.is_empty() => Err(CommandError::plain(USAGE, "value required")),
+        Ok(bytes) => Ok(word::from_bytes(&bytes)),
+        Err(error) => Err(CommandError::plain(USAGE, &format!("cannot read the standard input: {error}"))),
     }
 }
 

@@ -5,6 +5,9 @@
 use quorate_yaml::Dialect;
 use serde_json::Value;
 
+/// The most keys of a file. A member has about 200 settings, and the lookups here visit every key.
+const KEYS_MAX: usize = 2_000;
+
 /// One top-level key.
 #[derive(Clone)]
 pub(crate) struct Entry {
@@ -60,6 +63,10 @@ impl Document {
         let file = quorate_yaml::read(text, Dialect::Etcd)?;
         file.ensure_is_alone()?;
 
+        if let Some((_, node)) = file.entries()?.get(KEYS_MAX) {
+            return Err(quorate_yaml::Error::new(node.line, format!("the file has more than {KEYS_MAX} keys")));
+        }
+
         let name = |key: &[u8]| String::from_utf8_lossy(key).to_ascii_lowercase();
         let repeated = file.repeats.iter().map(|repeat| name(&repeat.key)).collect();
         let mut document = Self { repeated, ..Self::default() };
@@ -81,7 +88,7 @@ impl Document {
                 Some((_, lines)) if is_continuation && !line.trim().is_empty() => {
                     *lines += &format!("{}{line}\n", std::mem::take(&mut comments));
                 }
-                _ if line.trim().is_empty() || line.trim_start().starts_with('#') => comments += &format!("{line}\n"),
+                _ if line.trim().is_empty() || line.trim_start().starts_with('#') => comments.extend([line, "\n"]),
                 None if line.trim_end() == "---" => {}
                 _ if is_continuation || line.starts_with("---") => return None,
                 _ => blocks.push((std::mem::take(&mut comments), format!("{line}\n"))),
@@ -202,7 +209,9 @@ mod tests {
 
     #[test]
     fn a_refusal_names_its_line_and_its_cause() {
+        let many = String::from_iter((0..=KEYS_MAX).map(|number| format!("a{number}: 1\n")));
         for (text, expected) in [
+            (many.as_str(), "line 2001: the file has more than 2000 keys"),
             ("```yaml\nname: a\n```\n", "line 1: a fence of Markdown"),
             ("name: a\ntls:\n\tx: 1\n", "line 3: it is indented with a tab"),
             ("name: a\ndata-dir:\u{a0}d\n", "line 2: it has a no-break space"),

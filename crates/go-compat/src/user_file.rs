@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 /// The most bytes of a file.
@@ -46,10 +46,21 @@ pub fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 pub fn read_stream(input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {} MiB", BYTES_MAX >> 20)));
-    }
-    Ok(bytes)
+    check_size(bytes.len()).map(|()| bytes)
+}
+
+/// Reads an input up to and including the next line feed, or else to its end.
+///
+/// # Errors
+/// The input cannot be read, or the line has more than [`BYTES_MAX`].
+pub fn read_line(input: impl BufRead) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    input.take(BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)?;
+    check_size(line.len()).map(|()| line)
+}
+
+fn check_size(bytes: usize) -> io::Result<()> {
+    if bytes > BYTES_MAX { Err(io::Error::other(format!("it has more than {} MiB", BYTES_MAX >> 20))) } else { Ok(()) }
 }
 
 /// Returns the text of a file without its byte order mark.

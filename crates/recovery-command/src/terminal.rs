@@ -29,12 +29,11 @@ pub(super) fn confirm(assumes_yes: bool, question: &str) -> Result<(), CommandEr
         return Ok(());
     }
 
-    let mut answer = String::new();
     write!(std::io::stdout(), "{question} [y/N] ")
         .and_then(|()| std::io::stdout().flush())
         .map_err(CommandError::Terminal)?;
-    std::io::stdin().read_line(&mut answer).map_err(CommandError::Terminal)?;
-    if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(CommandError::Declined) }
+    let answer = quorate_go_compat::user_file::read_line(std::io::stdin().lock()).map_err(CommandError::Terminal)?;
+    if matches!(answer.trim_ascii(), b"y" | b"Y" | b"yes") { Ok(()) } else { Err(CommandError::Declined) }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! A command and the operation of the same name parse their arguments with one function, so they accept the same
 //! syntax.
 
-use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,8 +21,7 @@ use quorate_cli_common::print::{Format, Printable, Printer};
 use quorate_cli_common::release::{self, Release};
 use quorate_cli_common::restored::Restored;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::word;
-use quorate_go_compat::{parse_int, quote};
+use quorate_go_compat::{parse_int, quote, user_file, word};
 
 /// The key below all keys, and the range end above all keys.
 const ZERO: &[u8] = b"\0";
@@ -236,7 +234,7 @@ pub(crate) fn put_request(values: &Values, source: ValueSource) -> Result<pb::Pu
         Some(value) => word::bytes(value),
         None if ignore_value => Vec::new(),
         None if source == ValueSource::StandardInput => {
-            standard_input().ok_or_else(|| Failure::arguments(needs_value))?
+            standard_input()?.ok_or_else(|| Failure::arguments(needs_value))?
         }
         None => return Err(Failure::arguments(needs_value)),
     };
@@ -253,10 +251,10 @@ pub(crate) fn put_request(values: &Values, source: ValueSource) -> Result<pb::Pu
 }
 
 /// All of the standard input; None if there is nothing.
-fn standard_input() -> Option<Vec<u8>> {
-    let mut value = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut value).ok()?;
-    Some(value).filter(|value| !value.is_empty())
+fn standard_input() -> Result<Option<Vec<u8>>, Failure> {
+    let value = user_file::read_stream(std::io::stdin())
+        .map_err(|error| Failure::input(format!("cannot read the standard input: {error}")))?;
+    Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
 /// `del`

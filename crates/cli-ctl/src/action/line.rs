@@ -4,8 +4,7 @@
 
 use std::io::BufRead;
 
-use quorate_go_compat::unquote_prefix;
-use quorate_go_compat::word;
+use quorate_go_compat::{unquote_prefix, user_file, word};
 
 /// Why a line could not be read or split.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +16,7 @@ pub(crate) enum LineError {
     #[error("invalid syntax")]
     Quoting,
     /// The input could not be read.
-    #[error("{0}")]
+    #[error("cannot read the standard input: {0}")]
     Input(String),
 }
 
@@ -26,8 +25,7 @@ pub(crate) enum LineError {
 /// # Errors
 /// The input ended or failed.
 pub(crate) fn read_line(input: &mut impl BufRead) -> Result<String, LineError> {
-    let mut line = Vec::new();
-    input.read_until(b'\n', &mut line).map_err(|error| LineError::Input(error.to_string()))?;
+    let line = user_file::read_line(input).map_err(|error| LineError::Input(error.to_string()))?;
     if line.last() != Some(&b'\n') {
         return Err(LineError::End);
     }

@@ -16,8 +16,11 @@ use quorate_cli_common::command_line::usage;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::{Printable, write_out};
 use quorate_go_compat::flags::{Flag, Values};
+use quorate_go_compat::user_file::BYTES_MAX;
 
 const OPERATIONS: [&str; 3] = ["get", "put", "del"];
+/// The memory of a comparison or an operation beside its text.
+const LINE_BYTES: usize = 256;
 
 /// `txn`
 pub(crate) async fn txn(mut invocation: Invocation) -> Result<(), Failure> {
@@ -42,11 +45,15 @@ fn read_part<Item>(
     input: &mut impl BufRead,
     parse: impl Fn(&str) -> Result<Item, Failure>,
 ) -> Result<Vec<Item>, Failure> {
-    let mut items = Vec::new();
+    let (mut items, mut bytes) = (Vec::new(), 0);
     loop {
         let line = line::read_line(input).map_err(|error| Failure::input(error.to_string()))?;
         if line.is_empty() {
             return Ok(items);
+        }
+        bytes += LINE_BYTES + line.len();
+        if bytes > BYTES_MAX {
+            return Err(Failure::input(format!("the transaction takes more than {} MiB; split it", BYTES_MAX >> 20)));
         }
         items.push(parse(&line)?);
     }

@@ -13,7 +13,7 @@ use crate::update;
 use anyhow::{Context, bail, ensure};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 
 /// The exit code of a dry run that has found something to do.
 pub(super) const CHANGES_PENDING: i32 = 2;
@@ -99,8 +99,8 @@ pub(super) fn confirm(options: &Options) -> Result<(), Failure> {
     }
 
     write_out(b"Go ahead? [y/N] ")?;
-    let mut answer = String::new();
-    let has_answer = std::io::stdin().lock().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
+    let line = quorate_go_compat::user_file::read_line(std::io::stdin().lock()).unwrap_or_default();
+    let (answer, has_answer) = (String::from_utf8_lossy(&line), !line.is_empty());
     if !has_answer || !std::io::stdin().is_terminal() {
         println!("{}", if has_answer && is_yes(&answer) { "y" } else { "" });
     }
