@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	. "quorate/tests/harness"
@@ -352,4 +353,54 @@ func TestARenewalThroughAProxyPassesALargeWrite(t *testing.T) {
 	go Client(t, proxy).Put(ctx, "large", strings.Repeat("v", 1<<20))
 	<-stuck
 	Must(t, renewal(ctx, proxy, grant(t, Client(t, member))))
+}
+
+// The lists and the deletion are larger than all windows and buffers on their way.
+func TestBothProxiesServeReadersBesideFrozenOnesBehindLoadBalancers(t *testing.T) {
+	t.Parallel()
+	member := Single(t, Programs(t).Server)
+	const keys = 12
+	direct := Client(t, member)
+	for number := range keys {
+		for _, prefix := range []string{"k/", "deleted/"} {
+			_, err := direct.Put(within(t), fmt.Sprint(prefix, number), strings.Repeat("v", 1<<20))
+			Must(t, err)
+		}
+	}
+	deletion, err := direct.Delete(within(t), "deleted/", clientv3.WithPrefix())
+	Must(t, err)
+	deleted := &pb.WatchCreateRequest{Key: []byte("d"), RangeEnd: []byte("e"), StartRevision: deletion.Header.Revision, PrevKv: true}
+	list := &pb.RangeRequest{Key: []byte("k/"), RangeEnd: []byte("l")}
+
+	for _, program := range []string{"nginx", "haproxy"} {
+		for name, binary := range map[string]string{"etcd": Programs(t).Peer, "ours": Programs(t).Server} {
+			t.Run(program+"/"+name, func(t *testing.T) {
+				proxy, _ := grpcProxy(t, binary, []*Server{behind(t, program, member)}, "--data-dir", t.TempDir())
+				frozen, err := grpc.NewClient(proxy.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+					grpc.WithStaticStreamWindowSize(64<<10))
+				Must(t, err)
+				defer frozen.Close()
+				watchAll(t, t.Context(), frozen, deleted)
+
+				for range 3 {
+					stream, err := frozen.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
+					Must(t, err)
+					Must(t, stream.SendMsg(list))
+					stream.Header()
+
+					reply, err := pb.NewKVClient(proxy.Conn()).Range(within(t), list, grpc.MaxCallRecvMsgSize(1<<30))
+					if err != nil || len(reply.Kvs) != keys {
+						t.Fatalf("%d keys, %v", len(reply.GetKvs()), err)
+					}
+				}
+
+				watch, _ := watchAll(t, within(t), proxy.Conn(), &pb.WatchCreateRequest{Key: []byte("small")})
+				_, err = direct.Put(within(t), "small", "v")
+				Must(t, err)
+				if reply, err := watch.Recv(); err != nil || len(reply.Events) != 1 {
+					t.Fatalf("%v, %v", reply, err)
+				}
+			})
+		}
+	}
 }

@@ -24,6 +24,8 @@ const (
 	rangeStreamPath = "/etcdserverpb.KV/RangeStream"
 	// The proxy's own budget never fills in these tests, so only the member's can be the reason to close a client.
 	ampleBudget = "--quorate-client-memory-bytes=1073741824"
+	// With this budget a list of the long keys is too large for the proxy to buffer, so the member holds it. A few do not fill it.
+	streamingBudget = "--quorate-client-memory-bytes=62914560"
 )
 
 // fixedWindow keeps gRPC from reading more than 64 KiB ahead of the test.
@@ -123,6 +125,17 @@ func TestStalledClientsOfAProxyLockNobodyOut(t *testing.T) {
 	}
 }
 
+// The proxy cannot buffer these lists, so they fill the member's share for one of its connections.
+func TestReadsAtAProxyAvoidAConnectionThatIsFull(t *testing.T) {
+	t.Parallel()
+	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(streamingBudget))
+	list := lister(t, proxy)
+	for range 8 {
+		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
+		Must(t, list())
+	}
+}
+
 // busyClient returns a connection that reads a steady watch, until the test ends or the proxy closes it.
 func busyClient(t *testing.T, member, proxy *Side) *grpc.ClientConn {
 	conn := apart(t, proxy, fixedWindow)
@@ -147,7 +160,7 @@ func busyClient(t *testing.T, member, proxy *Side) *grpc.ClientConn {
 func TestABusyClientOfAProxyLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	member := withLargeAnswers(t, false)
-	proxy := NewSide(member.Server.StartProxy(ampleBudget))
+	proxy := NewSide(member.Server.StartProxy(streamingBudget))
 	busy := busyClient(t, member, proxy)
 	for range 3 {
 		Must(t, only(leaveUnreadOn(t, busy, rangePath, longKeys())))
@@ -164,7 +177,7 @@ func TestABusyClientOfAProxyLocksNobodyOut(t *testing.T) {
 func TestAProxyKeepsAStalledClientWhileTheMemberHasRoom(t *testing.T) {
 	t.Parallel()
 	member := withLargeAnswers(t, false)
-	paused, err := leaveUnread(t, NewSide(member.Server.StartProxy(ampleBudget)), rangePath, longKeys())
+	paused, err := leaveUnread(t, NewSide(member.Server.StartProxy(streamingBudget)), rangePath, longKeys())
 	Must(t, err)
 
 	// The proxy asks with a range that has no key. It has judged the first answer when it asks again.
@@ -197,7 +210,7 @@ func pauseSnapshot(t *testing.T, s *Side) (finish func()) {
 // The snapshot has waited longest, and is charged more than any list.
 func TestAProxyKeepsAPausedSnapshotBesideStalledClients(t *testing.T) {
 	t.Parallel()
-	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
+	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(streamingBudget))
 	finishSnapshot := pauseSnapshot(t, proxy)
 	for range 3 {
 		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
@@ -211,7 +224,7 @@ func TestAProxyKeepsAPausedSnapshotBesideStalledClients(t *testing.T) {
 func TestASnapshotThroughAProxyOutlivesTheConnectionForReads(t *testing.T) {
 	t.Parallel()
 	member := withLargeAnswers(t, false)
-	proxy := NewSide(member.Server.StartProxy(ampleBudget))
+	proxy := NewSide(member.Server.StartProxy(streamingBudget))
 	finishSnapshot := pauseSnapshot(t, proxy)
 
 	conn := apart(t, proxy, fixedWindow)
@@ -243,7 +256,7 @@ func (link slowLink) Read(buffer []byte) (int, error) {
 // The three lists together congest the member, and the slow ones have been waiting longest.
 func TestAProxyKeepsSlowReadersBesideAStalledClient(t *testing.T) {
 	t.Parallel()
-	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(ampleBudget))
+	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(streamingBudget))
 	slow, speedUp := context.WithCancel(t.Context())
 	defer speedUp()
 	dial := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {

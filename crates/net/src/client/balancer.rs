@@ -11,6 +11,7 @@ use super::http2::{
 };
 use super::target::Target;
 use super::tls::Tls;
+use crate::grpc::body::ChunkStream;
 use crate::grpc::failure::TOO_MANY_REQUESTS;
 use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
@@ -88,7 +89,9 @@ struct Server {
     address: Address,
     calls: Channel,
     reads: Channel,
-    streams: Channel,
+    watches: Channel,
+    /// The streams that are read only as fast as a client takes them. Behind HAProxy, one that waits holds up its whole connection.
+    paced: Channel,
     /// A snapshot cannot be resumed, and one that waits for a slow disk makes its connection the first to be closed.
     snapshots: Channel,
     /// A renewal must not wait behind large writes.
@@ -110,12 +113,14 @@ impl Server {
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
         let [calls, reads, snapshots, renewals] = [STREAM_WINDOW_BYTES; 4].map(channel);
-        Self { calls, reads, streams: channel(WATCH_WINDOW_BYTES), snapshots, renewals, address }
+        let [watches, paced] = [WATCH_WINDOW_BYTES; 2].map(channel);
+        Self { calls, reads, watches, paced, snapshots, renewals, address }
     }
 
     fn channel_for(&self, method: Method) -> &Channel {
         match method {
-            Method::Watch | Method::Observe => &self.streams,
+            Method::Watch => &self.watches,
+            Method::Observe => &self.paced,
             Method::LeaseKeepAlive => &self.renewals,
             Method::Snapshot => &self.snapshots,
             _ if method.has(Property::ReadOnly) && !method.has(Property::NoData) => &self.reads,
@@ -123,8 +128,8 @@ impl Server {
         }
     }
 
-    fn channels(&self) -> [&Channel; 5] {
-        [&self.calls, &self.reads, &self.streams, &self.snapshots, &self.renewals]
+    fn channels(&self) -> [&Channel; 6] {
+        [&self.calls, &self.reads, &self.watches, &self.paced, &self.snapshots, &self.renewals]
     }
 
     /// Returns whether one of the connections is lost or has just failed. The server may hang then, and an idle connection would
@@ -233,11 +238,21 @@ impl Balancer {
         &self,
         method: Method,
         metadata: &HeaderMap,
+        body: RequestBody,
+        resend: Resend,
+    ) -> Result<CallResponse, Status> {
+        self.send_on(self.ordered_channels(method), method, metadata, body, resend).await
+    }
+
+    async fn send_on(
+        &self,
+        mut channels: Vec<Channel>,
+        method: Method,
+        metadata: &HeaderMap,
         mut body: RequestBody,
         resend: Resend,
     ) -> Result<CallResponse, Status> {
         let unavailable = |reason| Status::new(Code::Unavailable, format!("{NO_ENDPOINT_REACHED}: {reason}"));
-        let mut channels = self.ordered_channels(method);
         if channels.len() > 1 && channels[0].connected().is_none() {
             connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
             channels.sort_by_cached_key(rank);
@@ -283,9 +298,12 @@ impl Balancer {
             last = failure.error().to_string();
             channel.record_failure(&last);
 
-            // A load balancer that reloads refuses the call, and accepts it on a new connection.
+            // A load balancer that reloads refuses the call, and accepts it on a new connection. So does a member that has
+            // closed the connection because of the unread responses of others.
             let unsent = failure.take_message();
-            if (unsent.is_some() || is_refused_stream(failure.error())) && repeats < REPEATS_MAX {
+            let is_unprocessed = unsent.is_some() || is_refused_stream(failure.error());
+            let is_first_loss = matches!(resend, Resend::Harmless(_)) && repeats == 0;
+            if is_unprocessed && repeats < REPEATS_MAX || is_first_loss {
                 repeats += 1;
                 channels.push_back(channel.clone());
             }
@@ -322,10 +340,31 @@ impl Balancer {
         first: Bytes,
         read: fn(CallResponse, usize) -> Responses,
     ) -> Result<StreamingCall<Responses>, Status> {
+        self.open_stream_on(self.ordered_channels(method), method, metadata, first, read).await
+    }
+
+    /// Starts a watch stream whose responses may stay unread for long, apart from the other watch streams.
+    pub async fn open_paced_watch(
+        &self,
+        metadata: &HeaderMap,
+        first: Bytes,
+    ) -> Result<StreamingCall<ChunkStream>, Status> {
+        let channels = self.ordered_channels(Method::Observe);
+        self.open_stream_on(channels, Method::Watch, metadata, first, CallResponse::chunks).await
+    }
+
+    async fn open_stream_on<Responses>(
+        &self,
+        channels: Vec<Channel>,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+        read: fn(CallResponse, usize) -> Responses,
+    ) -> Result<StreamingCall<Responses>, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = framed_stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
-        let response = self.send(method, metadata, body, Resend::Never).await?;
+        let response = self.send_on(channels, method, metadata, body, Resend::Never).await?;
         Ok(StreamingCall { requests, answers: read(response, self.response_bytes_max) })
     }
 

@@ -14,7 +14,8 @@ const REQUEST_FACTOR: usize = 10;
 /// The size of the memory budget, and the reason for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    pub(super) bytes: usize,
+    /// The size of the budget.
+    pub bytes: usize,
     source: &'static str,
     memory_limit: u64,
 }

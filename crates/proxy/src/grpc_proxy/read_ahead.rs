@@ -58,14 +58,24 @@ pub(super) fn read_ahead(mut chunks: ChunkStream, recipient: Recipient, backlog:
     }))
 }
 
-/// Returns the same chunks. If the client falls behind, all the remaining ones are read at once, so the caller must bound them.
-pub(super) fn buffer_if_behind(mut chunks: ChunkStream) -> ChunkStream {
+/// Returns the same chunks. If the client falls behind and `reserve` finds memory for them, all the remaining ones are read at once.
+pub(super) fn buffer_if_behind<Permit: Send>(
+    mut chunks: ChunkStream,
+    mut reserve: impl FnMut() -> Option<Permit> + Send + 'static,
+) -> ChunkStream {
     let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
     let reading = async move {
-        while let Ok(room) = timeout(GRACE, sender.reserve()).await {
+        let _permit = loop {
+            let room = match timeout(GRACE, sender.reserve()).await {
+                Ok(room) => room,
+                Err(_) => match reserve() {
+                    Some(permit) => break permit,
+                    None => sender.reserve().await,
+                },
+            };
             let (Ok(room), Some(chunk)) = (room, chunks.next().await) else { return };
             room.send(chunk);
-        }
+        };
 
         for chunk in chunks.collect::<Vec<_>>().await {
             // The task is aborted if the client leaves.

@@ -99,7 +99,13 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
     held_max: usize,
     call: impl Fn() -> Call,
 ) -> Result<(SizedResponse, Option<MemoryPermit>), Status> {
-    let mut response = SizedResponse::read(call().await?).await?;
+    let mut response = match SizedResponse::read(call().await?).await {
+        // The connection was lost after the headers, and the client has received nothing yet.
+        Err(status) if status.code == Code::Unavailable && method.has(Property::ReadOnly) => {
+            SizedResponse::read(call().await?).await?
+        }
+        response => response?,
+    };
     let bytes = response.framed_bytes.min(held_max);
 
     // The member sends a window ahead. So a read is cancelled while it waits, and is then repeated. A write cannot be repeated.
@@ -133,11 +139,16 @@ pub(super) async fn call_streamed(
     let (mut response, permit) = call_within_budget(connection, method, charge_max, call).await?;
 
     if response.framed_bytes > charge_max {
-        let recipient = Recipient::new(connection);
-        response.chunks = recipient.timed(holding(response.chunks, proxy.backlog.enter(&recipient)));
+        // HAProxy holds up all responses on a connection behind one that is not read. So the proxy takes the rest if it has room.
+        let (recipient, client) = (Recipient::new(connection), connection.clone());
+        let (rest, is_modest) =
+            (response.framed_bytes - charge_max, response.framed_bytes <= proxy.settings.budget.bytes / 8);
+        let reserve = move || (is_modest && client.can_buffer_response(rest)).then(|| client.charge_response(rest));
+        let chunks = holding(response.chunks, proxy.backlog.enter(&recipient));
+        response.chunks = recipient.timed(buffer_if_behind(chunks, reserve));
     } else if response.framed_bytes > STREAM_WINDOW_BYTES as usize {
         // The client is charged for all of the response, so the member need not hold the part beyond the window.
-        response.chunks = buffer_if_behind(response.chunks);
+        response.chunks = buffer_if_behind(response.chunks, || Some(()));
     }
     Ok(holding(response.chunks, permit))
 }

@@ -22,7 +22,6 @@ use quorate_net::client::watch_cursor::WatchCursor;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed};
-use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::memory::{ConnectionHandle, MemoryPermit, Priority, Resource};
 use quorate_net::scheduler;
@@ -31,7 +30,6 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use quorate_proto::method::Method;
 use quorate_store::auth::AuthError;
 use quorate_store::meta::timeline::is_of_lost_timeline;
 use std::convert::Infallible;
@@ -345,8 +343,7 @@ impl Source {
             let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
             let (balancer, metadata) = (&self.proxy.balancer, &self.params.metadata);
             // The future is large, and would otherwise be a part of every watch's task.
-            let StreamingCall { requests, answers } =
-                Box::pin(balancer.open_stream_with(Method::Watch, metadata, request, CallResponse::chunks)).await?;
+            let StreamingCall { requests, answers } = Box::pin(balancer.open_paced_watch(metadata, request)).await?;
             let _permit = self.client.count(Resource::Watchers, STREAM_BYTES);
             Connection::Own(Box::new(OwnStream { requests, call: UpstreamCall::new(answers), _permit }))
         } else {
