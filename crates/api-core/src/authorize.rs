@@ -132,8 +132,8 @@ impl Request {
         Ok(Authorized::new(self, principal, auth_generation))
     }
 
-    /// Keeps the user of a simple token authenticated until this request ends or the password changes, because a client cannot
-    /// send a new token on an open stream. A JSON Web Token still expires at its own expiry time.
+    /// Keeps the user of a simple token authenticated until this request ends, the password changes or the user logs out,
+    /// because a client cannot send a new token on an open stream. A JSON Web Token still expires at its own expiry time.
     pub fn keep_identity(&self) {
         if self.stream_identity.get().is_none()
             && self.api.handle.reader().access().auth_enabled()
@@ -180,6 +180,7 @@ impl Request {
                 name: name.clone(),
                 auth_revision: view.revision(),
                 revision_policy: RevisionPolicy::Follows,
+                login: None,
             }),
             None => Principal::Anonymous,
         })

@@ -5,6 +5,7 @@ use super::{ApiState, Request};
 use crate::auth::{Authenticator, Identity};
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
+use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
 use quorate_net::memory::ConnectionHandle;
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -124,9 +125,13 @@ impl Authorized {
     }
 
     /// Checks a watcher's permission like [`Self::check`], but accepts the credentials even if the user's account has
-    /// changed since they were issued. So a watcher survives a change of the password, but ends if its user is deleted
-    /// or loses the permission.
+    /// changed since they were issued. So a watcher survives a change of the password, but ends if its user is deleted,
+    /// loses the permission or logs out.
     pub fn check_user(&self, action: AuthAction<'_>) -> Result<(), Status> {
+        if matches!(&self.principal, Principal::User(user) if user.has_logged_out(&self.reader().access().auth())) {
+            return Err(INVALID_AUTH_TOKEN);
+        }
+
         let caller = self.principal.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
         Ok(self.reader().access().authorize(caller.as_ref(), action)?)
     }

@@ -212,7 +212,12 @@ impl V2Request {
                 self.verify(name, hash, password).await.then_some(name.as_str())?
             }
         };
-        Some(Identity { name: name.into(), auth_revision: view.revision(), revision_policy: RevisionPolicy::Pinned })
+        Some(Identity {
+            name: name.into(),
+            auth_revision: view.revision(),
+            revision_policy: RevisionPolicy::Pinned,
+            login: None,
+        })
     }
 }
 

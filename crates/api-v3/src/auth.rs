@@ -71,7 +71,7 @@ pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateReq
             continue;
         }
 
-        let session = Session { name: std::mem::take(&mut request.name).into(), revision: view.revision() };
+        let session = Session::new(std::mem::take(&mut request.name), view.revision());
         let token = call.authenticator().tokens.issue(view.token_key(), &session, ClockReading::now(call.member()))?;
         return Ok(framed(&AuthenticateResponse { header: header(call), token }));
     }

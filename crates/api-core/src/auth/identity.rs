@@ -1,5 +1,6 @@
 //! An authenticated identity, and whether it stays valid when users change.
 
+use crate::auth::login::Login;
 use quorate_proto::quoratepb::Caller;
 use quorate_store::auth::AuthView;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ pub struct Identity {
     pub(crate) auth_revision: u64,
     /// Whether the identity stays valid when the user's permissions change.
     pub revision_policy: RevisionPolicy,
+    /// The session of a simple token.
+    pub(crate) login: Option<Arc<Login>>,
 }
 
 /// The auth revision with which an identity's requests are checked after the user's permissions have changed.
@@ -26,19 +29,28 @@ pub enum RevisionPolicy {
 }
 
 impl Identity {
-    /// Returns whether the user still exists, and still has the password with which it was authenticated.
+    /// Returns whether the user still exists, still has the password with which it was authenticated, and has not logged out.
     pub fn is_current(&self, view: &AuthView) -> bool {
         view.user(&self.name).is_some_and(|user| user.identity_revision() <= self.auth_revision)
+            && !self.has_logged_out(view)
     }
 
-    /// Returns the `Caller` for the store's permission checks. If the password has changed or the user was recreated, the caller
-    /// keeps its old auth revision, so the store refuses it.
+    /// Returns whether a logout has ended this session.
+    pub(crate) fn has_logged_out(&self, view: &AuthView) -> bool {
+        let is_ended =
+            |login: &Arc<Login>| view.user(&self.name).is_some_and(|user| !login.is_open(user, view.revision()));
+        self.login.as_ref().is_some_and(is_ended)
+    }
+
+    /// Returns the `Caller` for the store's permission checks. If the password has changed, the user was recreated or the session
+    /// has ended, the caller keeps its old auth revision, so the store refuses it.
     pub fn caller(&self, view: &AuthView) -> Caller {
-        let is_unchanged = || view.user(&self.name).is_none_or(|user| user.identity_revision() <= self.auth_revision);
+        let is_unchanged = || self.is_current(view) || view.user(&self.name).is_none();
         let auth_revision = match self.revision_policy {
             RevisionPolicy::Follows if is_unchanged() => view.revision().max(self.auth_revision),
             RevisionPolicy::Follows | RevisionPolicy::Pinned => self.auth_revision,
         };
-        Caller { user: self.name.as_ref().to_owned(), auth_revision, cluster: false }
+        let session = self.login.as_ref().map_or(0, |login| login.id);
+        Caller { user: self.name.as_ref().to_owned(), auth_revision, cluster: false, session }
     }
 }

@@ -84,7 +84,7 @@ impl JwtTokens {
             }
             Some(_) => return None,
         };
-        Some((Session { name: name.into(), revision: revision as u64 }, left))
+        Some((Session::new(name, revision as u64), left))
     }
 }
 

@@ -11,6 +11,7 @@ mod ecdsa;
 mod identity;
 mod jwt;
 mod jwt_key;
+mod login;
 mod login_cache;
 mod password_queue;
 mod passwords;
@@ -25,6 +26,7 @@ pub use identity::{Identity, RevisionPolicy};
 pub use jwt_key::IssueError;
 pub use passwords::{PasswordError, Passwords};
 pub use simple::KEY_BYTES as TOKEN_KEY_BYTES;
+pub(crate) use simple::sealed_session;
 pub use token_cache::Session;
 pub(crate) use tokens::{TokenError, Tokens, fingerprint};
 

@@ -3,15 +3,18 @@
 //! The key is part of the replicated auth state. So every member accepts the tokens of every other member, even if it has
 //! restarted or joined since the login, and a login needs no log entry. A token expires one TTL after it was issued, or after its
 //! last use at the member that checks it. It becomes invalid earlier if its user is deleted or changes the password (the caller
-//! compares [`Session::revision`] with the user's), or if authentication is turned off, which removes the key.
+//! compares [`Session::revision`] with the user's), if the user logs out with it, or if authentication is turned off,
+//! which removes the key.
 
 use crate::auth::clock::{ClockReading, ClusterTime};
+use crate::auth::login::Login;
 use crate::auth::token_cache::{OnHit, Session, TokenCache};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use rand::Rng;
 use ring::hmac;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -37,11 +40,17 @@ pub struct SimpleTokens {
 struct Body<'a> {
     revision: u64,
     issued_ms: u64,
+    login_id: u64,
     cluster: ClusterTime,
     name: &'a str,
 }
 
 impl Body<'_> {
+    fn session(&self) -> Session {
+        let login = Some(Arc::new(Login::new(self.login_id, self.revision)));
+        Session { login, ..Session::new(self.name, self.revision) }
+    }
+
     /// Returns the token's age by the cluster's monotonic clock, or by the time of day if all members have restarted since. Clocks
     /// differ a little, so a time of issue in the future counts like one that is as far in the past.
     fn age(&self, now: ClockReading) -> Duration {
@@ -95,13 +104,12 @@ impl SimpleTokens {
             return known;
         }
         // Verify the signature without holding the cache's lock.
-        let (body, seal) = split(token)?;
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
+        let body = unseal(key, token)?;
         let said = read(&body)?;
         if said.age(now) >= self.ttl {
             return None;
         }
-        let session = Session { name: said.name.into(), revision: said.revision };
+        let session = said.session();
         self.cache.insert(key, token, session.clone(), now.monotonic + self.ttl);
         Some(session)
     }
@@ -111,6 +119,18 @@ impl SimpleTokens {
 pub(crate) fn claimed_revision(token: &[u8]) -> Option<u64> {
     let (body, _) = split(token)?;
     read(&body).map(|body| body.revision)
+}
+
+/// Returns the session of a token that the cluster has issued, even if the token has expired.
+pub(crate) fn sealed_session(key: &Bytes, token: &[u8]) -> Option<Session> {
+    read(&unseal(key, token)?).map(|body| body.session())
+}
+
+/// Returns the signed part of a token, unless the signature is wrong.
+fn unseal(key: &Bytes, token: &[u8]) -> Option<Vec<u8>> {
+    let (body, seal) = split(token)?;
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
+    Some(body)
 }
 
 fn split(token: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
@@ -127,7 +147,7 @@ fn read(body: &[u8]) -> Option<Body<'_>> {
 
     let cluster = ClusterTime { origin_ms: number(25)?, age_ms: number(33)? };
     let name = std::str::from_utf8(body.get(HEAD_BYTES..)?).ok()?;
-    Some(Body { revision: number(1)?, issued_ms: number(9)?, cluster, name })
+    Some(Body { revision: number(1)?, issued_ms: number(9)?, login_id: number(17)?, cluster, name })
 }
 
 #[cfg(test)]
@@ -147,7 +167,7 @@ mod tests {
     }
 
     fn session() -> Session {
-        Session { name: "user".into(), revision: 9 }
+        Session::new("user", 9)
     }
 
     #[test]
@@ -156,7 +176,8 @@ mod tests {
         let key = Bytes::from_static(&[7; KEY_BYTES]);
         let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
         let other = SimpleTokens::new(TTL);
-        assert_eq!(other.check(&key, token.as_bytes(), at(299)), Some(session()));
+        let checked = other.check(&key, token.as_bytes(), at(299)).unwrap();
+        assert_eq!(Session { login: None, ..checked }, session());
         assert_eq!(claimed_revision(token.as_bytes()), Some(9));
         let wrong_key = Bytes::from_static(&[8; KEY_BYTES]);
         assert_eq!(other.check(&wrong_key, token.as_bytes(), at(1)), None);

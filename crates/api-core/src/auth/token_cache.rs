@@ -2,6 +2,7 @@
 //!
 //! It also records when each token was last used. An entry is valid only for the `key` with which its token was verified.
 
+use crate::auth::login::Login;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -22,6 +23,15 @@ pub struct Session {
     pub name: Arc<str>,
     /// The auth store's revision that the token was issued at.
     pub revision: u64,
+    /// Only a simple token that was verified has one.
+    pub(crate) login: Option<Arc<Login>>,
+}
+
+impl Session {
+    /// Returns the session of a user whose password was checked at an auth revision.
+    pub fn new(name: impl Into<Arc<str>>, revision: u64) -> Self {
+        Self { name: name.into(), revision, login: None }
+    }
 }
 
 #[derive(Debug)]
@@ -130,7 +140,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(300);
 
     fn session(name: &str) -> Session {
-        Session { name: name.into(), revision: 3 }
+        Session::new(name, 3)
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub enum Tokens {
 /// The reason why a token is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenError {
-    /// The token is forged or has expired, or its user's password has changed.
+    /// The token is forged or has expired, or its user has logged out or has another password.
     Invalid,
     /// The token claims an auth revision that this member has not applied yet. The caller should catch up and try again.
     FutureRevision,
@@ -68,6 +68,7 @@ impl Tokens {
                     name: session.name,
                     auth_revision: session.revision,
                     revision_policy: RevisionPolicy::Follows,
+                    login: session.login,
                 };
                 if identity.is_current(view) { Ok(identity) } else { Err(TokenError::Invalid) }
             }
@@ -77,6 +78,7 @@ impl Tokens {
                     name: session.name,
                     auth_revision: session.revision,
                     revision_policy: RevisionPolicy::Pinned,
+                    login: None,
                 })
             }
             Self::None => Err(TokenError::Invalid),

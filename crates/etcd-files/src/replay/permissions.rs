@@ -40,7 +40,7 @@ impl Permissions<'_> {
     /// A change of any user or role outdates every token in etcd. A token that passes this check also passes the store's narrower one.
     fn check_keys(&self, action: AuthAction<'_>) -> Verdict {
         let (access, auth_revision) = (self.reader.access(), self.header.auth_revision);
-        let caller = Caller { user: self.header.username.clone(), auth_revision, cluster: false };
+        let caller = Caller { user: self.header.username.clone(), auth_revision, ..Caller::default() };
         Verdict::of(auth_revision >= access.auth_revision() && access.authorize(Some(&caller), action).is_ok())
     }
 

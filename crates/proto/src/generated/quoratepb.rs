@@ -737,7 +737,7 @@ pub struct Command {
     pub author: ::prost::bytes::Bytes,
     #[prost(
         oneof = "command::Operation",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 40, 41, 50, 51, 52, 60, 61, 62, 63, 64, 65, 66, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 40, 41, 50, 51, 52, 60, 61, 62, 63, 64, 65, 66, 70"
     )]
     pub operation: ::core::option::Option<command::Operation>,
 }
@@ -802,6 +802,8 @@ pub mod command {
         ),
         #[prost(message, tag = "31")]
         AuthTokenKeySet(super::AuthTokenKeySet),
+        #[prost(message, tag = "32")]
+        AuthLogout(super::AuthLogout),
         /// Always alone in a raft configuration entry, never in a batch.
         #[prost(message, tag = "40")]
         MemberChange(super::MemberChange),
@@ -877,6 +879,15 @@ pub struct Cost {
 pub struct AuthTokenKeySet {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
+}
+/// Ends one session of a user, from feature level 6 on. The member that proposes it has verified the session's token.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthLogout {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The random number in the token.
+    #[prost(fixed64, tag = "2")]
+    pub session: u64,
 }
 /// Raises the cluster's feature level. Every member runs a release that understands it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1494,6 +1505,9 @@ pub struct Caller {
     /// user then.
     #[prost(bool, tag = "3")]
     pub cluster: bool,
+    /// The session of the caller's simple token, or 0. The command is refused if a logout has ended that session.
+    #[prost(fixed64, tag = "4")]
+    pub session: u64,
 }
 /// A keep-alive in the log. From feature level 3 on, renewals travel as `LeaseRequests` and `LeaseUpdate` instead.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2518,7 +2532,7 @@ pub struct AuthRecord {
     #[prost(bytes = "bytes", tag = "5")]
     pub token_key: ::prost::bytes::Bytes,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserRecord {
     /// `password` holds the bcrypt hash.
     #[prost(message, optional, tag = "1")]
@@ -2529,6 +2543,20 @@ pub struct UserRecord {
     /// The auth revision of the newest change of the user's roles or of what they permit.
     #[prost(uint64, tag = "3")]
     pub grants_revision: u64,
+    /// The user's newest logouts, oldest first. They exist from feature level 6 on.
+    #[prost(message, repeated, tag = "4")]
+    pub logouts: ::prost::alloc::vec::Vec<Logout>,
+    /// The auth revision of the newest logout that is not in the list, or 0.
+    #[prost(uint64, tag = "5")]
+    pub forgotten_logout_revision: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Logout {
+    #[prost(fixed64, tag = "1")]
+    pub session: u64,
+    /// The auth revision that the logout created.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
 }
 /// A segment of the revision log, as far as the checkpoint covers it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

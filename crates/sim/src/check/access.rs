@@ -98,7 +98,7 @@ mod tests {
             log.observe_apply(1, &entry(index, 1, vec![(index, operation)]), index).unwrap();
         }
         let revoke = AuthUserRevokeRoleRequest { name: "u".to_owned(), role: "r".to_owned() };
-        let caller = Caller { user: "root".to_owned(), auth_revision: 9, cluster: false };
+        let caller = Caller { user: "root".to_owned(), auth_revision: 9, ..Caller::default() };
         log.observe_apply(1, &entry_of(8, 99, Operation::AuthUserRevokeRole(revoke), caller), 100).unwrap();
         log
     }
@@ -108,7 +108,7 @@ mod tests {
             client: 0,
             member: 1,
             request: Request::Range(RangeRequest { key: "a".into(), ..Default::default() }),
-            caller: Some(Caller { user: "u".to_owned(), auth_revision: 20, cluster: false }),
+            caller: Some(Caller { user: "u".to_owned(), auth_revision: 20, ..Caller::default() }),
             invoked_us,
             completed_us,
             command_id: None,

@@ -165,7 +165,7 @@ impl World {
         }
         let auth_revision = reader.access().auth_revision();
         let user = if client < self.clients.len() { USERS[client % USERS.len()] } else { ROOT };
-        let login = || Caller { user: user.to_owned(), auth_revision, cluster: false };
+        let login = || Caller { user: user.to_owned(), auth_revision, ..Caller::default() };
         Some(self.administrator.logins.entry(client).or_insert_with(login).clone())
     }
 

@@ -181,6 +181,7 @@ impl<'a> Applier<'a> {
                 | Operation::AuthRoleDelete(_)
                 | Operation::AuthRoleGrantPermission(_)
                 | Operation::AuthRoleRevokePermission(_)
+                | Operation::AuthLogout(_)
                 | Operation::AuthTokenKeySet(_)),
             ) => self.change_auth(change),
             // This function applies only the commands in ordinary log entries. A membership change takes effect only as
@@ -561,6 +562,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::AuthRoleGrantPermission(_)
         | Operation::AuthRoleRevokePermission(_)
         | Operation::AuthTokenKeySet(_)
+        | Operation::AuthLogout(_)
         | Operation::MemberAllow(_)
         | Operation::MemberChange(_)
         | Operation::DigestCheck(_)

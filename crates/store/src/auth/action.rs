@@ -113,6 +113,7 @@ impl<'a> AuthAction<'a> {
             | Operation::ClusterVersionSet(_)
             | Operation::DowngradeSet(_)
             | Operation::AuthTokenKeySet(_)
+            | Operation::AuthLogout(_)
             | Operation::MemberAllow(_)
             | Operation::MemberChange(_)
             | Operation::V2Change(_)

@@ -154,9 +154,14 @@ impl AuthView {
 }
 
 /// Returns the user, unless the caller's credentials are older than the creation of the user, its last change of
-/// password, or the last time that auth was disabled.
+/// password, or the last time that auth was disabled, or unless a logout has ended the caller's session.
 fn check_identity<'a>(user: &'a User, caller: &Caller) -> Result<&'a User, AuthError> {
-    if caller.auth_revision < user.identity_revision() { Err(AuthError::AuthOldRevision) } else { Ok(user) }
+    let has_ended = caller.session != 0 && user.logouts().may_have_ended(caller.session, caller.auth_revision);
+    if has_ended || caller.auth_revision < user.identity_revision() {
+        Err(AuthError::AuthOldRevision)
+    } else {
+        Ok(user)
+    }
 }
 
 /// Yields the set of keys that are attached to a lease, or nothing if the lease does not exist.

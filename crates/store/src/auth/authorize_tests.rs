@@ -64,7 +64,7 @@ fn view() -> AuthView {
 }
 
 fn caller(view: &AuthView, user: &str) -> Caller {
-    Caller { user: user.to_owned(), auth_revision: view.revision(), cluster: false }
+    Caller { user: user.to_owned(), auth_revision: view.revision(), ..Caller::default() }
 }
 
 /// Lease 1 has the key c; lease 2 the keys d and z; lease 3 none.

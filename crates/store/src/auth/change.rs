@@ -48,6 +48,7 @@ impl AuthView {
             Operation::AuthRoleGrantPermission(request) => self.grant_permission(request),
             Operation::AuthRoleRevokePermission(request) => self.revoke_permission(request),
             Operation::AuthTokenKeySet(request) => Ok(self.set_token_key(&request.key)),
+            Operation::AuthLogout(request) => Ok(self.log_out(&request.user, request.session)),
             _ => Ok(Changed::No),
         }
     }
@@ -84,6 +85,16 @@ impl AuthView {
             return Changed::No;
         }
         self.token_key = Bytes::copy_from_slice(key);
+        Changed::Yes
+    }
+
+    /// Ends a session. The new auth revision makes the open watches check their permission again.
+    fn log_out(&mut self, name: &str, session: u64) -> Changed {
+        let Some(user) = self.users.get_mut(name).filter(|user| !user.logouts.contains(session)) else {
+            return Changed::No;
+        };
+        self.revision += 1;
+        Arc::make_mut(user).logouts.add(session, self.revision);
         Changed::Yes
     }
 

@@ -7,6 +7,7 @@
 mod action;
 mod authorize;
 mod change;
+mod logouts;
 mod role;
 mod size;
 mod user;
@@ -21,6 +22,7 @@ pub use crate::error::auth::AuthError;
 pub use action::AuthAction;
 pub use authorize::cluster_caller;
 pub(crate) use change::Changed;
+pub use logouts::Logouts;
 pub use role::Role;
 pub use user::User;
 pub use view::AuthView;

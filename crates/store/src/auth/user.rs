@@ -3,6 +3,7 @@
 //! Invariants: role names are sorted, each once; `grants` is unset, or what the roles permit at this auth revision.
 
 use super::ROOT;
+use super::logouts::Logouts;
 use super::role::{Role, reads, writes};
 use crate::kv::range::KeyRange;
 use crate::kv::union::KeyUnion;
@@ -20,6 +21,7 @@ pub struct User {
     pub(super) roles: Vec<String>,
     pub(super) identity_revision: u64,
     pub(super) grants_revision: u64,
+    pub(super) logouts: Logouts,
     pub(super) name: Arc<str>,
     /// They are compiled at their first use, so that a series of changes to a role does not compile it each time.
     pub(super) grants: Derived<Grants>,
@@ -53,6 +55,7 @@ impl User {
             roles: user.roles,
             identity_revision: record.identity_revision,
             grants_revision: record.grants_revision,
+            logouts: Logouts::load(record),
             ..Self::default()
         }
     }
@@ -67,6 +70,8 @@ impl User {
             }),
             identity_revision: self.identity_revision,
             grants_revision: self.grants_revision,
+            logouts: self.logouts.kept.iter().copied().collect(),
+            forgotten_logout_revision: self.logouts.forgotten_revision,
         }
     }
 
@@ -105,6 +110,11 @@ impl User {
     /// before it reads or writes keys.
     pub fn grants_revision(&self) -> u64 {
         self.grants_revision
+    }
+
+    /// Returns the sessions that the user has ended.
+    pub fn logouts(&self) -> &Logouts {
+        &self.logouts
     }
 
     /// Notes that the user's roles or their permissions have changed at this auth revision.

@@ -47,6 +47,7 @@ pub fn classify(operation: &Operation) -> (Kind, Footprint<'_>) {
         Operation::MemberPublish(_) => (Kind::ClusterMemberAttrSet, Footprint::Nothing),
         Operation::DowngradeSet(_) => (Kind::DowngradeInfoSet, Footprint::Nothing),
         Operation::AuthTokenKeySet(_)
+        | Operation::AuthLogout(_)
         | Operation::BackupMark(_)
         | Operation::BackupSeries(_)
         | Operation::BackupReport(_)

@@ -306,7 +306,7 @@ fn read_back(store: &Store) -> Model {
 fn compare_permissions(store: &Store, model: &Model, random: &mut SeededRandom, seed: u64) {
     let reader = store.reader();
     for user in model.users.keys() {
-        let caller = Caller { user: user.clone(), auth_revision: model.revision, cluster: false };
+        let caller = Caller { user: user.clone(), auth_revision: model.revision, ..Caller::default() };
         let (key, range_end) = draw_range(random);
         let inside = || keys().into_iter().filter(|inside| holds(&key, &range_end, inside));
         if inside().next().is_none() {
@@ -347,7 +347,7 @@ fn run(seed: u64) -> (usize, usize) {
         let caller = caller.map(|(user, before)| Caller {
             user: name_of(user, &hostile),
             auth_revision: model.revision.saturating_sub(before).max(1),
-            cluster: false,
+            ..Caller::default()
         });
         let expected = model.apply(caller.as_ref(), &operation);
         let command = Command { id: step, operation: Some(operation.clone()), caller, ..Command::default() };

@@ -179,7 +179,7 @@ impl Machine {
             Some((user, revision)) => (user, revision.parse().expect("a revision")),
             None => (name, self.store().reader().access().auth_revision()),
         };
-        (Some(Caller { user: user.to_owned(), auth_revision, cluster: false }), rest)
+        (Some(Caller { user: user.to_owned(), auth_revision, ..Caller::default() }), rest)
     }
 
     /// A command that goes through the log, if the words say one.

@@ -24,7 +24,7 @@ fn at(wall_ms: u64) -> ClockReading {
 }
 
 fn session() -> Session {
-    Session { name: "us\u{e4}r".into(), revision: 9 }
+    Session::new("us\u{e4}r", 9)
 }
 
 fn key(method: &str, public: &[u8], private: &[u8]) -> anyhow::Result<JwtKey> {
