@@ -147,21 +147,35 @@ function showRestorePoints() {
   if (isCovered) showRestoreCommands(backup, utcText(time));
 }
 
+/**
+ * Returns the next step for the backup's state, and its commands.
+ * @param {BackupReply} status
+ * @returns {[hint: string, ...commands: string[]]}
+ */
+function backupAdviceOf({ url, running, oldest, remedy }) {
+  if (!url) {
+    const start = `quorate ctl backup start s3://BUCKET/PREFIX ${onlyCluster()}`;
+    return ["This cluster has no continuous backup, so it has no restore points. This command starts a backup:", start];
+  }
+
+  const list = `quorate backup list ${shellWord(utf8(url))}`;
+  if (remedy && running) return [`${remedy.advice}:`, ...remedy.commands];
+  if (remedy) return [`${remedy.advice}. The one below it lists the restore points:`, ...remedy.commands, list];
+  if (oldest) return ["This command lists all restore points:", list];
+  return ["No restore point is currently confirmed. This command lists the restore points at the backup destination:", list];
+}
+
 /** @param {BackupReply} status */
 function showBackup(status) {
-  const { url, problem, warnings } = status;
+  const { problem, warnings } = status;
   backup = status;
   showBackupFacts(status);
   say("backup-problem", problem && `The backup is failing: ${plain(problem)}.`);
   say("backup-warnings", warnings.map(warning => `Warning: ${plain(warning)}.`).join("\n"));
 
-  let hint = "No restore point is currently confirmed. This command lists the restore points at the backup destination:";
-  if (status.oldest) hint = "This command lists all restore points:";
-  if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts a backup:";
+  const [hint, ...commands] = backupAdviceOf(status);
   say("backup-hint", hint);
-  const start = `quorate ctl backup start s3://BUCKET/PREFIX ${onlyCluster()}`;
-  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : start;
-  renew($("backup-command"), [commandBox(command)]);
+  renew($("backup-command"), commands.map(command => commandBox(command)));
   showRestorePoints();
 }
 

@@ -5,6 +5,9 @@
 /** These are the times that the dialog offers, in seconds. */
 const REMEDY_TIMES = { 600: "10 minutes", 3600: "1 hour", 86400: "1 day" };
 
+/** Each opening of the dialog increases this number. */
+let remedyTurn = 0;
+
 /** @typedef {Pick<Limit, "scope" | "name">} Target */
 
 /** @param {Target} target */
@@ -64,17 +67,29 @@ function openRemedy({ title, hint, button, time = "", endless = "" }, targets, f
   $("remedy-target-label").hidden = $("remedy-time-label").hidden = !targets.length;
   showFields();
 
+  // The user may close the dialog, or open it for something else, before the reply arrives.
+  const [turn, session] = [++remedyTurn, sessionTurn];
+  const isOpen = () => turn === remedyTurn && $("remedy").open;
+  /** @type {(text: string, tone: Tone) => void} */
+  const report = (text, tone) => {
+    $("remedy-result").className = `notice ${tone}`;
+    if (session === sessionTurn) say("remedy-result", text);
+  };
+  $("remedy-yes").disabled = false;
+
   $("remedy-form").onsubmit = async event => {
     event.preventDefault();
     $("remedy-yes").disabled = true;
     try {
-      say("remedy-result", await act(target(), targets.length ? $("remedy-time").value : "0"));
-      $("remedy").close();
+      report(await act(target(), targets.length ? $("remedy-time").value : "0"), "good");
+      if (isOpen()) $("remedy").close();
       refreshClients();
     } catch (error) {
-      say("remedy-failure", changeFailure(error));
+      const text = changeFailure(error);
+      if (isOpen()) say("remedy-failure", text);
+      else report(text, "bad");
     }
-    $("remedy-yes").disabled = false;
+    if (isOpen()) $("remedy-yes").disabled = false;
   };
   $("remedy").showModal();
 }
@@ -98,8 +113,12 @@ function askLimit(targets) {
       .filter(([kind, text]) => text && (kind === "REQUESTS" || target.scope === "PREFIX"))
       .map(([kind, text, unit]) => ({ ...target, kind, amount: String(Math.round(Number(text) * unit)), dry_run: $("remedy-dry").checked }));
     if (!set.length) throw new Refused("Enter at least one limit.");
+    if (!set.every(({ amount }) => /^\d{1,15}$/.test(amount))) {
+      throw new Refused("A limit is negative or too large. Enter a smaller number, or leave its field empty.");
+    }
 
     await askHome("/v3/quorate/limit", { set, seconds });
+    if (set[0].dry_run) return `A dry run on ${targetText(target)} was started. It only counts what the limit would delay or refuse.`;
     return `The limit on ${targetText(target)} was set.`;
   });
 }

@@ -302,6 +302,8 @@ interface BackupReply extends Partial<Reply> {
   /** This is the age of the oldest change that is not uploaded, or null if there is none. */
   waiting_s: number | null;
   problem: string;
+  /** This says how to make the backup run again. The advice has no final period. */
+  remedy: { advice: string; commands: string[] } | null;
   warnings: string[];
 }
 

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 40] = [
+const EDGES: [(&str, &[&str]); 41] = [
     ("quorate-platform", &[]),
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &["quorate-platform"]),
@@ -60,6 +60,8 @@ const EDGES: [(&str, &[&str]); 40] = [
         "quorate-telemetry",
         &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-dns", "quorate-profile"],
     ),
+    // The server and `ctl` must give the same verdict on a cluster's health.
+    ("quorate-health", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
     // Members and proxies both run as services.
     ("quorate-daemon", &["quorate-go-compat"]),
     // The proxies hold no data. Of the store they use only the arithmetic of key ranges.
@@ -187,6 +189,7 @@ const EDGES: [(&str, &[&str]); 40] = [
     (
         "quorate-server",
         &[
+            "quorate-health",
             "quorate-etcd-releases",
             "quorate-recovery-rules",
             "quorate-go-compat",
@@ -228,6 +231,7 @@ const EDGES: [(&str, &[&str]); 40] = [
     (
         "quorate-cli-ctl",
         &[
+            "quorate-health",
             "quorate-etcd-releases",
             "quorate-server-config",
             "quorate-cli-utl",

@@ -70,8 +70,18 @@ const PARTS: [(&str, &[Tool]); 20] = [
     ),
     ("migration", &[ROOT, OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
     ("cluster", &[ROOT, IP, command!("nginx", "nginx"), command!("haproxy", "haproxy")]),
-    ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
-    ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),
+    (
+        "dashboard",
+        &[
+            OPENSSL,
+            HISTORY,
+            command!("chromium", "chromium"),
+            command!("firefox-esr", "firefox-esr"),
+            command!("certutil", "libnss3-tools"),
+            command!("haproxy", "haproxy"),
+        ],
+    ),
+    ("etcdctl", &[OLD_CLIENT, HISTORY, command!("zsh", "zsh"), command!("fish", "fish")]),
     (
         "faults",
         &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("mkfs.btrfs", "btrfs-progs"), command!("cc", "gcc")],

@@ -9,9 +9,11 @@ use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
 use quorate_net::memory::ConnectionHandle;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::quoratepb::{Caller, LimitStatus};
+use quorate_proto::quoratepb::limit::Scope;
+use quorate_proto::quoratepb::{Caller, Limit, LimitStatus};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::Error;
+use quorate_store::kv::range::prefix_end;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::StoreReader;
 use std::sync::Arc;
@@ -95,8 +97,14 @@ impl Authorized {
 
     /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
     /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
+    ///
+    /// Root sees all limits, and another user those of the prefixes that it may read as a whole.
     pub fn limit_statuses(&self) -> Vec<LimitStatus> {
-        self.api().limit_statuses()
+        let may_see = |limit: &Limit| {
+            let keys = AuthAction::Inspect { key: &limit.name, range_end: &prefix_end(&limit.name) };
+            self.check(if limit.scope() == Scope::Prefix { keys } else { AuthAction::AuthChange }).is_ok()
+        };
+        self.api().limit_statuses().into_iter().filter(|status| status.limit.as_ref().is_some_and(may_see)).collect()
     }
 
     /// Returns a response header with the given revision.

@@ -70,9 +70,11 @@ impl ApiState {
         !status.sole_voter && has_backlog || self.is_quarantined()
     }
 
-    /// Returns the warning for `ctl health` about an audit log that loses lines.
-    pub fn audit_warning(&self) -> Option<String> {
-        self.audit.as_ref()?.warning()
+    /// Returns this member's warnings for `ctl health`, about its peer port, its part in a recovery and its audit log.
+    pub fn warnings(&self) -> Vec<String> {
+        let peers = self.peers.config();
+        let audit = self.audit.as_ref().and_then(|audit| audit.warning());
+        [peers.trust.warnings(&peers.dialer), self.backup.recovery_warnings(), Vec::from_iter(audit)].concat()
     }
 
     /// Returns the error for the blockers that neither the log nor the store enforces. It takes no lock, because every write

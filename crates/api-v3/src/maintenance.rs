@@ -3,7 +3,7 @@
 use crate::header::header_only;
 use crate::kv::unexpected_reply;
 use bytes::Bytes;
-use quorate_api_core::{Authorized, RepairWait, WriteBlocker};
+use quorate_api_core::{ApiState, Authorized, RepairWait, WriteBlocker};
 use quorate_go_compat::duration_text;
 use quorate_member::Defragmented;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
@@ -110,13 +110,7 @@ pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRe
 
     if release {
         let release = version::QUORATE.to_owned();
-        let peers = call.peers().config();
-        let warnings = [
-            peers.trust.warnings(&peers.dialer),
-            call.backup().recovery_warnings(),
-            Vec::from_iter(call.api().audit_warning()),
-        ]
-        .concat();
+        let warnings = call.api().warnings();
         let timeline = reader.cluster().timeline().id;
         return Ok(framed(&StatusQueryReply { release, warnings, timeline, ..StatusQueryReply::default() }));
     }
@@ -126,13 +120,7 @@ pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRe
     let applied_index = reader.applied_index();
     let node = call.member().status();
     let downgrade_target = reader.cluster().downgrade_target();
-    let text = |blocker| match blocker {
-        WriteBlocker::NoLeader => NO_LEADER.message.into_owned(),
-        WriteBlocker::Stall => "quorate: this member's disk or store hangs".to_owned(),
-        WriteBlocker::Alarm(alarm) => alarm_text(&alarm),
-        WriteBlocker::Refusal(status) => status.message.into_owned(),
-    };
-    let errors = call.api().write_blockers().into_iter().map(text).collect();
+    let errors = status_errors(call.api());
     Ok(framed(&StatusResponse {
         header: Some(call.header(stats.revision)),
         version: version::reported().to_owned(),
@@ -148,6 +136,17 @@ pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRe
         db_size_quota: call.member().limits().quota.reported_bytes(),
         downgrade_info: Some(DowngradeInfo { enabled: !downgrade_target.is_empty(), target_version: downgrade_target }),
     }))
+}
+
+/// Returns the `errors` of a status response.
+pub fn status_errors(api: &ApiState) -> Vec<String> {
+    let text = |blocker| match blocker {
+        WriteBlocker::NoLeader => NO_LEADER.message.into_owned(),
+        WriteBlocker::Stall => "quorate: this member's disk or store hangs".to_owned(),
+        WriteBlocker::Alarm(alarm) => alarm_text(&alarm),
+        WriteBlocker::Refusal(status) => status.message.into_owned(),
+    };
+    api.write_blockers().into_iter().map(text).collect()
 }
 
 /// An alarm as etcd prints it.

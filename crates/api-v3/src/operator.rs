@@ -16,8 +16,6 @@ use quorate_proto::quoratepb::{
     LimitResponse,
 };
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::auth::AuthAction;
-use quorate_store::kv::range::prefix_end;
 use quorate_store::meta::limits::{is_same_limit, permanent_amount};
 use std::net::IpAddr;
 
@@ -65,18 +63,11 @@ pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
     }
     if request.limits {
         response.limits = call.limit_statuses();
-        response.limits.retain(|status| status.limit.as_ref().is_some_and(|limit| may_see(call, limit)));
     }
     if request.events {
         response.events = activity.events();
     }
     framed(&response)
-}
-
-/// Root sees all limits, and another user those of the prefixes that it may read as a whole.
-fn may_see(call: &Authorized, limit: &Limit) -> bool {
-    let keys = AuthAction::Inspect { key: &limit.name, range_end: &prefix_end(&limit.name) };
-    call.check(if limit.scope() == Scope::Prefix { keys } else { AuthAction::AuthChange }).is_ok()
 }
 
 /// Closes the connections that the request selects, except for the caller's own. Selecting a user does not close connections that

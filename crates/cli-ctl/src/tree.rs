@@ -22,7 +22,7 @@ use cluster::{
     SNAPSHOT, TOP,
 };
 use config::CONFIG;
-use keys::{COMPACTION, DEL, GET, HISTORY, PUT, QUORATE_GET, REVISION, ROLLBACK, TXN, WATCH};
+use keys::{COMPACTION, DEL, GET, HISTORY, PUT, QUORATE_COMPACTION, QUORATE_GET, REVISION, ROLLBACK, TXN, WATCH};
 use leases::{LEASE, QUORATE_LEASE};
 use members::{MEMBER, QUORATE_MEMBER};
 use quorate_cli_common::command_line::tree::Command;
@@ -72,7 +72,7 @@ static QUORATE_ROOT: Command<Action> = Command {
     shows_inherited: false,
     example: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",
     children: &[
-        COMPACTION,
+        QUORATE_COMPACTION,
         CONFIG,
         DEL,
         QUORATE_GET,

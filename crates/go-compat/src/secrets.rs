@@ -59,6 +59,30 @@ pub fn shown_value<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
     }
 }
 
+/// Returns the value of the setting `name` as it may be passed on to strangers.
+pub fn shareable_value(name: &str, value: &str) -> String {
+    // The path of a discovery URL is the token with which a member joins.
+    if name == "discovery" { HIDDEN.to_owned() } else { shareable(&shown_value(name, value)) }
+}
+
+/// Returns a text as it may be passed on to strangers. Its URLs also lose their users, queries and fragments, since any of
+/// these may be a token.
+pub fn shareable(text: &str) -> String {
+    let without_credentials = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+        let (user, rest) =
+            rest.rsplit_once('@').map_or((String::new(), rest), |(_, rest)| (format!("{HIDDEN}@"), rest));
+        match rest.split_once(['?', '#']) {
+            Some((address, query)) => {
+                let end = &query[query.trim_end_matches(char::is_whitespace).len()..];
+                format!("{scheme}://{user}{address}?{HIDDEN}{end}")
+            }
+            None => format!("{scheme}://{user}{rest}"),
+        }
+    };
+    redact(text).split_inclusive(char::is_whitespace).map(without_credentials).collect()
+}
+
 /// Returns whether a stray word after the arguments `before` may be a secret that a space has cut off from its flag.
 pub fn may_follow_as_secret(before: &[String]) -> bool {
     let is_credential = |word: &str| word.starts_with('-') && (is_secret(word) || is_user(word));
@@ -195,6 +219,17 @@ mod tests {
         let mut phrases = Phrases::default();
         phrases.note(input);
         phrases.redact(message).into_owned()
+    }
+
+    #[test]
+    fn a_shareable_url_has_no_credentials() {
+        for (text, expected) in [
+            ("to https://token@host/a failed", "to https://(hidden)@host/a failed"),
+            ("s3://bucket/a?key=1&b=2\nnext", "s3://bucket/a?(hidden)\nnext"),
+            ("m1=http://a:1,m2=http://b:2", "m1=http://a:1,m2=http://b:2"),
+        ] {
+            assert_eq!(shareable(text), expected);
+        }
     }
 
     #[test]

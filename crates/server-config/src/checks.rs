@@ -15,6 +15,7 @@ use super::sections::{
 use super::security::{self, ListenAddresses};
 use super::{audit, dns, enforced};
 use quorate_datadir::layout::DataDirectories;
+use quorate_go_compat::secrets;
 use quorate_go_compat::urls::{self, Address};
 use quorate_telemetry::audit::AuditSettings;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ use std::path::PathBuf;
 /// The validated configuration of a member. Its users do not check it again.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The settings that were given, by the names of their flags, without secrets.
+    pub given: BTreeMap<&'static str, String>,
     /// This member's identity, and how it bootstraps or joins its cluster.
     pub cluster: ClusterSettings,
     /// `--data-dir`, resolved, and `--wal-dir`.
@@ -115,6 +118,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     let tokens = auth_token::parse(flags.text("auth-token"), flags.unsigned("auth-token-ttl"))?;
 
     Ok(Config {
+        given: values.iter().map(|(name, value)| (*name, secrets::shareable_value(name, value))).collect(),
         cluster: ClusterSettings {
             name,
             explicit_peer_urls: if flags.is_set("initial-advertise-peer-urls") {

@@ -261,6 +261,7 @@ impl Server {
             lag: member.lag().clone(),
             leader_priority: config.consensus.leader_priority,
             common_settings,
+            given_settings: config.given.clone(),
             metrics,
             features: config.operations.features,
             debug_pages: config.operations.debug_pages,

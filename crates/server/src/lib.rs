@@ -8,6 +8,7 @@ pub mod entry;
 mod http;
 mod join;
 mod metrics_page;
+mod observer;
 mod port;
 mod state;
 mod takeover;

@@ -25,7 +25,7 @@ pub(crate) struct ServerState {
     pub(crate) api: Arc<ApiState>,
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) handle: MemberHandle,
-    /// The connections to the other members, over which the dashboard asks for those that have closed their client ports.
+    /// The connections to the other members, over which it asks for their health.
     pub(crate) peers: Transport,
     pub(crate) withdrawal: Arc<Withdrawal>,
     /// How far this member is behind, if it is a replica.
@@ -34,6 +34,8 @@ pub(crate) struct ServerState {
     pub(crate) leader_priority: i64,
     /// The settings that `ctl health` compares between members.
     pub(crate) common_settings: BTreeMap<&'static str, String>,
+    /// The settings that were given, without secrets, for the support file.
+    pub(crate) given_settings: BTreeMap<&'static str, String>,
     pub(crate) metrics: Arc<Metrics>,
     /// The feature gates, which the metrics show.
     pub(crate) features: Features,
@@ -60,6 +62,17 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
+    /// Returns the ID by which `--only-cluster` names this cluster.
+    pub(crate) fn cluster_name(&self) -> u64 {
+        quorate_health::cluster_name(self.handle.reader().cluster().timeline().id, self.handle.identity().cluster_id)
+    }
+
+    /// Returns the settings that `ctl health` compares, with those that depend on the data.
+    pub(crate) fn compared_settings(&self) -> BTreeMap<String, String> {
+        let settings = self.common_settings.clone().into_iter().chain([("enable-v2", self.serves_v2().to_string())]);
+        settings.map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
     /// Returns whether the v2 API is on. etcd has it off by default, and its data may hold v2 keys and users that are long
     /// forgotten. A member that joins learns where the data came from only with the leader's snapshot.
     pub(crate) fn serves_v2(&self) -> bool {

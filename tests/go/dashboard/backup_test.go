@@ -81,7 +81,7 @@ func TestTheBackup(t *testing.T) {
 	p.await("#backup-facts", "State running", "Upload lag none")
 	shell(t, s, "", "quorate ctl backup stop")
 	p.await("#backup-facts", "State stopped")
-	if list := shell(t, s, "", p.command("#backup-command")); !strings.Contains(list, "any moment from "+time) {
+	if list := shell(t, s, "", p.command("#backup-command > :last-child")); !strings.Contains(list, "any moment from "+time) {
 		t.Errorf("listed: %s", list)
 	}
 }

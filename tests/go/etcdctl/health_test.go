@@ -1,7 +1,10 @@
 package etcdctl
 
 import (
+	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -24,7 +27,8 @@ func TestHealthTellsAMemberThatIsDownWithEachChange(t *testing.T) {
 
 	// The kill may interrupt one call, whose error is logged, and may be the reason instead of the refused connection.
 	reason := ": connection refused\n"
-	if logged := said.Text(); strings.Count(logged, "\n") == 1 && strings.Contains(logged, "retrying of unary invoker failed") {
+	logged := regexp.MustCompile(`(?m)^(Failure|Warning|Summary): .*\n`).ReplaceAllString(said.Text(), "")
+	if strings.Count(logged, "\n") == 1 && strings.Contains(logged, "retrying of unary invoker failed") {
 		reason = " is unhealthy: "
 	} else if logged != "" {
 		t.Errorf("beside that: %s", logged)
@@ -33,5 +37,37 @@ func TestHealthTellsAMemberThatIsDownWithEachChange(t *testing.T) {
 		if told := strings.Count(shown.Text(), text); told != expected {
 			t.Errorf("%q was told %d times:\n%s", text, told, shown.Text())
 		}
+	}
+}
+
+// The remedy for a full store differs between the servers, and must work at each.
+func TestHealthEndsTheAlarmOfOtherServers(t *testing.T) {
+	t.Parallel()
+	for _, binary := range []string{Programs(t).Peer, LastRelease(t)} {
+		s := Single(t, binary, "--quota-backend-bytes=2000000")
+		client := Client(t, s)
+		for err := error(nil); err == nil; {
+			_, err = client.Put(t.Context(), "key", strings.Repeat("v", 100_000))
+		}
+
+		var commands []string
+		Eventually(t, ReadyLimit, "a remedy", func() error {
+			said, _ := runCtl(t, s, "health")
+			if commands = regexp.MustCompile(`(?m)^ +quorate .*`).FindAllString(said, -1); len(commands) == 0 {
+				return Wanted("%s", said)
+			}
+			return nil
+		})
+		remedy := exec.Command("bash", "-ec", strings.Join(commands, "\n"))
+		remedy.Env = append(os.Environ(), "PATH="+filepath.Dir(Programs(t).Control)+":"+os.Getenv("PATH"), "ETCDCTL_ENDPOINTS="+s.ClientURL)
+		if said, err := remedy.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", commands, said)
+		}
+		Eventually(t, ReadyLimit, "the end of the alarm", func() error {
+			if said, err := runCtl(t, s, "health"); err != nil || strings.Contains(said, "Warning") {
+				return Wanted("%s", said)
+			}
+			return nil
+		})
 	}
 }

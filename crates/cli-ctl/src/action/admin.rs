@@ -11,7 +11,7 @@ use quorate_go_compat::flags::Values;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::BackupRequest;
 
-use super::{accounts, member, server_error, survey, warnings};
+use super::{accounts, health, member, server_error, survey};
 use crate::client::{Call, Client};
 use crate::settings::{self, Environment, Settings};
 
@@ -91,9 +91,7 @@ impl AdminClient {
 
     /// Returns the warnings of `health`, as lines for the operator.
     pub fn warnings(&self, urls: &[String]) -> Vec<String> {
-        let endpoints = self.endpoints(urls);
-        let endpoints: Vec<&str> = endpoints.iter().map(String::as_str).collect();
-        self.runtime.block_on(warnings::gather(&self.settings, &self.flags, &endpoints))
+        self.runtime.block_on(health::warnings(&self.settings, &self.flags, &self.endpoints(urls)))
     }
 
     fn call<Request: Call>(&self, urls: &[String], request: Request) -> Result<Request::Reply, Failure> {

@@ -13,25 +13,22 @@ use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 use tokio::time::Instant;
 
 use super::member::MemberArgument;
-use super::{alarm, server_error, warnings};
+use super::{alarm, server_error};
 use crate::client::{Call, Client};
 use crate::invocation::QUORATE_PROGRAM;
 use crate::invocation::{Invocation, printer};
 use crate::settings::Settings;
 use quorate_cli_common::failure::{self, Failure};
-use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::print::{EndpointHealth, Format, Printable, write_out};
 use quorate_cli_common::release::Release;
 use quorate_go_compat::duration_text;
 
-/// The shortest pause between two rounds of `health --watch`.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The beginning of the error of `move-leader` if no endpoint is the leader. `advice` has a hint for it.
 pub(crate) const NO_LEADER_ENDPOINT: &str = "no leader endpoint given";
 
 /// The reason why an endpoint is unhealthy.
 #[derive(Debug, thiserror::Error)]
-enum HealthError {
+pub(super) enum HealthError {
     /// Holds the names of the alarms. As in etcdctl's text, a space follows each.
     #[error("Active Alarm(s): {0}")]
     Alarms(String),
@@ -46,15 +43,17 @@ enum HealthError {
 }
 
 /// The result of one endpoint's health check.
-struct Probe {
-    endpoint: String,
+pub(super) struct Probe {
+    pub(super) endpoint: String,
     took: Duration,
     /// The endpoint's cluster ID, or the reason why it is unhealthy.
-    result: Result<u64, HealthError>,
+    pub(super) result: Result<u64, HealthError>,
+    /// Whether a connection was made, and the login succeeded.
+    pub(super) was_reached: bool,
 }
 
 impl Probe {
-    fn health(&self) -> EndpointHealth {
+    pub(super) fn health(&self) -> EndpointHealth {
         let error = self.result.as_ref().err().map(|error| redact(&error.to_string()).into_owned());
         EndpointHealth { endpoint: redact(&self.endpoint).into_owned(), took: self.took, error }
     }
@@ -65,17 +64,22 @@ async fn endpoints(invocation: &Invocation, settings: &Arc<Settings>) -> Result<
     if !invocation.values.is_set("cluster") {
         return Ok(settings.endpoints.clone());
     }
+    Ok(member_list(settings, true).await?.into_iter().flat_map(|member| member.client_urls).collect())
+}
+
+/// Fetches the members from the configured endpoints.
+pub(super) async fn member_list(settings: &Arc<Settings>, linearizable: bool) -> Result<Vec<pb::Member>, Failure> {
     let client = Client::new(settings).await;
     let mut client = client.map_err(|failure| Failure::failed(failure.message))?;
-    let members = client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await.map_err(|error| {
+    let list = client.call_with_timeout(pb::MemberListRequest { linearizable }).await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::failed(message)
     })?;
-    Ok(members.members.into_iter().flat_map(|member| member.client_urls).collect())
+    Ok(list.members)
 }
 
 /// Reads the global flags. With `--cluster`, an invalid flag gives the exit code of a server error.
-fn settings(invocation: &mut Invocation) -> Result<Arc<Settings>, Failure> {
+pub(super) fn settings(invocation: &mut Invocation) -> Result<Arc<Settings>, Failure> {
     invocation.settings().map_err(|failure| match failure.code {
         failure::ARGUMENTS if invocation.values.is_set("cluster") => Failure::failed(failure.message),
         _ => failure,
@@ -117,115 +121,18 @@ pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `health`: prints one verdict for all endpoints, and repeats it with `--watch`.
-pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut invocation)?;
-    let mut endpoints = endpoints(&invocation, &settings).await?;
-    let follows_members = invocation.values.is_set("cluster");
-    let printer = printer(&settings);
-    let mut interrupt = Interrupt::listen()?;
-    let quiet = Arc::new(settings.quiet());
-    let mut shown: Option<Vec<(String, bool)>> = None;
-    loop {
-        let probes = futures::future::join_all(endpoints.iter().map(|endpoint| {
-            // A connection error is logged when an endpoint goes down, and not again in each round.
-            let was_down = shown.iter().flatten().any(|(known, is_healthy)| *known == redact(endpoint) && !is_healthy);
-            probe(if was_down { &quiet } else { &settings }, endpoint)
-        }));
-        let listing = async { if follows_members { members(&quiet, &endpoints).await } else { None } };
-        let (mut probed, listed) = tokio::select! {
-            answers = futures::future::join(probes, listing) => answers,
-            () = interrupt.wait() => return Ok(()),
-        };
-        let listed = listed.unwrap_or_default();
-        let advertised: Vec<String> = listed.iter().flat_map(|member| member.client_urls.clone()).collect();
-        if !advertised.is_empty() && advertised != endpoints {
-            endpoints = advertised;
-            continue;
-        }
-
-        flag_foreign_members(&mut probed);
-        let mut healths: Vec<EndpointHealth> = probed.iter().map(Probe::health).collect();
-        healths.extend(listed.iter().filter_map(unstarted_voter));
-        let state: Vec<Option<&str>> = healths.iter().map(|health| health.error.as_deref()).collect();
-        let verdict = match state.iter().filter(|error| error.is_none()).count() {
-            0 => "unhealthy",
-            healthy if healthy < state.len() => "degraded",
-            _ => "healthy",
-        };
-        // Error texts contain times and addresses, so only a change between healthy and unhealthy prints a new report.
-        let current: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
-        if shown.as_ref() != Some(&current) {
-            printer.print(Printable::EndpointHealth(&healths))?;
-            for warning in warnings::gather(&quiet, &invocation.values, &responsive_endpoints(&probed)).await {
-                eprintln!("{warning}");
-            }
-            if settings.format == Format::Simple {
-                write_out(format!("cluster is {verdict}\n").as_bytes())?;
-            }
-            shown = Some(current);
-        }
-        if !invocation.values.is_set("watch") {
-            let failure = Failure::failed(format!("the cluster is {verdict}"));
-            return if verdict == "healthy" { Ok(()) } else { Err(failure) };
-        }
-        tokio::select! {
-            () = tokio::time::sleep(invocation.values.duration("interval").max(INTERVAL_MIN)) => {}
-            () = interrupt.wait() => return Ok(()),
-        }
-    }
-}
-
-/// Fetches the current members from these endpoints. Returns `None` if no quorum answers.
-async fn members(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<pb::Member>> {
-    let mut client = Client::of_endpoints(settings, endpoints.to_vec()).await.ok()?;
-    Some(client.call_with_timeout(pb::MemberListRequest { linearizable: true }).await.ok()?.members)
-}
-
-/// Reports a voter that has never started as unhealthy. It has no endpoint yet, but counts toward the quorum.
-fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
-    (member.client_urls.is_empty() && !member.is_learner).then(|| EndpointHealth {
-        endpoint: member.peer_urls.join(","),
-        took: Duration::ZERO,
-        error: Some("this voter has never started, or still runs etcd".to_owned()),
-    })
-}
-
-/// Returns the endpoints that can be asked for warnings. The cause of an alarm may be a quota that differs.
-fn responsive_endpoints(probes: &[Probe]) -> Vec<&str> {
-    let answers =
-        |probe: &&Probe| matches!(probe.result, Ok(_) | Err(HealthError::Alarms(_) | HealthError::WritesBlocked(_)));
-    probes.iter().filter(answers).map(|probe| probe.endpoint.as_str()).collect()
-}
-
-/// Marks an endpoint as unhealthy if its cluster ID differs from the most common one. Each member may be healthy by
-/// itself, but a client of all these endpoints would treat them as one cluster.
-fn flag_foreign_members(probes: &mut [Probe]) {
-    let clusters: Vec<u64> = probes.iter().filter_map(|probe| probe.result.as_ref().ok().copied()).collect();
-    let count = |cluster: u64| clusters.iter().filter(|other| **other == cluster).count();
-    // `max_by_key` returns the last maximum, so the reversal lets the first cluster win a tie.
-    let Some(majority) = clusters.iter().rev().copied().max_by_key(|cluster| count(*cluster)) else { return };
-
-    for probe in probes {
-        if let Ok(cluster_id) = probe.result
-            && cluster_id != majority
-        {
-            probe.result = Err(HealthError::ForeignCluster { cluster_id, majority });
-        }
-    }
-}
-
 /// Tests whether an endpoint serves linearizable reads and accepts writes.
-async fn probe(settings: &Arc<Settings>, endpoint: &str) -> Probe {
+pub(super) async fn probe(settings: &Arc<Settings>, endpoint: &str) -> Probe {
     let started = Instant::now();
-    let result = check_health(settings, endpoint).await;
-    Probe { endpoint: endpoint.to_owned(), took: started.elapsed(), result }
+    let (result, was_reached) = match Client::of_endpoints(settings, vec![endpoint.to_owned()]).await {
+        Ok(mut client) => (check_health(&mut client).await, client.was_connected()),
+        Err(failure) => (Err(HealthError::Failed(failure.message)), false),
+    };
+    Probe { endpoint: endpoint.to_owned(), took: started.elapsed(), result, was_reached }
 }
 
 /// Returns the endpoint's cluster ID, or the reason why it is unhealthy.
-async fn check_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, HealthError> {
-    let client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await;
-    let mut client = client.map_err(|failure| HealthError::Failed(failure.message))?;
+async fn check_health(client: &mut Client) -> Result<u64, HealthError> {
     let deadline = client.command_deadline();
     // Any key will do: the answer needs the leader and a quorum. A denied permission counts as an answer.
     match client.call(pb::RangeRequest { key: "health".into(), ..Default::default() }, deadline).await {

@@ -15,6 +15,8 @@ pub(crate) async fn compact(mut invocation: Invocation) -> Result<(), Failure> {
     let revision = parse_int(revision, 10).map_err(Failure::failed)?;
     let physical = invocation.values.is_set("physical");
     let (mut client, _) = invocation.client().await?;
+    super::only_cluster::ensure_cluster(&mut client, &invocation.values).await?;
+
     // A physical compaction can take long, so it has a timeout only if the user gives one.
     let has_timeout = !physical || invocation.values.is_given("command-timeout");
     let deadline = if has_timeout { client.command_deadline() } else { None };

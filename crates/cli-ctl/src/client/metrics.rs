@@ -28,15 +28,22 @@ pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, timeout: D
 }
 
 impl Client {
-    /// Fetches a page from an endpoint, as this client's user. Returns `None` unless the server gives it.
-    pub(crate) async fn page(&self, endpoint: &str, path: &str, deadline: Deadline) -> Option<String> {
+    /// Fetches a page from an endpoint, as this client's user.
+    ///
+    /// # Errors
+    /// Why there is none, for the user.
+    pub(crate) async fn page(&self, endpoint: &str, path: &str, deadline: Deadline) -> Result<String, String> {
         let mut headers = HeaderMap::new();
         if let Some(token) = &self.token {
             headers.insert(TOKEN_KEY, token.clone());
         }
 
-        let (status, text) = before(deadline, page(&self.settings, endpoint, path, headers)).await.ok()?.ok()?;
-        status.is_success().then_some(text)
+        let fetched = before(deadline, page(&self.settings, endpoint, path, headers)).await;
+        match fetched.map_err(|error| error.to_string())?? {
+            (status, text) if status.is_success() => Ok(text),
+            (StatusCode::UNAUTHORIZED, _) => Err("permission denied".to_owned()),
+            (status, _) => Err(format!("the server answers {path} with {status}")),
+        }
     }
 }
 

@@ -159,6 +159,11 @@ impl Client {
         self.call(request, self.command_deadline()).await
     }
 
+    /// Returns whether this client has ever had a connection.
+    pub(crate) fn was_connected(&self) -> bool {
+        self.was_connected
+    }
+
     /// The settings that the client was made with.
     pub(crate) fn settings(&self) -> &Arc<Settings> {
         &self.settings

@@ -2,7 +2,7 @@
 
 use super::{Action, CLUSTER, leaf, topic};
 use crate::action::only_cluster::ONLY_CLUSTER;
-use crate::action::{alarm, backup, downgrade, endpoint, import, snapshot, top};
+use crate::action::{alarm, backup, downgrade, endpoint, health, import, snapshot, top};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use quorate_cli_common::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
@@ -193,14 +193,22 @@ pub(super) const QUORATE_SNAPSHOT: Command<Action> =
     SNAPSHOT.children(&[SNAPSHOT_RESTORE, SNAPSHOT_SAVE.flags(&[ALLOW_STALE]), SNAPSHOT_STATUS]);
 
 pub(super) const HEALTH: Command<Action> =
-    leaf("health [options]", "Checks the health of the cluster, once or continuously", &endpoint::cluster_health)
+    leaf("health [options]", "Checks the health of the cluster, once or continuously", &health::health)
         .group(CLUSTER)
         .flags(&[
             CLUSTER_FLAG,
             Flag::new("interval", Kind::Duration, "time between two checks").or("10s"),
+            Flag::new(
+                "report",
+                Kind::Text,
+                "write this file for a support request, without values or secrets (implies --cluster)",
+            )
+            .with_hint(Hint::File),
             Flag::new("watch", Kind::Bool, "keep checking, and show each change"),
         ])
-        .example("PROGRAM health --cluster\nPROGRAM health --watch --interval=5s");
+        .example(
+            "PROGRAM health --cluster\nPROGRAM health --watch --interval=5s\nPROGRAM health --report=support.json",
+        );
 
 pub(super) const TOP: Command<Action> =
     leaf("top [options]", "Shows a live view of members, request rates, latencies and alarms", &top::top)

@@ -115,15 +115,16 @@ A condition compares ver (or version), c (create), m (mod), val (value) or lease
         )
         .flags(&[Flag::new("interactive", Kind::Bool, "Input transaction in interactive mode").short('i')]);
 
+const PHYSICAL: Flag =
+    Flag::new("physical", Kind::Bool, "'true' to wait for compaction to physically remove all old revisions");
+
+pub(super) const QUORATE_COMPACTION: Command<Action> = COMPACTION.flags(&[ONLY_CLUSTER, PHYSICAL]);
+
 pub(super) const COMPACTION: Command<Action> = Command {
     aliases: &["compact"],
     ..leaf("compaction [options] <revision>", "Compacts the event history in etcd", &maintenance::compact)
         .group(KEY_VALUE)
-        .flags(&[Flag::new(
-            "physical",
-            Kind::Bool,
-            "'true' to wait for compaction to physically remove all old revisions",
-        )])
+        .flags(&[PHYSICAL])
         .example("PROGRAM compaction 1234")
 };
 

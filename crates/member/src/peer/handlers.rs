@@ -1,12 +1,12 @@
-//! Plain HTTP requests on the peer port: to join the cluster, to run a recovery, to hash the history of the keys, and to
-//! promote a learner.
+//! Plain HTTP requests on the peer port: to join the cluster, to run a recovery, to report health, to hash the history of
+//! the keys, and to promote a learner.
 //!
 //! The last two come from etcd's peer protocol, and only tools send them here. Each request is bounded in size and time,
 //! and only one hash is computed at a time.
 
 use super::responses::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::trust::{Caller, Claim, Trust};
-use super::{ETCD_CLUSTER_HEADER, RECOVERY_PATH, Transport};
+use super::{ETCD_CLUSTER_HEADER, HEALTH_PATH, RECOVERY_PATH, Transport};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -34,12 +34,16 @@ pub type JoinHandler = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, Joi
 /// Answers a request of `quorate recover`.
 pub type RecoveryService = Arc<dyn Fn(RecoveryRequest) -> BoxFuture<'static, RecoveryReply> + Send + Sync>;
 
+/// Checks this member's health, and returns the result as JSON.
+pub type HealthService = Arc<dyn Fn() -> BoxFuture<'static, Vec<u8>> + Send + Sync>;
+
 /// The server's handlers for requests to the peer port.
 #[derive(Clone)]
 pub struct Services {
     pub promotion: PromotionHandler,
     pub admission: JoinHandler,
     pub recovery: RecoveryService,
+    pub health: HealthService,
 }
 
 const HASH_PATH: &str = "/members/hashkv";
@@ -120,16 +124,17 @@ impl Handlers {
 
     /// Returns whether [`Self::handle`] serves this path.
     pub(super) fn handles(path: &str) -> bool {
-        path == HASH_PATH || path.starts_with(PROMOTION_PREFIX)
+        path == HASH_PATH || path == HEALTH_PATH || path.starts_with(PROMOTION_PREFIX)
     }
 
     pub(super) async fn handle(&self, request: Request<Body>, transport: &Transport) -> PeerResponse {
-        let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
+        let wanted = if request.uri().path().starts_with(PROMOTION_PREFIX) { Method::POST } else { Method::GET };
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
         let response = match request.uri().path().strip_prefix(PROMOTION_PREFIX) {
             Some(id) => self.promote(id, &request, transport).await,
+            None if request.uri().path() == HEALTH_PATH => self.health(transport).await,
             None => self.hash(request, transport).await,
         };
         response.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
@@ -174,6 +179,12 @@ impl Handlers {
             Ok(reply) => text(StatusCode::OK, reply),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         }
+    }
+
+    async fn health(&self, transport: &Transport) -> Result<PeerResponse, (StatusCode, String)> {
+        // The handler waits for the node, so it must not run on the node's thread.
+        let reply = transport.config().bulk_runtime.spawn((self.services.health)()).await;
+        Ok(text(StatusCode::OK, reply.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?))
     }
 
     async fn promote(

@@ -39,7 +39,7 @@ impl Impairment {
     }
 
     /// Releases before 0.7.0 report no impairment.
-    fn reported_in(response: &Fetched) -> Option<Self> {
+    pub(super) fn reported_in(response: &Fetched) -> Option<Self> {
         let name = response.headers.get(IMPAIRMENT_HEADER)?;
         Some(if name == Self::Quarantined.name() { Self::Quarantined } else { Self::Displaced })
     }
@@ -79,7 +79,7 @@ fn can_serve(voters: usize, answers: &[Option<Impairment>]) -> bool {
     writing.count() > voters / 2 && answers.contains(&None)
 }
 
-async fn fetch_version(transport: &Transport, member: &Member) -> Option<Fetched> {
+pub(super) async fn fetch_version(transport: &Transport, member: &Member) -> Option<Fetched> {
     // Without a connection, the server at that address may belong to another cluster or timeline.
     transport.active_since(member.id)?;
 

@@ -14,6 +14,7 @@ mod frame;
 mod fuzz;
 mod handlers;
 mod headers;
+mod health;
 mod impairment;
 mod keyring;
 mod link;
@@ -35,8 +36,9 @@ mod tests;
 
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
-pub use handlers::{JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
+pub use handlers::{HealthService, JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
 pub use headers::timeline_of;
+pub use health::{PeerHealth, peer_health};
 pub use impairment::{Impairment, can_others_serve, impaired_peers};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;
@@ -61,6 +63,8 @@ pub const JOIN_PATH: &str = "/quorate/join";
 pub const RECOVERY_PATH: &str = "/quorate/recovery";
 /// Path of the report that a member polls while it waits on the data directory of an etcd member.
 pub const TAKEOVER_PATH: &str = "/quorate/takeover";
+/// Path at which a member reports its health to another one.
+const HEALTH_PATH: &str = "/quorate/health";
 /// Header with the cluster id, in hex.
 const CLUSTER_HEADER: &str = "x-cluster-id";
 /// Header with the sender's member id, in hex.

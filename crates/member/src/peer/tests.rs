@@ -121,6 +121,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
             promotion: promotion(),
             admission: Arc::new(|_, _| Box::pin(async { Default::default() })),
             recovery: Arc::new(|_| Box::pin(async { Default::default() })),
+            health: Arc::new(|| Box::pin(async { Vec::new() })),
         },
     ));
     Peer { id, url, mailbox, transport, serving }

@@ -235,6 +235,7 @@ impl Listeners {
             promotion: promotion(server.api.clone(), server.memory_pool.unattributed()),
             admission: join::admission(config, member.handle().clone(), member.peers().clone()),
             recovery: recovery_handler.service(member.handle().clone(), member.lag().clone()),
+            health: crate::observer::service(server.clone()),
         };
         for listener in self.peers {
             tracing::info!(address = listener.address.to_string(), "serving peer traffic");

@@ -6,6 +6,8 @@
 //! limits and closes connections.
 
 mod backup;
+mod health;
+mod logout;
 
 use super::method_not_allowed;
 use super::path::redirect;
@@ -39,6 +41,12 @@ const HISTORY_PATH: &str = "/dashboard/history";
 
 /// The state of the continuous backup, and the times that it can restore.
 const BACKUP_PATH: &str = "/dashboard/backup";
+
+/// The verdict of `ctl health`, with its findings and remedies.
+const HEALTH_PATH: &str = "/dashboard/health";
+
+/// Ends the session of the request's token.
+const LOGOUT_PATH: &str = "/dashboard/logout";
 
 /// The other members that are displaced or quarantined. They may have closed their client ports, so the page cannot ask them.
 const IMPAIRED_PATH: &str = "/dashboard/impaired";
@@ -132,26 +140,36 @@ pub(super) fn respond(
     match path {
         _ if !server.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
-        PATH | HISTORY_PATH | BACKUP_PATH | IMPAIRED_PATH if !matches!(*method, Method::GET | Method::HEAD) => {
+        PATH | HISTORY_PATH | BACKUP_PATH | HEALTH_PATH | IMPAIRED_PATH
+            if !matches!(*method, Method::GET | Method::HEAD) =>
+        {
             Some(method_not_allowed(Some("GET")))
         }
+        LOGOUT_PATH => Some(method_not_allowed(Some("POST"))),
         PATH => Some(page()),
         _ => None,
     }
 }
 
-/// Answers a request for the member's measurements, the backup's restore points or the impaired members, all of which need
-/// authorization. Returns `None` for other requests.
+/// Answers a request for the member's measurements, the backup's restore points, the cluster's health or a logout, all of
+/// which need credentials. Returns `None` for other requests.
 pub(super) fn data<'a, B>(
     server: &'a ServerState,
     origin: Origin,
     request: &http::Request<B>,
     path: &str,
 ) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
-    if !server.http.gateway || !matches!(*request.method(), Method::GET | Method::HEAD) {
+    let methods: &[Method] = if path == LOGOUT_PATH { &[Method::POST] } else { &[Method::GET, Method::HEAD] };
+    if !server.http.gateway || !methods.contains(request.method()) {
         return None;
     }
     match path {
+        HEALTH_PATH => Some(
+            health::respond(server, Request::new(&server.api, origin, request.headers(), false)).boxed().right_future(),
+        ),
+        LOGOUT_PATH => {
+            Some(logout::respond(Request::new(&server.api, origin, request.headers(), false)).boxed().right_future())
+        }
         HISTORY_PATH => {
             Some(measurements(server, Request::new(&server.api, origin, request.headers(), false)).left_future())
         }

@@ -132,8 +132,8 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Drain
     // The metrics take a millisecond and need no authentication, so pages wait for a scheduling slot.
     scheduler::acquire_slot(&origin.connection).await;
     let connection = origin.connection.clone();
-    let response = if path == settings::PATH {
-        settings::respond(server, origin, request.method(), request.headers()).await
+    let response = if path == settings::COMMON_PATH || path == settings::GIVEN_PATH {
+        settings::respond(server, origin, &path, request.method(), request.headers()).await
     } else {
         match dashboard::data(server, origin, &request, &path) {
             Some(history) => history.await,

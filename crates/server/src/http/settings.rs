@@ -1,4 +1,4 @@
-//! `/quorate/settings`: the settings of this member that all members should have in common, as a JSON object of texts.
+//! The pages with this member's settings, each a JSON object of texts.
 
 use super::method_not_allowed;
 use crate::state::ServerState;
@@ -11,12 +11,16 @@ use quorate_net::reply::{JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
 use quorate_store::auth::AuthAction;
 
-pub(super) const PATH: &str = "/quorate/settings";
+/// The settings that all members should have in common.
+pub(super) const COMMON_PATH: &str = "/quorate/settings";
+/// All settings that were given, without secrets.
+pub(super) const GIVEN_PATH: &str = "/quorate/settings/given";
 
-/// Answers a request for the page. It names the backup's URL, so it needs the same permission as the backup's status.
+/// Answers a request for a page. It names the backup's URL, so it needs the same permission as the backup's status.
 pub(super) async fn respond(
     server: &ServerState,
     origin: Origin,
+    path: &str,
     method: &Method,
     headers: &HeaderMap,
 ) -> Response<ReplyBody> {
@@ -26,11 +30,8 @@ pub(super) async fn respond(
 
     let request = Request::new(&server.api, origin, headers, false);
     match request.authorize(AuthAction::Call(ApiMethod::Backup), Freshness::Applied).await {
-        Ok(_) => {
-            let mut settings = serde_json::json!(server.common_settings);
-            settings["enable-v2"] = server.serves_v2().to_string().into();
-            content(JSON, settings.to_string())
-        }
+        Ok(_) if path == GIVEN_PATH => content(JSON, serde_json::json!(server.given_settings).to_string()),
+        Ok(_) => content(JSON, serde_json::json!(server.compared_settings()).to_string()),
         Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
     }
 }

@@ -12,6 +12,7 @@ use prost::Message;
 use quorate_api_core::{ClientProtocol, Origin, Reply};
 use quorate_backup::retention;
 use quorate_go_compat::json::Escapes;
+use quorate_health::Backup;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed};
 use quorate_net::grpc::status::{Code, Status};
@@ -25,7 +26,7 @@ use serde_json::Value;
 /// Answers with the backup's status, or with the error of the call.
 pub(super) async fn respond(server: &ServerState, origin: Origin, token: Option<HeaderValue>) -> Response<ReplyBody> {
     match status(server, origin, token).await {
-        Ok(reply) => content(JSON, summary(reply).to_string()),
+        Ok(reply) => content(JSON, summary(reply, server.cluster_name()).to_string()),
         Err(status) => {
             let code = match status.code {
                 Code::Unauthenticated | Code::InvalidArgument => StatusCode::UNAUTHORIZED,
@@ -51,7 +52,7 @@ async fn status(server: &ServerState, origin: Origin, token: Option<HeaderValue>
 }
 
 /// Returns the fields that the page shows. `BackupReply` in dashboard/script/types.d.ts describes them.
-fn summary(reply: BackupResponse) -> Value {
+fn summary(reply: BackupResponse, cluster: u64) -> Value {
     let state = reply.state.unwrap_or_default();
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     let kept = series.retention.unwrap_or(retention::DEFAULT);
@@ -64,6 +65,7 @@ fn summary(reply: BackupResponse) -> Value {
     let oldest =
         oldest.map(|copy| serde_json::json!({ "revision": copy.revision.to_string(), "unix_s": after(copy.unix_s) }));
 
+    let remedy = Backup { series: series.clone(), problem: mark.problem.clone(), warnings: Vec::new() }.remedy(cluster);
     serde_json::json!({
         "url": series.url,
         "running": series.series_id != 0,
@@ -75,6 +77,7 @@ fn summary(reply: BackupResponse) -> Value {
         "uploaded": uploaded,
         "waiting_s": (reply.waiting_entries > 0).then(|| (reply.unix_s - reply.waiting_since_unix_s).max(1)),
         "problem": mark.problem,
+        "remedy": remedy.map(|(advice, commands)| serde_json::json!({ "advice": advice, "commands": commands })),
         "warnings": reply.warnings,
     })
 }

@@ -149,7 +149,7 @@ async fn connect(settings: &Settings, url: &str) -> Result<(Client, pb::StatusRe
 
 /// The requests run together, so that a member which dies meanwhile costs one timeout.
 async fn ask(client: Client, status: pb::StatusResponse) -> Answer {
-    let page = async |path| client.page(client.endpoint(), path, client.command_deadline()).await;
+    let page = async |path| client.page(client.endpoint(), path, client.command_deadline()).await.ok();
     let (own_status, login, variables, v2, v2_auth) = tokio::join!(
         async { client.clone().call_with_timeout(StatusQuery { release: true, ..Default::default() }).await },
         async { status.leader == 0 || needs_login(&mut client.clone()).await.unwrap_or(true) },

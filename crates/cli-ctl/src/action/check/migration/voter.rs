@@ -101,7 +101,7 @@ impl Voter {
     /// Returns the number of changes to users, passwords and roles, if the voter's metrics show it.
     pub(super) async fn auth_revision(&self) -> Result<Option<i64>, Failed> {
         self.revision().await?;
-        let page = self.client.page(self.client.endpoint(), "/metrics", self.client.command_deadline()).await;
+        let page = self.client.page(self.client.endpoint(), "/metrics", self.client.command_deadline()).await.ok();
         let value = page.and_then(|page| metric(&page, "etcd_debugging_auth_revision")?.parse::<f64>().ok());
         Ok(value.map(|value| value as i64))
     }
