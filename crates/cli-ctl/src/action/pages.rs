@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
@@ -12,8 +13,18 @@ use crate::client::Client;
 use quorate_cli_common::failure::CallError;
 use quorate_store::kv::range::prefix_end;
 
-/// How many keys are read at once.
-const PAGE_KEYS: i64 = 1000;
+/// The size at which a page aims. A request can only limit the number of keys, so that follows from the page before.
+const PAGE_BYTES: usize = 8 << 20;
+/// The keys of the first page, and the fewest of any page.
+pub(crate) const PAGE_KEYS_MIN: i64 = 16;
+const PAGE_KEYS_MAX: i64 = 1000;
+
+/// Returns the number of keys to ask for after a full page.
+pub(crate) fn next_limit(page: &pb::RangeResponse, keys_max: i64) -> i64 {
+    let keys = page.kvs.len();
+    let fitting = (keys * PAGE_BYTES / page.encoded_len().max(1)).min(4 * keys);
+    (fitting as i64).clamp(PAGE_KEYS_MIN, keys_max)
+}
 
 /// The range of all keys with a prefix.
 pub(crate) fn range_of(prefix: &[u8]) -> (Bytes, Bytes) {
@@ -44,7 +55,7 @@ impl Pages {
 
     /// Works like [`Self::new`], for the keys from `key` to before `range_end`.
     pub(crate) fn of_range((key, range_end): (Bytes, Bytes), revision: i64) -> Self {
-        let range = pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+        let range = pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS_MIN, ..Default::default() };
         Self { range, page: VecDeque::new(), is_at_end: false }
     }
 
@@ -71,12 +82,34 @@ impl Pages {
             if self.range.revision == 0 {
                 self.range.revision = reply.header.unwrap_or_default().revision;
             }
-            self.is_at_end = !reply.more;
+            (self.is_at_end, self.range.limit) = (!reply.more, next_limit(&reply, PAGE_KEYS_MAX));
             if let Some(last) = reply.kvs.last() {
                 self.range.key = [last.key.as_ref(), b"\0"].concat().into();
             }
             self.page = reply.kvs.into();
         }
         Ok(self.page.pop_front())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn large_values_come_in_short_pages() {
+        for (value_bytes, expected) in [(10, [16, 64, 256, 1000]), (100_000, [16, 64, 83, 83]), (1 << 20, [16; 4])] {
+            let pair = KeyValue { value: vec![0; value_bytes].into(), ..KeyValue::default() };
+            let (mut pages, mut limits) = (Pages::new(b"a", 1), Vec::new());
+            while limits.len() < expected.len() {
+                let fetch = async |range: pb::RangeRequest| {
+                    limits.push(range.limit);
+                    let kvs = vec![pair.clone(); range.limit as usize];
+                    Ok(pb::RangeResponse { kvs, more: true, ..Default::default() })
+                };
+                assert!(pages.next_with(fetch).await.is_ok());
+            }
+            assert_eq!(limits, expected);
+        }
     }
 }

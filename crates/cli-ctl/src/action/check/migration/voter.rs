@@ -13,12 +13,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::method::Method;
 
 use super::survey::needs_login;
+use crate::action::pages;
 use crate::action::server_error::{is_invalid_text, is_role_not_found, is_user_not_found};
 use crate::client::{Call, Client, metric};
 
-/// The size that a page of keys aims at, and the bounds on its number of keys.
-const PAGE_BYTES: usize = 8 << 20;
-const PAGE_KEYS: (usize, usize) = (16, 10_000);
+/// The most keys of a page.
+const PAGE_KEYS_MAX: i64 = 10_000;
 /// The number of users or roles that are read together.
 const READS_MAX: usize = 16;
 
@@ -61,13 +61,13 @@ impl Voter {
 
     /// Reads and hashes all keys that exist at a revision.
     pub(super) async fn hash_of_keys(&self, revision: i64) -> Result<u64, Failed> {
-        let (mut hash, mut key, mut limit) = (0, Bytes::from_static(b"\0"), PAGE_KEYS.0);
+        let (mut hash, mut key, mut limit) = (0, Bytes::from_static(b"\0"), pages::PAGE_KEYS_MIN);
         loop {
             let request = pb::RangeRequest {
                 key,
                 range_end: "\0".into(),
                 revision,
-                limit: limit as i64,
+                limit,
                 serializable: true,
                 ..Default::default()
             };
@@ -77,7 +77,7 @@ impl Voter {
 
             let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(hash) };
             key = [&last.key[..], b"\0"].concat().into();
-            limit = (limit * PAGE_BYTES / page.encoded_len()).min(4 * limit).clamp(PAGE_KEYS.0, PAGE_KEYS.1);
+            limit = pages::next_limit(&page, PAGE_KEYS_MAX);
         }
     }
 
