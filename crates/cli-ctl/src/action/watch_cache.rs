@@ -225,7 +225,7 @@ impl WatchCache {
                 self.revision = kv.mod_revision;
                 self.lost.remove(&kv.key);
                 let (before, after) = match event.r#type() {
-                    EventType::Put => (self.cached.insert(kv.key.clone(), kv.clone()), Some(kv)),
+                    EventType::Put => (insert_copy(&mut self.cached, kv), Some(kv)),
                     EventType::Delete => (self.cached.remove(&kv.key), None),
                 };
                 is_reported |= before.iter().chain(after).any(self.filter);
@@ -353,7 +353,17 @@ fn watch_after(client: &Client, range: &pb::RangeRequest, read: &pb::RangeRespon
 }
 
 fn by_key(read: &pb::RangeResponse) -> Keys {
-    read.kvs.iter().map(|kv| (kv.key.clone(), kv.clone())).collect()
+    let mut keys = Keys::new();
+    for kv in &read.kvs {
+        insert_copy(&mut keys, kv);
+    }
+    keys
+}
+
+/// Enters a key, and returns its earlier value. Without the copies, one key would keep its whole response in memory.
+fn insert_copy(keys: &mut Keys, kv: &KeyValue) -> Option<KeyValue> {
+    let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
+    keys.insert(key.clone(), KeyValue { key, value, ..*kv })
 }
 
 /// Returns the events that turn one state into a later one: deletions first, then puts in the order of their revisions.
@@ -374,6 +384,14 @@ pub(crate) fn as_events(read: &pb::RangeResponse) -> WatchReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cached_key_keeps_none_of_its_response() {
+        let response = Bytes::from(b"kv".to_vec());
+        let kv = KeyValue { key: response.slice(..1), value: response.slice(1..), ..Default::default() };
+        let keys = by_key(&pb::RangeResponse { kvs: vec![kv], ..Default::default() });
+        assert!(response.is_unique() && keys[&b"k"[..]].value == "v");
+    }
 
     #[test]
     fn a_difference_deletes_first_and_then_writes_in_order() {
