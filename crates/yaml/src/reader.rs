@@ -13,6 +13,8 @@ use crate::tree::{Content, Document, Error, Node, Repeat, from_base64};
 
 /// The deepest nesting, also through aliases. It bounds the stack of all code that walks the tree.
 const DEPTH_MAX: usize = 64;
+/// The most lines of a file. Empty ones cost time, but do not count as values.
+const LINES_MAX: usize = 4_000_000;
 /// The longest key. YAML stops at 1,024 characters, but JSON does not. The parser holds the tokens of this many characters.
 const KEY_CHARS_MAX: usize = 1 << 17;
 /// The most places at which a file gets the space that only etcd can do without. The file is parsed once more for each.
@@ -66,6 +68,9 @@ struct Reader<'a> {
 pub fn read(text: &str, dialect: Dialect) -> Result<Document, Error> {
     let line_ends: &[char] = if dialect == Dialect::Etcd { &['\r', '\u{85}', '\u{2028}', '\u{2029}'] } else { &['\r'] };
     let mut text = text.replace("\r\n", "\n").replace(line_ends, "\n");
+    if text.lines().nth(LINES_MAX).is_some() {
+        return Err(Error::new(LINES_MAX + 1, "the file has more than 4 million lines"));
+    }
     ambiguity::check_characters(&text)?;
 
     // etcd takes the `#` of `"a"# note` for the start of a comment, and allows tabs as indentation between brackets.

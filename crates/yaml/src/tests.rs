@@ -120,6 +120,7 @@ fn nesting_and_aliases_are_bounded() {
         assert!(read(&chain(1, 60), dialect).is_ok());
         assert!(refusal(&chain(2, 40), dialect).contains("more than 64 MiB"));
     }
+    assert!(refusal(&"\n".repeat(4_000_001), Dialect::Standard).contains("more than 4 million lines"));
     assert!(refusal(&"- 'a'# b\n".repeat(200), Dialect::Etcd).starts_with("line 101: a comment needs a space"));
 }
 
