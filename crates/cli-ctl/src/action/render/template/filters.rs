@@ -6,12 +6,17 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State};
 
+use super::limits::FILTER_FUEL;
 use super::values::{
     Binary, OperandUse, ensure_present, ensure_usable, invalid, number, parse_bool, with_json_literals,
 };
 
 /// The engine's own filters and tests.
-static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
+static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(|| {
+    let mut environment = Environment::new();
+    environment.set_fuel(Some(FILTER_FUEL));
+    environment
+});
 
 /// The filters that would pass over a missing or binary value, or turn it into text.
 /// Those that only move the items of a list leave a missing item to a later `select` or `default`.

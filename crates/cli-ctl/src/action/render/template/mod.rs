@@ -4,6 +4,7 @@
 //! an error, so `filters` and `operators` put the rules of `values` in front of the engine's own.
 
 mod filters;
+mod limits;
 mod operators;
 mod values;
 
@@ -12,13 +13,14 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Enumerator, Kwargs, Object, Serde, Value, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, context, escape_formatter};
+use minijinja::value::{Enumerator, Kwargs, Object, ObjectExt, Serde, Value, ValueKind};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context, escape_formatter};
 use quorate_dns::instance::{Instance, is_tag, label};
 use quorate_go_compat::user_file;
 
 use super::Keys;
 use super::staging::failed;
+use limits::Written;
 use values::{ensure_usable, invalid, text_or_binary, with_json_literals};
 
 /// The map `keys`.
@@ -40,14 +42,18 @@ impl Object for KeyMap {
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
-        Enumerator::Values(self.values.keys().map(|key| key.as_str().into()).collect())
+        self.mapped_rev_enumerator(|map| Box::new(map.values.keys().map(|key| Value::from(key.as_str()))))
+    }
+
+    fn enumerator_len(self: &Arc<Self>) -> Option<usize> {
+        Some(self.values.len())
     }
 }
 
 /// Fails if a template cannot be read, or has an error of syntax.
 pub(super) fn check(path: &Path) -> Result<(), String> {
     let source = read(path)?;
-    environment().template_from_named_str(&path.to_string_lossy(), &source).map(drop).map_err(|error| error.to_string())
+    operators::check(&environment(Arc::default()), &path.to_string_lossy(), &source).map_err(|error| error.to_string())
 }
 
 /// Reads a template and renders it. `prefix` is the part that the keys lack.
@@ -76,13 +82,17 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
     let env = std::env::vars_os().map(|(name, value)| entry(name.as_encoded_bytes(), value.as_encoded_bytes()));
     let variables = context! { keys => Value::from_dyn_object(keys.clone()), env => Value::from_pairs(env) };
 
-    let mut environment = environment();
+    let written = Arc::<Written>::default();
+    let mut environment = environment(written.clone());
     let (all, key_prefix) = (keys.clone(), prefix.to_owned());
     environment.add_function("instances", move |service: &str, options: Kwargs| {
         instances(&all.values, &key_prefix, service, &wanted_tags(&options)?)
     });
 
-    operators::render(environment, name, source, variables).map_err(|error| {
+    operators::render(environment, name, source, variables, written).map_err(|error| {
+        if error.kind() == ErrorKind::OutOfFuel {
+            return format!("{error}: the template takes too many steps or too much memory");
+        }
         let missing = keys.last_missing.lock().unwrap_or_else(PoisonError::into_inner);
         match may_be_missing_key(&error) && !missing.is_empty() {
             true => format!("{error}; there is no key {:?}", format!("{prefix}{missing}")),
@@ -98,7 +108,7 @@ fn may_be_missing_key(error: &Error) -> bool {
     error.to_string().contains("undefined") && error.detail().is_none_or(may_be_key)
 }
 
-fn environment() -> Environment<'static> {
+fn environment(written: Arc<Written>) -> Environment<'static> {
     let mut environment = Environment::new();
     let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
     environment.set_syntax(syntax.expect("the default delimiters are valid"));
@@ -107,9 +117,14 @@ fn environment() -> Environment<'static> {
     // This makes an error name the value that is missing.
     environment.set_debug(true);
 
-    environment.set_formatter(|out, state, value| {
+    environment.set_fuel(Some(limits::FUEL));
+
+    environment.set_formatter(move |out, state, value| {
+        limits::ensure_small(value)?;
         ensure_usable(state, value)?;
-        escape_formatter(out, state, &with_json_literals(value))
+        let value = with_json_literals(value);
+        written.add(value.as_str().map_or_else(|| value.to_string().len(), str::len))?;
+        escape_formatter(out, state, &value)
     });
 
     filters::add(&mut environment);
@@ -257,6 +272,28 @@ mod tests {
             let in_macro = format!("{{% macro m() %}}{{{{ {expression} }}}}{{% endmacro %}}{{{{ m() }}}}");
             assert_eq!(rendered(&in_macro).as_deref(), Ok(expected), "{expression}");
         }
+    }
+
+    #[test]
+    fn a_template_without_bounds_is_refused() {
+        let repeated =
+            |step: &str| format!("{{% set n = namespace(a='x') %}}{{% for _ in range(99999) %}}{step}{{% endfor %}}");
+        for (source, expected) in [
+            (repeated("{% set n.a = n.a ~ n.a %}"), "a value has more than 128 MiB"),
+            (repeated("{% set n.a = [n.a] %}"), "nested more than 200 deep"),
+            (repeated(&"x".repeat(100_000)), "the output has more than 128 MiB"),
+            (repeated(&format!("{{{{ '{}' }}}}", "x".repeat(100_000))), "the output has more than 128 MiB"),
+            ("{{ 'a\nb' | indent(9000000000) }}".to_owned(), "too much memory"),
+            (format!("{{{{ 1{} }}}}", " + 1".repeat(100_000)), "more than 500 operators"),
+        ] {
+            let error = rendered(&source).map(|text| text.len()).expect_err(expected);
+            assert!(error.contains(expected), "{error:.300}");
+        }
+        assert_eq!(rendered(&format!("{{{{ [{}] | length }}}}", "[1 + 1],".repeat(1_000))).as_deref(), Ok("1000"));
+        assert_eq!(
+            rendered("{{ keys | length }} {{ keys | first }} {{ keys | list | last }}").as_deref(),
+            Ok("10 binary web2/c")
+        );
     }
 
     #[test]

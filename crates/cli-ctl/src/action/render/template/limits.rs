@@ -1,0 +1,86 @@
+//! Bounds the time, the memory and the stack of a template, so that a mistake in it ends in an error.
+//!
+//! The engine's fuel is one budget for steps and bytes. Nested loops over many keys need so much of it that it would allow
+//! gigabytes, so the output and each value have a bound of their own.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use minijinja::Error;
+use minijinja::machinery::{Span, Token};
+use minijinja::value::{Value, ValueKind};
+
+use super::values::invalid;
+
+/// The engine's steps for one rendering. 64 bytes that it processes count as a step.
+pub(super) const FUEL: u64 = 100_000_000;
+/// The most bytes of the output, and of one value.
+const BYTES_MAX: usize = 128 << 20;
+/// The fuel for one call of a filter, which is enough for 64 MiB of JSON.
+pub(super) const FILTER_FUEL: u64 = 8 * BYTES_MAX as u64 / 64;
+/// The memory of an item of a list or map, beside its text.
+const ITEM_BYTES: usize = 32;
+/// The deepest nesting of lists and maps. It is above that of the JSON parser.
+const DEPTH_MAX: usize = 200;
+/// The most operators, filters and subscripts in a row. The compiler recurses for each.
+const CHAIN_MAX: usize = 500;
+
+/// Counts the bytes that a template writes.
+#[derive(Default)]
+pub(super) struct Written(AtomicUsize);
+
+impl Written {
+    pub(super) fn add(&self, bytes: usize) -> Result<(), Error> {
+        if self.0.fetch_add(bytes, Relaxed) + bytes > BYTES_MAX { Err(too_large("the output")) } else { Ok(()) }
+    }
+}
+
+fn too_large(what: &str) -> Error {
+    invalid(format!("{what} has more than {} MiB", BYTES_MAX >> 20))
+}
+
+/// Fails if a text, or a list without the contents of its items, is too large.
+pub(super) fn ensure_short(value: &Value) -> Result<(), Error> {
+    let bytes = value.as_str().map_or_else(|| value.len().unwrap_or(0).saturating_mul(ITEM_BYTES), str::len);
+    if bytes > BYTES_MAX { Err(too_large("a value")) } else { Ok(()) }
+}
+
+/// Fails if a value with all that it holds is too large or too deep.
+pub(super) fn ensure_small(value: &Value) -> Result<(), Error> {
+    bytes_after(value, 0, BYTES_MAX).map(drop)
+}
+
+fn bytes_after(value: &Value, depth: usize, bytes: usize) -> Result<usize, Error> {
+    if depth > DEPTH_MAX {
+        return Err(invalid(format!("a value is nested more than {DEPTH_MAX} deep")));
+    }
+    let own_bytes = ITEM_BYTES + value.as_str().map_or(0, str::len);
+    let bytes = bytes.checked_sub(own_bytes).ok_or_else(|| too_large("a value"))?;
+
+    let mut items = value.as_object().and_then(|object| object.try_iter()).into_iter().flatten();
+    items.try_fold(bytes, |bytes, item| {
+        let item = if value.kind() == ValueKind::Map { value.get_item(&item).unwrap_or_default() } else { item };
+        bytes_after(&item, depth + 1, bytes)
+    })
+}
+
+/// Fails if an expression has too many links.
+pub(super) fn ensure_short_chains(tokens: &[(Token<'_>, Span)]) -> Result<(), Error> {
+    // These are the links so far of the expression in each open bracket, and of the one around them.
+    let (mut outer, mut links) = (Vec::new(), 0);
+    for (token, span) in tokens {
+        match token {
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => outer.push(std::mem::take(&mut links) + 1),
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => links = outer.pop().unwrap_or(0),
+            Token::Comma | Token::VariableStart | Token::BlockStart => links = 0,
+            Token::Str(_) | Token::String(_) | Token::Int(_) => {}
+            Token::Ident(name) if !matches!(*name, "and" | "or" | "if" | "is" | "in") => {}
+            _ => links += 1,
+        }
+        if links > CHAIN_MAX {
+            let line = span.start_line;
+            return Err(invalid(format!("an expression in line {line} has more than {CHAIN_MAX} operators in a row")));
+        }
+    }
+    Ok(())
+}
