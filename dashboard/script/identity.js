@@ -25,8 +25,6 @@ const RECENT_SECONDS = (3 * INTERVAL_MS) / 1000;
  * @property {string} [refusedToken] The member refused this token at the last look.
  * @property {boolean} [isAsked] A look at the member is in progress.
  * @property {boolean} [lacksHistory] The member refused the last request for its history.
- * @property {string} [impairment] The member does not answer, and tells the others that it is displaced or quarantined.
- * @property {boolean} [isElsewhere] Other members reach this member, but the browser does not.
  */
 
 /** @typedef {Map<string, { look: Look, isSettled: boolean }>} Processes */

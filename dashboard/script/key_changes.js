@@ -136,12 +136,13 @@ async function save(edit, revision) {
  * @param {Edit} edit
  * @param {Uint8Array} key
  * @param {string} failure
+ * @param {string} cause Only the report outside the editor has this text.
  */
-function refuseSave(edit, key, failure) {
+function refuseSave(edit, key, failure, cause = "") {
   if (needsLogin) return;
   edit.failure = failure;
   if (isInSight(edit)) return;
-  showOutcome(key, `${failure} ${edit.name ? "New key" : "The editor"} still has your text.`, true);
+  showOutcome(key, `${failure} ${cause} ${edit.name ? "New key" : "The editor"} still has your text.`, true);
 }
 
 /**
@@ -150,9 +151,11 @@ function refuseSave(edit, key, failure) {
  */
 function stopAtConflict(edit, key) {
   edit.sent = undefined;
-  const cause = edit.name ? "it already exists. Select it in the list to edit it" : "it has changed";
-  refuseSave(edit, key, `The key was not saved, because ${cause}.`);
-  if (!edit.name && edit === openEdit()) rereadKey();
+  if (edit.name) return refuseSave(edit, key, "This key already exists. Select it in the list to edit it.");
+
+  // The editor explains the conflict when it has the key's new value.
+  refuseSave(edit, key, "The key was not saved.", "Another client changed it.");
+  return edit === openEdit() ? rereadKey() : undefined;
 }
 
 /**

@@ -21,6 +21,9 @@ function changeUser(name) {
   rightsRevision = undefined;
   forgetRights();
   clearViews();
+  // The page does not poll while it shows the login form, and the empty views have no age.
+  isLost = false;
+  heardAt = Date.now();
 
   if (name && lastUser && name !== lastUser) edits.clear();
   lastUser = name || lastUser;
@@ -126,10 +129,37 @@ $("login-form").onsubmit = async event => {
   }
 };
 
-$("logout").onclick = () => {
+/**
+ * Asks the members in turn to end the session of a token, and returns the outcome as text. A repetition does no harm.
+ * @param {string} ended
+ */
+async function endSession(ended) {
+  for (const base of bases()) {
+    try {
+      await check(base);
+      const signal = AbortSignal.timeout(CALL_LIMIT_MS);
+      const response = await post(base, "/dashboard/logout", {}, signal, { Authorization: ended });
+      if (!response.ok) continue;
+
+      /** @type {LogoutReply} */
+      const reply = await response.json();
+      return reply.ended ? "You have logged out." : `You have logged out of this tab only. ${reply.message}`;
+    } catch {
+      failing.add(base);
+    }
+  }
+  return "You have logged out of this tab, but no member confirmed the end of the session. Its token may stay valid until it expires.";
+}
+
+$("logout").onclick = async () => {
+  const ended = token;
   edits.clear();
   saveInTab("quorate-deletions");
   askLogin();
   history.replaceState(null, "");
-  say("login-reason", "You have logged out.");
+  say("login-reason", "Logging out…");
+
+  const turn = sessionTurn;
+  const outcome = await endSession(ended);
+  if (turn === sessionTurn) say("login-reason", outcome);
 };

@@ -1,10 +1,7 @@
 // This file builds the rows of the member table on the Cluster page.
 
-/** The page warns when a member uses this share of its storage quota. */
+/** The meter changes its colour when a member uses this share of its storage quota. */
 const QUOTA_WARNING = 0.8;
-
-/** The page warns when a replica lags by more than this. The alert QuorateReplicaLags has the same threshold. */
-const LAG_WARNING_SECONDS = 10;
 
 /**
  * Only replicas have this metric.
@@ -12,30 +9,36 @@ const LAG_WARNING_SECONDS = 10;
  */
 const lagOf = ({ last }) => last?.metrics.sums.quorate_replica_lag_seconds;
 
-/** @param {Seen} seen */
-const isLagging = seen => (lagOf(seen) ?? 0) > LAG_WARNING_SECONDS;
-
 /** @param {number} seconds */
 const lagText = seconds => (seconds < 60 ? amount("seconds", seconds) : duration(seconds));
 
 /**
+ * Says why the page has no figures of a member that the others reach.
  * @param {Seen} seen
- * @param {Int64 | undefined} leader
- * @returns {[state: string, tone: Tone]}
  */
-function stateOf(seen, leader) {
-  const { member, status, failure } = seen;
-  if (!member.name && !status) return ["not started", "warn"];
-  if (seen.impairment) return [seen.impairment, "bad"];
-  if (seen.isElsewhere) {
-    return [failure === "unreachable" ? "running; URLs unreachable" : "running; URLs not confirmed", "good"];
-  }
-  if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
-  if (status.errors?.some(error => error.startsWith("quorate: "))) return ["cannot write", "bad"];
-  if (seen.last?.metrics.sums.quorate_quarantined) return ["quarantined", "bad"];
-  if (member.isReplica) return ["replica", knowsLeader(seen) && !isLagging(seen) ? "good" : "warn"];
-  if (status.isLearner) return ["learner", "warn"];
-  return member.ID === leader ? ["leader", "leader"] : ["follower", "good"];
+function reachNote({ failure, lostAt }) {
+  // A verdict from before the failure does not show that the member still runs.
+  const { reply, askedAt = 0 } = currentHealth() ?? {};
+  if (!failure || !reply || Number(lostAt) > askedAt) return "";
+  return ["unreachable", "not responding", "not confirmed"].includes(failure) ? `running; URLs ${failure}` : failure;
+}
+
+/**
+ * @param {Seen} seen
+ * @returns {Cell}
+ */
+function stateCell(seen) {
+  const { member, status, failure, lostAt } = seen;
+  const judged = currentHealth()?.reply?.members.find(({ id }) => id === member.ID);
+  const { state, tone } = judged ?? (isLost ? { state: failure ?? "", tone: "bad" } : { state: "unknown", tone: "warn" });
+
+  const notes = [
+    member.isReplica && state !== "replica" && "replica",
+    member.isReplica && status && !knowsLeader(seen) && "no leader",
+    tone === "bad" ? lostAt && `since ${clock(lostAt)}` : member.name && reachNote(seen),
+  ];
+  const pill = element("span", { className: `pill ${state === "leader" ? state : tone}` }, state);
+  return [pill, ...notes.flatMap(note => (note ? small(note) : [])), ""];
 }
 
 /**
@@ -58,25 +61,15 @@ function dataCell(seen) {
   return [`${size(used)} of ${size(quota)}`, meter, ""];
 }
 
-/**
- * @param {Seen} seen
- * @param {Int64 | undefined} leader
- */
-function memberRow(seen, leader) {
-  const { member, status, last, lostAt, behind = 0 } = seen;
-  const [state, tone] = stateOf(seen, leader);
+/** @param {Seen} seen */
+function memberRow(seen) {
+  const { member, status, last, behind = 0 } = seen;
   const sums = last?.metrics.sums;
   const sample = seen.samples.at(-1);
 
   const name = [member.name || "-", small((member.clientURLs || []).join(" ")), ""];
   const id = element("code", {}, hex(member.ID));
-  const pill = [
-    element("span", { className: `pill ${tone}` }, state),
-    ...(member.isReplica && !status ? [small("replica")] : []),
-    ...(member.isReplica && status && !knowsLeader(seen) ? [small("no leader")] : []),
-    ...(lostAt && tone === "bad" ? [small(`since ${clock(lostAt)}`)] : []),
-    "",
-  ];
+  const pill = stateCell(seen);
   if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
 
   const lag = lagOf(seen);
@@ -107,6 +100,6 @@ function memberRow(seen, leader) {
     [last?.metrics.version || "-", small(`etcd API ${status.version}`), ""],
     id,
   );
-  if (member.ID === leader) made.className = "lead";
+  if (member.ID === leaderId) made.className = "lead";
   return made;
 }

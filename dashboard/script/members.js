@@ -119,49 +119,58 @@ const quotaOf = ({ status, last }) =>
 const inUse = ({ status, last }) =>
   Number(last?.metrics.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);
 
-/** @param {Seen} seen */
+/** @param {Pick<Seen, "status">} seen */
 const knowsLeader = ({ status }) => Boolean(status?.leader) && status?.leader !== "0";
+
+/**
+ * Returns the reply to a call of the poll, or none if it fails. If a member has refused the call, the page notes why.
+ * @template Answer
+ * @param {Promise<Answer>} asked
+ */
+async function unlessFailing(asked) {
+  try {
+    return [await asked];
+  } catch (error) {
+    if (!isTransient(error)) pollRefusal = reason(error);
+    return [];
+  }
+}
+
+/** @param {StatusReply[]} statuses */
+function takeStatuses(statuses) {
+  const newestFirst = statuses.toSorted((one, other) => Number(other.raftTerm || 0) - Number(one.raftTerm || 0));
+  const led = newestFirst.find(status => knowsLeader({ status }));
+  isLeaderless = !led;
+  leaderId = led?.leader ?? "";
+  raftTerm = Number((led ?? newestFirst[0]).raftTerm || 0);
+
+  heardAt = Date.now();
+  storeRevision = Math.max(...statuses.map(({ header }) => Number(header.revision || 0)));
+  const looks = [...processes.values()].map(({ look }) => look);
+  compactRevision = Math.max(...looks.map(({ metrics }) => metrics.sums.etcd_debugging_mvcc_compact_revision || 0));
+}
 
 /**
  * Reads the list of members, looks at each of them, and updates the page's record of its connection.
  * @param {number} waitMs A member that takes longer keeps its last state for now.
  */
 async function lookAtAll(waitMs) {
-  const answer = await call("/v3/cluster/member/list", {}).catch(error => {
-    if (!isTransient(error)) throw error;
-  });
+  pollRefusal = "";
+  const [answer] = await unlessFailing(call("/v3/cluster/member/list", {}));
+  if (needsLogin) return;
   if (answer) takeMembers(answer.members || []);
 
   const all = [...members.values()];
   const reached = Math.max(0, ...all.map(({ status }) => Number(status?.raftAppliedIndex || 0)));
   await Promise.race([Promise.all(all.map(seen => lookAt(seen, reached))), delay(waitMs)]);
-  await Promise.race([findImpaired(), delay(waitMs)]);
 
-  isConnected = all.some(seen => seen.status);
+  const statuses = all.flatMap(({ status }) => status ?? []);
   // A member that is slow to give its first status has not failed yet.
-  isLost = !isConnected && all.every(seen => seen.failure);
-  if (!isConnected) return;
-  heardAt = Date.now();
-  isLeaderless = !all.some(knowsLeader);
-  storeRevision = Math.max(...all.map(({ status }) => Number(status?.header.revision || 0)));
-  compactRevision = Math.max(...all.map(({ last }) => last?.metrics.sums.etcd_debugging_mvcc_compact_revision || 0));
-}
+  const haveFailed = all.every(seen => seen.failure);
+  // If a load balancer sends each request to another member, no look at one member succeeds.
+  if (answer && haveFailed) statuses.push(...(await unlessFailing(call("/v3/maintenance/status", {}))));
 
-/** A member that has withdrawn from its clients looks like one that the browser cannot reach. Only its peers can tell. */
-async function findImpaired() {
-  const all = [...members.values()];
-  const asked = all.find(seen => seen.status && seen.base === "") ?? all.find(seen => seen.status);
-
-  /** @type {Record<string, string>} */
-  let impaired = {};
-  if (asked && all.some(seen => seen.failure)) {
-    try {
-      const response = await request(`${asked.base}/dashboard/impaired`, { headers: authorization() });
-      if (response.ok) impaired = await response.json();
-    } catch {
-      // The last answer stands until the next poll.
-      return;
-    }
-  }
-  for (const seen of all) seen.impairment = seen.failure ? impaired[seen.member.ID] : undefined;
+  isConnected = statuses.length > 0;
+  isLost = !isConnected && haveFailed;
+  if (isConnected) takeStatuses(statuses);
 }

@@ -7,10 +7,15 @@
 let isConnected = false;
 /** The last poll has failed at every member. Before its first answer or failure, the page is neither connected nor lost. */
 let isLost = false;
+/** A member refused the last poll for this reason, such as a block of the browser's address. */
+let pollRefusal = "";
 /** A member last answered a poll at this time, in milliseconds since 1970. */
 let heardAt = Date.now();
 /** Members answer, but none of them knows a leader. */
 let isLeaderless = false;
+/** This member leads in the newest term for which a member knows a leader. */
+let leaderId = "";
+let raftTerm = 0;
 /** This is the highest revision that a member reported at the last poll. */
 let storeRevision = 0;
 /** This is the highest revision of a compaction that a member reported. */

@@ -11,24 +11,20 @@ async function tick() {
   // The state of authentication needs a quorum, so the poll does not wait for it.
   if (needsLogin || !isLeaderless) followLogin();
   if (needsLogin) return;
+
   isTicking = true;
+  await lookAtAll(LOOK_WAIT_MS).finally(() => (isTicking = false));
+  if (needsLogin || isPaused) return;
 
-  try {
-    await lookAtAll(LOOK_WAIT_MS);
-    if (needsLogin || isPaused) return;
-
-    showCluster();
-    offerRenewal();
-    followWatch();
+  showCluster();
+  offerRenewal();
+  followWatch();
+  followHealth();
+  if (isConnected) {
     followSaves();
-    if (isConnected) refreshView();
-    else showAge();
-  } catch (error) {
-    if (needsLogin || isPaused) return;
-    showState("refused", "bad");
-    say("failure", reason(error));
-  } finally {
-    isTicking = false;
+    refreshView();
+  } else {
+    showAge();
   }
 }
 
@@ -49,7 +45,10 @@ async function start() {
 
   document.onvisibilitychange = tick;
   setInterval(() => {
-    if (!document.hidden) showAge();
+    if (document.hidden) return;
+    // A poll can hang for many seconds, and the page ages meanwhile.
+    showHeader();
+    showAge();
     tick();
   }, INTERVAL_MS);
   tick();

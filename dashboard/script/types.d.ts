@@ -10,6 +10,7 @@ type Base64 = string;
 /** This table maps each path that the page calls to its request and its reply. */
 interface Calls {
   "/dashboard/backup": { request: NoFields; reply: BackupReply };
+  "/dashboard/health": { request: NoFields; reply: HealthReply };
   "/v3/auth/authenticate": { request: { name: string; password: string }; reply: Reply & { token: string } };
   "/v3/auth/role/get": { request: { role: string }; reply: Reply & { perm?: Permission[] } };
   "/v3/auth/role/list": { request: NoFields; reply: Reply & { roles?: string[] } };
@@ -305,6 +306,28 @@ interface BackupReply extends Partial<Reply> {
   /** This says how to make the backup run again. The advice has no final period. */
   remedy: { advice: string; commands: string[] } | null;
   warnings: string[];
+}
+
+interface Finding {
+  kind: "failure" | "alarm" | "warning";
+  /** Backticks mark commands in the text. */
+  text: string;
+  /** These commands are the remedy, in this order. */
+  commands: string[];
+}
+
+/** /dashboard/health gives this reply. It has no header. */
+interface HealthReply extends Partial<Reply> {
+  summary: string;
+  tone: Tone;
+  findings: Finding[];
+  members: { id: Int64; state: string; tone: Tone }[];
+}
+
+/** /dashboard/logout gives this reply. The message says why the token stays valid. */
+interface LogoutReply {
+  ended: boolean;
+  message?: string;
 }
 
 interface Login {

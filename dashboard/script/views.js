@@ -63,7 +63,7 @@ function rereadViews() {
 
 function showAge() {
   const { readAt = heardAt } = VIEW_ACTIONS[place.view];
-  const cause = isPaused ? "The dashboard is paused." : isLost ? NO_MEMBER : freshness.failure;
+  const cause = isPaused ? "The dashboard is paused." : isLost ? pollRefusal || NO_MEMBER : freshness.failure;
   const isStale = !needsLogin && (cause || Date.now() - readAt > STALE_MS);
   say("age", isStale ? `This page shows the state of ${timeText(String(Math.floor(readAt / 1000)))}. ${cause}`.trim() : "");
 }

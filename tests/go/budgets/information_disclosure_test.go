@@ -474,7 +474,7 @@ func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
 	s := member(t, "--bcrypt-cost=4")
 	check := func(who, token string, wanted int) {
 		t.Helper()
-		for _, path := range []string{"/dashboard/history", "/dashboard/impaired"} {
+		for _, path := range []string{"/dashboard/history", "/dashboard/health"} {
 			reply := page(t, t.Context(), "GET", s.ClientURL+path, token, "")
 			reply.Body.Close()
 			if reply.StatusCode != wanted {

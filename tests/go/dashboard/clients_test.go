@@ -35,6 +35,17 @@ func TestAClientIsFoundLimitedAndDisconnected(t *testing.T) {
 	p.await("#heaviest", directory)
 
 	p.click("#heaviest button")
+	p.submit("#remedy-form", map[string]string{"#remedy-requests": "1e30"})
+	p.await("#remedy-failure", "too large")
+	p.click("#remedy-dry")
+	p.submit("#remedy-form", map[string]string{"#remedy-requests": "1000"})
+	p.await("#remedy-result", "dry run")
+	p.await("#limits", "(dry run)")
+	p.press("Remove")
+	p.press("Remove limits")
+	p.await("#limits", "no limits")
+
+	p.click("#heaviest button")
 	p.submit("#remedy-form", map[string]string{"#remedy-keys": "60"})
 	p.await("#limits", "prefix:"+directory, "60 keys")
 	if _, err := client.Put(within(t), directory+"more", "v"); err == nil {

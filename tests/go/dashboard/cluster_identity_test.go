@@ -28,6 +28,8 @@ type door struct {
 	refuseHistory int
 	// forged is a metric that gets the value 1.
 	forged string
+	// withheld is a path that gets status 502.
+	withheld string
 }
 
 func newDoor(t *testing.T, start func(http.Handler) *httptest.Server) *door {
@@ -47,7 +49,7 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		note += " with a token"
 	}
 	d.seen = append(d.seen, note)
-	target, forged := d.target, d.forged
+	target, forged, withheld := d.target, d.forged, d.withheld
 	refuses := r.URL.Path == "/dashboard/history" && d.refuseHistory > 0
 	if refuses {
 		d.refuseHistory--
@@ -56,6 +58,10 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	if refuses {
 		w.WriteHeader(http.StatusUnauthorized)
+		return
+	}
+	if r.URL.Path == withheld {
+		w.WriteHeader(http.StatusBadGateway)
 		return
 	}
 	if forged != "" && r.URL.Path == "/metrics" {
@@ -75,6 +81,12 @@ func (d *door) leadTo(s *Server) {
 	d.lock.Lock()
 	defer d.lock.Unlock()
 	d.target, d.seen = target, nil
+}
+
+func (d *door) withhold(path string) {
+	d.lock.Lock()
+	defer d.lock.Unlock()
+	d.withheld = path
 }
 
 func (d *door) requests() []string {
@@ -137,7 +149,7 @@ func (p *page) create(key string) {
 func (p *page) pause() {
 	p.t.Helper()
 	p.press("Pause")
-	p.awaitTrue("!isTicking && !isReadingLogin && freshness.dueAt < Infinity && ![...members.values()].some(seen => seen.isAsked)")
+	p.awaitTrue("!isTicking && !isReadingLogin && !isReadingHealth && freshness.dueAt < Infinity && ![...members.values()].some(seen => seen.isAsked)")
 }
 
 // TestAnAdvertisedURLLeadsElsewhere sends only anonymous requests for metrics to a URL of another cluster, also while the
@@ -169,6 +181,7 @@ func TestAnAdvertisedURLLeadsElsewhere(t *testing.T) {
 			p.await("#editor-note", "was not sent", "another member")
 			p.photograph("not-sent")
 			p.press("Log out")
+			p.await("#login-reason", "You have logged out.")
 			p.logIn()
 			p.await("#login-failure", "was not sent")
 		})
@@ -193,7 +206,7 @@ func TestATwinAtAnAdvertisedURL(t *testing.T) {
 	p.await("#members", "URLs not confirmed")
 	first.Kill()
 	p.await("#state", "no leader")
-	p.await("#warnings", "m0 is not confirmed")
+	p.await("#warnings", "m0 is unreachable")
 	p.photograph("twin")
 }
 
@@ -222,6 +235,7 @@ func TestATwinTakesThePagesAddress(t *testing.T) {
 			p.await("#failure", "Reload")
 			p.photograph("replaced")
 			p.press("Log out")
+			p.await("#login-reason", "no member confirmed")
 			p.logIn()
 			p.await("#login-failure", "was not sent")
 		})
@@ -300,6 +314,25 @@ func TestALoadBalancer(t *testing.T) {
 	p.await("#warnings", followers[0].Name+" is unreachable")
 	p.create("maintenance")
 	p.await("#value", "on")
+}
+
+// TestALoadBalancerThatRotates sends the requests for metrics to one member, and all other requests to another.
+func TestALoadBalancerThatRotates(t *testing.T) {
+	c := StartCluster(t, Programs(t).Server, 2)
+	pages := http.NewServeMux()
+	for at, path := range []string{"/metrics", "/"} {
+		target, err := url.Parse(c.Members[at].ClientURL)
+		Must(t, err)
+		pages.Handle(path, httputil.NewSingleHostReverseProxy(target))
+	}
+	balancer := httptest.NewServer(pages)
+	t.Cleanup(balancer.Close)
+
+	p := openAt(t, balancer.URL+"/dashboard#keys")
+	p.await("#state", "healthy")
+	p.await("#keys", "no keys")
+	put(t, Client(t, c.Leader()), "config", "ours")
+	p.awaitRows("#keys", "config")
 }
 
 // TestURLsThatMeanNothing asks no loopback URL from behind a tunnel, and no http URL from an https page.

@@ -1,11 +1,15 @@
 package dashboard
 
 import (
+	"fmt"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -25,6 +29,57 @@ func TestAMemberThatRefusesWritesIsNotHealthy(t *testing.T) {
 	p.photograph("cannot-write")
 
 	Must(t, os.Rename(directory+".away", directory))
+	p.await("#state", "healthy")
+}
+
+// TestTheHeaderOffersRemedies runs the commands that the page shows.
+func TestTheHeaderOffersRemedies(t *testing.T) {
+	s := Single(t, Programs(t).Server, "--quota-backend-bytes=2000000")
+	client, value := Client(t, s), strings.Repeat("v", 100_000)
+	p := open(t, s, "#keys")
+	follow := func(notice string) {
+		t.Helper()
+		script := fmt.Sprintf("[...document.querySelectorAll(%q)].map(code => code.textContent).join(' && ')", notice+" .command code")
+		shell(t, s, "", do(p, chromedp.Evaluate[string](script)))
+		p.await("#state", "healthy")
+	}
+
+	for number := 0; ; number++ {
+		if _, err := client.Put(within(t), fmt.Sprint("big/", number), value); err != nil {
+			break
+		}
+	}
+	_, err := client.Delete(within(t), "big/", clientv3.WithPrefix())
+	Must(t, err)
+	p.await("#state.bad", "alarm")
+	p.await("#alarms", "NOSPACE", "compaction")
+	p.photograph("full")
+	follow("#alarms")
+	put(t, client, "small", "v")
+
+	directory := filepath.Join(t.TempDir(), "backup")
+	Must(t, os.Mkdir(directory, 0o700))
+	shell(t, s, "", "quorate ctl backup start "+directory)
+	p.press("Backup")
+	p.await("#restore", "quorate recover")
+	Must(t, os.Rename(directory, directory+".away"))
+	put(t, client, "small", "not uploaded")
+	p.await("#state.bad", "backup failing")
+	p.await("#failure", "backup start")
+	p.photograph("backup-failing")
+	follow("#failure")
+}
+
+// TestAnOldVerdictIsNotShown withholds the verdict, while all other calls work.
+func TestAnOldVerdictIsNotShown(t *testing.T) {
+	s, front := Single(t, Programs(t).Server), newDoor(t, httptest.NewServer)
+	front.leadTo(s)
+	p := openAt(t, front.URL+"/dashboard")
+	p.await("#state", "healthy")
+	front.withhold("/dashboard/health")
+	p.await("#state.warn", "health unknown")
+	p.await("#members", "unknown")
+	front.withhold("")
 	p.await("#state", "healthy")
 }
 

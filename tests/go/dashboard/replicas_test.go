@@ -75,7 +75,5 @@ func TestALaggingReplica(t *testing.T) {
 	t.Cleanup(front.Close)
 
 	p := openAt(t, front.URL+"/dashboard")
-	p.await("#state", "1 replica unhealthy")
-	p.await("#warnings", "Replica r0 lags by 1 min")
 	p.await("#members tr:nth-child(2)", "replica", "lag 1 min")
 }

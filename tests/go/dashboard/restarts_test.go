@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -96,6 +97,54 @@ func TestMembersRestart(t *testing.T) {
 	p.press("Keys")
 	p.awaitRows("#keys", "a", "b")
 	p.await("#changes", "after")
+}
+
+// TestEveryPageDuringARollingRestart stops each member in turn, and changes the cluster while that member is away.
+func TestEveryPageDuringARollingRestart(t *testing.T) {
+	c := StartCluster(t, Programs(t).Server, 3)
+	furnish(t, Client(t, c.Members[0]))
+	shell(t, c.Members[0], "", "quorate ctl backup start "+t.TempDir())
+	p := open(t, c.Members[0], "#keys?prefix=config/shop/&key=config/shop/currency")
+	do(p, chromedp.Evaluate[bool]("window.errors = [], onerror = text => errors.push(text), onunhandledrejection = event => errors.push(event.reason.stack), true"))
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+	p.edit("config/shop/timeout", "a draft")
+
+	for at, s := range c.Members {
+		p.awaitTrue("members.size === 3 && [...members.values()].every(seen => seen.status)")
+		s.Signal(syscall.SIGTERM)
+		s.AwaitExit(callLimit)
+		client, name := Client(t, c.Members[(at+1)%3]), "without-"+s.Name
+		put(t, client, "config/shop/"+name, name)
+		claim(t, client, "locks/"+name, grant(t, client, clientv3.LeaseID(at+1)), "")
+		addUser(t, client, name, "config/", "config0", mayRead)
+		p.await("#state", "1 of 3 unreachable")
+
+		for _, view := range []struct{ name, query, box, text string }{
+			{"cluster", "", "#members", "unreachable"},
+			{"keys", "?prefix=config/shop/", "#keys", name},
+			{"keys", "?prefix=config/shop/&key=config/shop/timeout", "#changes", name},
+			{"leases", "", "#leases", name},
+			{"services", "", "#claims", name},
+			{"clients", "", "#clients-gaps", s.Name},
+			{"users", "", "#users", name},
+			{"backup", "", "#backup-facts", "running"},
+		} {
+			p.visit("#" + view.name + view.query)
+			p.await(view.box, view.text)
+			p.photograph(fmt.Sprintf("rolling-%s-%s", s.Name, view.name))
+		}
+		c.Start(s)
+		p.await("#state", "healthy")
+	}
+
+	p.visit("#keys?key=config/shop/timeout")
+	p.press("Save")
+	p.await("#value", "a draft")
+	p.awaitTrue("$('changes').rows.length === 4 && $('age').hidden && $('warnings').hidden")
+	if errors := do(p, chromedp.Evaluate[[]string]("errors")); len(errors) > 0 {
+		t.Errorf("the script failed: %q", errors)
+	}
 }
 
 // TestAWatchLeavesAMemberThatIsCutOff puts a proxy before each peer port, and breaks the links of the page's own member.

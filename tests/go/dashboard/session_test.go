@@ -72,8 +72,12 @@ func TestThePageFollowsTheLogin(t *testing.T) {
 	Must(t, err)
 	p.await("#own-prefixes", "mine/", "more/")
 
+	token := do(p, chromedp.Evaluate[string]("token"))
 	p.press("Log out")
-	p.await("#state", "login required")
+	p.await("#login-reason", "You have logged out.")
+	if accepts(t, s, token) {
+		t.Error("the token is valid after the logout")
+	}
 	_, err = root.AuthDisable(within(t))
 	Must(t, err)
 	p.await("#keys", "mine/", "secret/")

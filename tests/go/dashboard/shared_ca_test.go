@@ -16,7 +16,7 @@ func TestASharedAuthorityIsShownWithItsRemedy(t *testing.T) {
 	s.AwaitReady()
 
 	p := open(t, s, "")
-	p.await("#warnings", "Security warning for m0: The same certificate authority (CA) signs", "--peer-cert-allowed-cn")
+	p.await("#warnings", "Member m0: one CA signs", "--peer-cert-allowed-cn")
 	p.await("#state", "healthy")
 	p.photograph("shared-authority")
 }

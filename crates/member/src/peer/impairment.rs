@@ -6,7 +6,6 @@
 use super::config::PeerConfig;
 use super::transport::Transport;
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::client::http1::{Fetched, fetch};
@@ -63,14 +62,6 @@ pub async fn can_others_serve(transport: &Transport, own: Impairment) -> bool {
         }
     }
     false
-}
-
-/// Asks the connected members, and returns the IDs of those that report an impairment.
-pub async fn impaired_peers(transport: &Transport) -> Vec<(u64, Impairment)> {
-    let members = transport.config().reader.cluster().members();
-    let ask =
-        async |member: &Member| Some((member.id, Impairment::reported_in(&fetch_version(transport, member).await?)?));
-    join_all(members.iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// A cluster serves if a quorum of its `voters` writes the log, and one of them has a sound store.

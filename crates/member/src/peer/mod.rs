@@ -39,7 +39,7 @@ pub use fetch::post;
 pub use handlers::{HealthService, JoinHandler, PromotionHandler, RecoveryService, Services, read_join, read_recovery};
 pub use headers::timeline_of;
 pub use health::{PeerHealth, peer_health};
-pub use impairment::{Impairment, can_others_serve, impaired_peers};
+pub use impairment::{Impairment, can_others_serve};
 pub(crate) use keyring::Keyring;
 use quorate_net::listen::Listener;
 pub use release::Release;

@@ -23,16 +23,13 @@ use http::header::{
 use http::{Method, Response, StatusCode};
 use quorate_api_core::{Freshness, Origin, Request};
 use quorate_go_compat::json::Escapes;
-use quorate_member::peer::impaired_peers;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{HTML, JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
 use quorate_store::auth::AuthAction;
 use ring::digest::{SHA256, digest};
-use serde_json::Value;
 use std::sync::{Arc, LazyLock};
-use tokio::sync::Mutex;
 
 const PATH: &str = "/dashboard";
 
@@ -47,9 +44,6 @@ const HEALTH_PATH: &str = "/dashboard/health";
 
 /// Ends the session of the request's token.
 const LOGOUT_PATH: &str = "/dashboard/logout";
-
-/// The other members that are displaced or quarantined. They may have closed their client ports, so the page cannot ask them.
-const IMPAIRED_PATH: &str = "/dashboard/impaired";
 
 const PAGE: &str = concat!(
     "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<style>\n",
@@ -73,6 +67,7 @@ const PAGE: &str = concat!(
     include_str!("../../../../dashboard/script/confirmation.js"),
     include_str!("../../../../dashboard/script/outcomes.js"),
     include_str!("../../../../dashboard/script/members.js"),
+    include_str!("../../../../dashboard/script/health.js"),
     include_str!("../../../../dashboard/script/member_rows.js"),
     include_str!("../../../../dashboard/script/charts.js"),
     include_str!("../../../../dashboard/script/rights.js"),
@@ -140,9 +135,7 @@ pub(super) fn respond(
     match path {
         _ if !server.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
-        PATH | HISTORY_PATH | BACKUP_PATH | HEALTH_PATH | IMPAIRED_PATH
-            if !matches!(*method, Method::GET | Method::HEAD) =>
-        {
+        PATH | HISTORY_PATH | BACKUP_PATH | HEALTH_PATH if !matches!(*method, Method::GET | Method::HEAD) => {
             Some(method_not_allowed(Some("GET")))
         }
         LOGOUT_PATH => Some(method_not_allowed(Some("POST"))),
@@ -176,25 +169,8 @@ pub(super) fn data<'a, B>(
         BACKUP_PATH => {
             Some(backup::respond(server, origin, request.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
         }
-        IMPAIRED_PATH => {
-            Some(impaired(server, Request::new(&server.api, origin, request.headers(), false)).boxed().right_future())
-        }
         _ => None,
     }
-}
-
-/// Maps the decimal ID of each impaired member to its impairment. It needs the same permission as the member's status.
-async fn impaired(server: &ServerState, request: Arc<Request>) -> Response<ReplyBody> {
-    // Clients must not be able to use up the connections of the other members' peer ports.
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
-
-    if let Err(status) = request.authorize(AuthAction::Call(ApiMethod::Status), Freshness::Applied).await {
-        return json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required));
-    }
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let found = impaired_peers(&server.peers).await;
-    let by_id: Value = found.into_iter().map(|(id, impairment)| (id.to_string(), impairment.name())).collect();
-    content(JSON, by_id.to_string())
 }
 
 /// The measurements need the same permission as the member's status.
