@@ -79,10 +79,20 @@ func do[T any](p *page, action chromedp.Action[T]) T {
 	return value
 }
 
+// evaluate returns the value of a script, in Chromium or in Firefox.
+func evaluate[T any](p *page, script string) (value T) {
+	p.t.Helper()
+	if browser, isFirefox := p.ctx.Value(firefox{}).(*firefox); isFirefox {
+		browser.evaluate(script, &value)
+		return value
+	}
+	return do(p, chromedp.Evaluate[T](script))
+}
+
 // text is what an element shows.
 func (p *page) text(selector string) string {
 	p.t.Helper()
-	text := do(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector)))
+	text := evaluate[string](p, fmt.Sprintf("document.querySelector(%q)?.innerText ?? ''", selector))
 	return strings.Join(strings.Fields(text), " ")
 }
 
@@ -105,7 +115,7 @@ func (p *page) press(text string) {
 	p.t.Helper()
 	script := fmt.Sprintf("(() => { const found = [...document.querySelectorAll('button, a')].find(b => b.innerText === %q && b.checkVisibility() && !b.disabled); found?.click(); return !!found; })()", text)
 	Eventually(p.t, callLimit, "a button", func() error {
-		if !do(p, chromedp.Evaluate[bool](script)) {
+		if !evaluate[bool](p, script) {
 			return Wanted("no button %q on the page: %s", text, p.text("main"))
 		}
 		return nil
@@ -116,14 +126,14 @@ func (p *page) press(text string) {
 func (p *page) write(field, text string) {
 	p.t.Helper()
 	script := fmt.Sprintf("(() => { const field = document.querySelector(%q); field.value = %q; field.dispatchEvent(new Event('input')); return true; })()", field, text)
-	do(p, chromedp.Evaluate[bool](script))
+	evaluate[bool](p, script)
 }
 
 // awaitTrue waits until an expression of the page is true.
 func (p *page) awaitTrue(expression string) {
 	p.t.Helper()
 	Eventually(p.t, callLimit, "the page", func() error {
-		if !do(p, chromedp.Evaluate[bool](expression)) {
+		if !evaluate[bool](p, expression) {
 			return Wanted("%s", expression)
 		}
 		return nil
@@ -137,7 +147,7 @@ func (p *page) submit(form string, fields map[string]string) {
 	for field, value := range fields {
 		script += fmt.Sprintf("document.querySelector(%q).value = %q; ", field, value)
 	}
-	do(p, chromedp.Evaluate[bool](script+fmt.Sprintf("document.querySelector(%q).requestSubmit(); true", form)))
+	evaluate[bool](p, script+fmt.Sprintf("document.querySelector(%q).requestSubmit(); true", form))
 }
 
 // photograph saves a screenshot of the page if DASHBOARD_PICTURES names a directory.

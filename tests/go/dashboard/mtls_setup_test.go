@@ -14,6 +14,20 @@ import (
 	. "quorate/tests/harness"
 )
 
+// openWithCertificate starts Chromium with the CA and the client certificate that were imported in a home directory.
+func openWithCertificate(t *testing.T, home, address string) *page {
+	t.Helper()
+
+	// A browser without a window cannot ask which certificate to show.
+	profile := filepath.Join(home, "profile")
+	Must(t, os.MkdirAll(filepath.Join(profile, "Default"), 0o700))
+	choice := `{"profile":{"content_settings":{"exceptions":{"auto_select_certificate":{"*,*":{"setting":{"filters":[{}]}}}}}}}`
+	Must(t, os.WriteFile(filepath.Join(profile, "Default", "Preferences"), []byte(choice), 0o600))
+	p := openAt(t, address, chromedp.UserDataDir(profile), chromedp.Env("HOME="+home), chromedp.Flag("ignore-certificate-errors", false))
+	t.Cleanup(func() { chromedp.Cancel(context.WithoutCancel(p.ctx)) })
+	return p
+}
+
 // The commands of docs/security.md set up TLS, users and a browser's certificate. Chromium then checks the member's certificate,
 // shows its own, and logs in.
 func TestTheSecureSetupOfTheManual(t *testing.T) {
@@ -49,15 +63,7 @@ echo all is set up; wait`)
 		return nil
 	})
 
-	// A browser without a window cannot ask which certificate to show.
-	profile := filepath.Join(home, "profile")
-	Must(t, os.MkdirAll(filepath.Join(profile, "Default"), 0o700))
-	choice := `{"profile":{"content_settings":{"exceptions":{"auto_select_certificate":{"https://` + address + `,*":{"setting":{"filters":[{}]}}}}}}}`
-	Must(t, os.WriteFile(filepath.Join(profile, "Default", "Preferences"), []byte(choice), 0o600))
-	p := openAt(t, "https://"+address+"/dashboard#keys?prefix=app/",
-		chromedp.UserDataDir(profile), chromedp.Env("HOME="+home), chromedp.Flag("ignore-certificate-errors", false))
-	t.Cleanup(func() { chromedp.Cancel(context.WithoutCancel(p.ctx)) })
-
+	p := openWithCertificate(t, home, "https://"+address+"/dashboard#keys?prefix=app/")
 	p.await("#state", "login required")
 	p.submit("#login-form", map[string]string{"#login-name": "alice", "#login-password": "wonder"})
 	p.await("#user", "alice")
