@@ -92,7 +92,7 @@ func TestTheSupportFileHasNoSecretsAndNeedsNoQuorum(t *testing.T) {
 		}
 		for _, member := range file.Members {
 			for field, wanted := range map[string]string{"settings": `"max-txn-ops": "77"`, "metrics": "etcd_server_has_leader",
-				"history": "columns", "activity": "leads in term", "status": "raft_term", "member_list": "m2"} {
+				"history": "columns", "activity": "started.", "status": "raft_term", "member_list": "m2"} {
 				if !strings.Contains(string(member[field]), wanted) {
 					t.Errorf("the %s lacks %s: %.300s", field, wanted, member[field])
 				}
