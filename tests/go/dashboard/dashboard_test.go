@@ -341,7 +341,7 @@ func TestCharts(t *testing.T) {
 	p := openAt(t, front.URL+"/dashboard#cluster?range=60")
 	highest := func(figure string) {
 		t.Helper()
-		p.awaitTrue(fmt.Sprintf("document.querySelector('#requests-chart').ariaLabel.endsWith('highest %s')", figure))
+		p.awaitTrue(fmt.Sprintf("!!document.querySelector('#requests-chart')?.ariaLabel?.endsWith('highest %s')", figure))
 	}
 	highest("900")
 	p.press("5 min")
