@@ -110,6 +110,7 @@ pub struct Figures {
     pub(crate) certificate_ends_s: BTreeMap<String, i64>,
     pub(crate) replica_lag_s: Option<f64>,
     pub(crate) has_backup_problem: bool,
+    pub(crate) is_dns_zone_full: bool,
     /// The members to which it has lost its connection, or has never had one.
     pub(crate) disconnected: Vec<u64>,
 }
@@ -126,6 +127,7 @@ impl Figures {
                 "quorate_disk_free_bytes" => figures.disk_free_bytes = Some(value),
                 "quorate_replica_lag_seconds" => figures.replica_lag_s = Some(value),
                 "quorate_backup_problem" => figures.has_backup_problem = value > 0.0,
+                "quorate_dns_zone_full" => figures.is_dns_zone_full = value > 0.0,
                 "quorate_certificate_not_after_seconds" => {
                     figures.certificate_ends_s.insert(last_label.to_owned(), value as i64);
                 }

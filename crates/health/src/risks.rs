@@ -20,8 +20,8 @@ const NOT_FOUND: &str = "No such file or directory";
 pub(crate) fn findings(cluster: &Cluster) -> Vec<Finding> {
     let mut of_members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (member, report) in cluster.reports() {
-        for text in report.warnings.iter().cloned().chain(certificates(report, cluster.now_s)).chain(full_disk(report))
-        {
+        let of_metrics = certificates(report, cluster.now_s).chain(full_disk(report)).chain(full_zone(report));
+        for text in report.warnings.iter().cloned().chain(of_metrics) {
             of_members.entry(text).or_default().push(member.label.clone());
         }
     }
@@ -130,6 +130,11 @@ fn full_disk(report: &Report) -> Option<String> {
     (0.0..DISK_FREE_BYTES_MIN)
         .contains(&report.figures.disk_free_bytes?)
         .then(|| "the disk is full: free some space before the member exits".to_owned())
+}
+
+fn full_zone(report: &Report) -> Option<String> {
+    let text = "the DNS zone is full, so the newest instances are not published: delete keys below its prefix";
+    report.figures.is_dns_zone_full.then(|| text.to_owned())
 }
 
 fn certificates(report: &Report, now_s: i64) -> impl Iterator<Item = String> {

@@ -67,3 +67,13 @@ fn a_quota_of_a_prefix_is_full_when_it_refuses_writes() {
         assert!(expected.is_none_or(|text| findings[0].text.contains(text)), "{findings:?}");
     }
 }
+
+#[test]
+fn a_full_dns_zone_is_a_warning() {
+    for (page, warnings) in [("quorate_dns_zone_full 0\n", 0), ("quorate_dns_zone_full 1\n", 1)] {
+        let mut cluster = cluster(&[State::Serving, State::Serving, State::Serving], 1);
+        cluster.members[0].report = Some(Report { leader: 1, figures: Figures::read(page), ..Report::default() });
+        let found = assess(&cluster);
+        assert_eq!(found.all_findings().filter(|finding| finding.text.contains("DNS zone is full")).count(), warnings);
+    }
+}
