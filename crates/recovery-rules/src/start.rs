@@ -91,7 +91,7 @@ pub enum Plan {
         beside: Option<u64>,
     },
     /// It starts as a member that a running cluster has added.
-    Join { cluster_id: u64, member_id: u64, members: Vec<Member> },
+    Join { cluster_id: u64, member_id: u64, members: Vec<Member>, has_new_data: bool },
     /// It goes on with its data and its peers.
     Resume,
     /// It does the same, although `--force-new-cluster` is left in its configuration.

@@ -139,21 +139,21 @@ func TestOnlyNewDataGetsTheRetentionForNewData(t *testing.T) {
 	Must(t, rewrite(t, Client(t, fresh), "busy"))
 }
 
-func TestAMemberThatJoinsGetsNoRetentionForNewData(t *testing.T) {
-	a := newAutomatic(t, 3, "--quorate-new-data-retention=24h")
-	wants := func(s *Server, retention string) {
-		t.Helper()
-		if _, page := Page(t, s.ClientURL+"/quorate/settings"); !strings.Contains(page, `"auto-compaction-retention":"`+retention) {
-			t.Errorf("%s lacks the retention %s: %s", s.Name, retention, page)
-		}
+func TestAMemberThatJoinsFollowsItsClustersRetentionForNewData(t *testing.T) {
+	const flag = "--quorate-new-data-retention=24h"
+	for retention, flags := range map[string][]string{"24h": {flag}, "none": nil} {
+		t.Run(retention, func(t *testing.T) {
+			a := newAutomatic(t, 3, flags...)
+			a.found()
+			a.wipe(a.Members[2])
+			a.Members[2].AddFlags(flag)
+			a.start(a.Members[2])
+			a.AwaitReady()
+			for _, s := range a.Members {
+				if _, page := Page(t, s.ClientURL+"/quorate/settings"); !strings.Contains(page, `"auto-compaction-retention":"`+retention) {
+					t.Errorf("%s lacks the retention %s: %s", s.Name, retention, page)
+				}
+			}
+		})
 	}
-	a.found()
-	for _, s := range a.Members {
-		wants(s, "24h")
-	}
-
-	a.wipe(a.Members[2])
-	a.start(a.Members[2])
-	a.AwaitReady()
-	wants(a.Members[2], "none")
 }

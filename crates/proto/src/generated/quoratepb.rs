@@ -1718,6 +1718,9 @@ pub struct RunningCluster {
     /// Both members have the same `--initial-cluster-token`.
     #[prost(bool, tag = "10")]
     pub shares_token: bool,
+    /// `--quorate-new-data-retention` applies to the cluster's data.
+    #[prost(bool, tag = "11")]
+    pub has_new_data: bool,
 }
 /// A member's answer to one that waits on the data directory of an etcd member.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -14,6 +14,7 @@ use quorate_store::meta::members::share_url;
 pub(super) fn plan(facts: &Facts) -> Plan {
     let own = &facts.settings.own;
     let join = |cluster: &RunningCluster, member_id| Plan::Join {
+        has_new_data: facts.has_new_data(cluster.cluster_id),
         cluster_id: cluster.cluster_id,
         member_id,
         members: cluster.members.clone(),

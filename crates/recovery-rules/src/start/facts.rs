@@ -269,6 +269,11 @@ impl Facts {
             .iter()
             .filter_map(|other| if let PeerStatus::Running(cluster) = &other.status { Some(cluster) } else { None })
     }
+
+    /// Whether a member of this cluster reports that the default retention of new data applies to it.
+    pub(super) fn has_new_data(&self, cluster_id: u64) -> bool {
+        self.running().chain(&self.admission).any(|cluster| cluster.cluster_id == cluster_id && cluster.has_new_data)
+    }
 }
 
 impl Peer {

@@ -27,7 +27,7 @@ pub(super) fn plan(facts: &Facts) -> Plan {
     }
 
     let planned = match (facts.settings.state, clusters.first()) {
-        (InitialClusterState::Existing, Some(cluster)) => join(&facts.settings, cluster),
+        (InitialClusterState::Existing, Some(cluster)) => join(facts, cluster),
         (InitialClusterState::Existing, None) => without_cluster(facts),
         _ => bootstrap(facts, &clusters),
     };
@@ -62,7 +62,8 @@ fn without_cluster(facts: &Facts) -> Result<Plan, StartRefusal> {
     }
 }
 
-fn join(settings: &Settings, cluster: &Cluster) -> Result<Plan, StartRefusal> {
+fn join(facts: &Facts, cluster: &Cluster) -> Result<Plan, StartRefusal> {
+    let settings = &facts.settings;
     let member_id = own_id_in(settings, cluster)?;
     let is_foreign = |version: &&MinorVersion| **version < CLUSTER_VERSION_MIN || Some(**version) > settings.version;
 
@@ -81,7 +82,12 @@ fn join(settings: &Settings, cluster: &Cluster) -> Result<Plan, StartRefusal> {
     } else if cluster.members.iter().filter(|member| is_plain_learner(member)).count() > settings.learners_max {
         Err(StartRefusal::TooManyLearners)
     } else {
-        Ok(Plan::Join { cluster_id: cluster.id, member_id, members: cluster.members.clone() })
+        Ok(Plan::Join {
+            cluster_id: cluster.id,
+            member_id,
+            members: cluster.members.clone(),
+            has_new_data: facts.has_new_data(cluster.id),
+        })
     }
 }
 
@@ -133,7 +139,7 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
             member.client_urls.is_empty() && urls([*member]) == urls([own]) && !is_initial
         };
         match cluster.members.iter().find(is_added) {
-            Some(added) if added.is_learner => return join(settings, cluster),
+            Some(added) if added.is_learner => return join(facts, cluster),
             // A voter may have voted and lost its data without the running members knowing it. Only an operator can rule that out.
             Some(added) => return Err(StartRefusal::AddedAsVoter { cluster_id: cluster.id, member_id: added.id }),
             None => {}

@@ -151,7 +151,12 @@ fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
 }
 
 /// The ids and the first store of a member without data.
-type Start = (wal::Identity, Bootstrap);
+pub(super) struct Start {
+    identity: wal::Identity,
+    bootstrap: Bootstrap,
+    /// Whether the cluster's history is one that `--quorate-new-data-retention` may compact.
+    has_new_data: bool,
+}
 
 /// Asks the other members before anything is written, if the data directory is new. Scripts take a directory that is not empty for a
 /// member's, and start it without the flags for joining. So a failed join must leave nothing.
@@ -191,9 +196,13 @@ fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: &dy
                     "another cluster runs at these addresses; this member makes a new one"
                 );
             }
-            Ok(as_initial_member(&found, data))
+            let (identity, bootstrap) = as_initial_member(&found, data);
+            Ok(Start { identity, bootstrap, has_new_data: data == InitialData::Empty })
         }
-        Plan::Join { cluster_id, member_id, members } => Ok(as_added(cluster_id, member_id, members)),
+        Plan::Join { cluster_id, member_id, members, has_new_data } => {
+            let (identity, bootstrap) = as_added(cluster_id, member_id, members);
+            Ok(Start { identity, bootstrap, has_new_data })
+        }
         Plan::Refuse(refusal) => Err(refusal.into()),
         plan => unreachable!("a member without data has the plan {plan:?}"),
     }
@@ -240,9 +249,9 @@ pub(super) fn open_data(
     let mut identity = kept_identity.unwrap_or_default();
     if !has_wal {
         remove_unused_store(&directories)?;
-        (identity, bootstrap) = start.map_or_else(|| find_start(config, runtime, dialer, ports), Ok)?;
-        // Only a member that bootstraps an empty cluster knows voters. One that joins must not compact a history that others kept.
-        if config.operations.new_data_compaction.is_some() && !has_store && !bootstrap.conf_state.voters.is_empty() {
+        let start = start.map_or_else(|| find_start(config, runtime, dialer, ports), Ok)?;
+        (identity, bootstrap) = (start.identity, start.bootstrap);
+        if config.operations.new_data_compaction.is_some() && !has_store && start.has_new_data {
             directories.mark_new_data()?;
         }
     } else if !has_store {

@@ -69,6 +69,7 @@ struct Admitter {
     is_auto: bool,
     requires_certificate: bool,
     learners_max: u32,
+    has_new_data: bool,
     /// Held while a member is added.
     adding: Mutex<()>,
 }
@@ -81,6 +82,7 @@ pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport)
         is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
         requires_certificate: config.peers.requires_certificate(),
         learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),
+        has_new_data: config.directories.is_new_data(),
         adding: Mutex::new(()),
     });
     Arc::new(move |sender, request| {
@@ -114,6 +116,7 @@ impl Admitter {
             refusal,
             is_allowed,
             shares_token,
+            has_new_data: self.has_new_data,
         }
     }
 
