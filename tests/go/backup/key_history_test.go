@@ -52,5 +52,5 @@ func TestTheHistoryInABackupCrossesCompactionsAndSeries(t *testing.T) {
 	}
 	p.expect(history(`"a" "b" deleted "c" "d" "e"`), 0, "may be missing")
 	p.expect(history(`"A" "B"`, fmt.Sprint("--at=", second), "--decode=tr a-z A-Z"), 0, "")
-	p.expect(history("", "--decode=exit 3"), 1, "--decode failed for revision 2")
+	p.expect(history(`not decoded not decoded deleted not decoded not decoded not decoded`, "--decode=exit 3"), 1, "--decode failed for revision 2")
 }

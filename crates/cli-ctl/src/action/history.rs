@@ -171,19 +171,31 @@ struct Output<'a> {
     differences: Option<Differences>,
     /// The versions so far, in the formats that are one document.
     versions: Vec<KeyVersion>,
+    /// The first failure of the decoder.
+    failure: Option<Failure>,
 }
 
 impl<'a> Output<'a> {
     fn new(printer: Printer, values: &'a Values) -> Self {
         let differences = (!values.is_set("whole")).then(Differences::default);
-        Self { printer, decoder: values.text("decode"), differences, versions: Vec::new() }
+        Self { printer, decoder: values.text("decode"), differences, versions: Vec::new(), failure: None }
     }
 
     async fn add(&mut self, mut version: KeyVersion) -> Result<(), Failure> {
         if !self.decoder.is_empty() && !version.deleted {
-            let failure =
-                |error| Failure::failed(format!("--decode failed for revision {}: {error}", version.revision));
-            version.value = decode(self.decoder, &version.value).await.map_err(failure)?.into();
+            match decode(self.decoder, &version.value).await {
+                Ok(value) => version.value = value.into(),
+                Err(error) => {
+                    let failure =
+                        Failure::failed(format!("--decode failed for revision {}: {error}", version.revision));
+                    if self.printer.format != Format::Simple {
+                        return Err(failure);
+                    }
+                    // The later versions, and above all a deletion, are still of use.
+                    self.failure.get_or_insert(failure);
+                    return print_line(&version, "not decoded");
+                }
+            }
         }
         if self.printer.format != Format::Simple {
             self.versions.push(version);
@@ -191,17 +203,21 @@ impl<'a> Output<'a> {
         }
 
         let change = match &mut self.differences {
-            _ if version.deleted => "deleted".to_owned(),
+            differences if version.deleted => {
+                // A key that is created again has no earlier value to differ from.
+                differences.iter_mut().for_each(|differences| *differences = Differences::default());
+                "deleted".to_owned()
+            }
             Some(differences) => differences.describe(&version.value),
             None => quote(&version.value),
         };
-        write_out(format!("{}revision {}: {change}\n", author_text(&version), version.revision).as_bytes())
+        print_line(&version, &change)
     }
 
     fn finish(self, key: &Bytes, header: Option<pb::ResponseHeader>) -> Result<(), Failure> {
-        let Self { printer, versions, .. } = self;
+        let Self { printer, versions, failure, .. } = self;
         if printer.format == Format::Simple {
-            return Ok(());
+            return failure.map_or(Ok(()), Err);
         }
         let events = versions.iter().map(|version| event(key, version)).collect();
         let mut text = printer.render(Printable::Watch(&WatchReply { header, events, ..Default::default() }))?;
@@ -213,6 +229,10 @@ impl<'a> Output<'a> {
         }
         write_out(&text)
     }
+}
+
+fn print_line(version: &KeyVersion, change: &str) -> Result<(), Failure> {
+    write_out(format!("{}revision {}: {change}\n", author_text(version), version.revision).as_bytes())
 }
 
 fn event(key: &Bytes, it: &KeyVersion) -> Event {
