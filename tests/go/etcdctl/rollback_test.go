@@ -132,3 +132,36 @@ func TestRollback(t *testing.T) {
 		})
 	}
 }
+
+// The test acts as a garbage collector that is too late for every pause.
+func TestRollbackFailsIfRestoredObjectsVanish(t *testing.T) {
+	t.Parallel()
+	server := Single(t, Programs(t).Server)
+	client := Client(t, server)
+	const object = `{"metadata":{"uid":"1"}}`
+	var good int64
+	for _, key := range []string{"r/deleted", "r/ending", "r/kept", "r/replaced", "r/services/specs/shop/web", "r/updated"} {
+		reply, err := client.Put(t.Context(), key, object)
+		Must(t, err)
+		good = reply.Header.Revision
+	}
+	deleted, err := client.Delete(t.Context(), "r/", clientv3.WithPrefix())
+	Must(t, err)
+
+	var said strings.Builder
+	command := exec.Command(Programs(t).Control, "ctl", "--endpoints", server.ClientURL, "rollback", "r/", fmt.Sprint("--to=", good))
+	command.Args[0], command.Stderr = "quorate", &said
+	restored := client.Watch(t.Context(), "r/deleted", clientv3.WithRev(deleted.Header.Revision+1))
+	Must(t, command.Start())
+	<-restored
+	Must(t, second(client.Txn(t.Context()).Then(clientv3.OpDelete("r/deleted"), clientv3.OpDelete("r/replaced"),
+		clientv3.OpPut("r/ending", `{"metadata":{"uid":"1","deletionTimestamp":"2027-01-01T00:00:00Z"}}`),
+		clientv3.OpPut("r/updated", `{"metadata":{"uid":"1"},"status":{}}`)).Commit()))
+	Must(t, second(client.Put(t.Context(), "r/replaced", `{"metadata":{"uid":"2"}}`)))
+
+	err = command.Wait()
+	if err == nil || !strings.HasSuffix(said.String(), `Missing: "r/deleted", "r/ending", "r/replaced"`+"\n") ||
+		!strings.Contains(said.String(), "node ports") {
+		t.Errorf("%v: %s", err, &said)
+	}
+}

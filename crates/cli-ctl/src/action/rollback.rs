@@ -5,16 +5,20 @@
 
 mod difference;
 mod kubernetes;
+mod order;
 mod selection;
 mod write;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use self::difference::{Difference, State, split_off_namespaces};
+use self::difference::{Difference, State, vanished};
+use self::kubernetes::{is_being_deleted, is_object, is_service};
+use self::order::Step;
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
@@ -23,16 +27,18 @@ use super::revision::{point, revision_of, time_of};
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_backup::restore_plan::format_time;
-use quorate_cli_common::failure::Failure;
+use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::{Format, write_out};
 use quorate_cli_common::restored::Restored;
 use quorate_go_compat::{counted, escape, quote};
 
-/// How long Kubernetes' controllers get to see all restored objects, before their namespace lets them create any.
+/// How long Kubernetes' controllers get to see one step, and to act on it.
 const CONTROLLER_PAUSE: Duration = Duration::from_secs(2);
 /// The verb for a key that does not exist.
 const RESTORE: &str = "restore";
+const VANISHED: &str = "restored, but deleted again. If a controller did that, repeat the command while \
+                        kube-controller-manager is stopped. Missing";
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
@@ -68,36 +74,71 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         eprint!("{}", plan_text(&difference, revision, is_dry_run, false));
     }
 
-    let changes = if is_dry_run { Vec::new() } else { difference.in_write_order() };
-    let (mut progress, bytes_max) = (WriteProgress::default(), client.settings().request_bytes_max);
-    let (objects, namespaces) = split_off_namespaces(&changes);
-    let mut written = progress.write(objects, bytes_max, async |batch| commit(&mut client, batch).await).await;
-    if written.is_ok() && !namespaces.is_empty() {
-        tokio::time::sleep(CONTROLLER_PAUSE).await;
-        written = progress.write(namespaces, bytes_max, async |batch| commit(&mut client, batch).await).await;
+    if difference.changes().any(|change| change.wanted.is_some() && is_service(&change.key)) {
+        eprintln!(
+            "Kubernetes reserves the node ports and cluster IPs of restored Services only within 3 minutes, or when an API server \
+             starts. Create no Service until then, and check that no other Service has taken them: kubectl get services -A"
+        );
+    }
+
+    let steps = if is_dry_run { Vec::new() } else { difference.steps() };
+    let mut progress = WriteProgress::default();
+    let mut written = write_steps(&mut client, &steps, &mut progress)
+        .await
+        .map_err(|error| format!("{error}; the rest was not written: check it with --dry-run, and try again"));
+    if written.is_ok() {
+        written = find_vanished(&mut client, &steps, &mut progress).await.map_err(|error| {
+            format!("{error}; it is unknown whether the objects have stayed: check that with --dry-run")
+        });
     }
 
     if is_json {
         write_out(format!("{}\n", report_json(&difference, revision, &progress, shows_values)).as_bytes())?;
-    } else if !changes.is_empty() {
+    } else if !steps.is_empty() {
         let (keys, transactions) =
-            (counted(progress.count as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
+            (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if let Err(error) = written {
-        let message = format!("{error}; the rest was not written: check it with --dry-run, and try again");
-        return Err(Failure::failed(message));
-    }
+    written.map_err(Failure::failed)?;
     let reasons = [
-        ("another client changed in the meantime", &progress.conflicts),
-        ("above the members' --max-request-bytes", &progress.refused),
+        ("another client changed in the meantime, so not written", &progress.conflicts),
+        ("above the members' --max-request-bytes, so not written", &progress.refused),
+        (VANISHED, &progress.vanished),
     ];
     let named = |(reason, keys): (&str, &Vec<Bytes>)| {
         let names: Vec<String> = keys.iter().map(|key| quote(key)).collect();
-        (!names.is_empty()).then(|| format!("{reason}, so not written: {}", names.join(", ")))
+        (!names.is_empty()).then(|| format!("{reason}: {}", names.join(", ")))
     };
     let failures: Vec<String> = reasons.into_iter().filter_map(named).collect();
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
+}
+
+async fn write_steps(client: &mut Client, steps: &[Step], progress: &mut WriteProgress) -> Result<(), CallError> {
+    let bytes_max = client.settings().request_bytes_max;
+    for (position, step) in steps.iter().enumerate() {
+        if position > 0 {
+            tokio::time::sleep(CONTROLLER_PAUSE).await;
+        }
+        // An object is not replaced if its deletion had a conflict.
+        let conflicts: HashSet<&Bytes> = progress.conflicts.iter().collect();
+        let changes: Step = step.iter().filter(|change| !conflicts.contains(&change.key)).cloned().collect();
+        progress.write(&changes, bytes_max, async |batch| commit(client, batch).await).await?;
+    }
+    Ok(())
+}
+
+/// Reads the restored Kubernetes objects again, since no pause is long enough for every controller.
+async fn find_vanished(client: &mut Client, steps: &[Step], progress: &mut WriteProgress) -> Result<(), CallError> {
+    let must_stay = |change: &&Change| {
+        let is_lasting = change.wanted.as_deref().is_some_and(|value| is_object(value) && !is_being_deleted(value));
+        is_lasting && progress.keys.contains(&change.key)
+    };
+    let objects: Vec<&Change> = steps.iter().flatten().filter(must_stay).collect();
+    if !objects.is_empty() {
+        tokio::time::sleep(CONTROLLER_PAUSE).await;
+        progress.vanished = vanished(client, &objects, &progress.revisions).await?;
+    }
+    Ok(())
 }
 
 fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_values: bool) -> String {
@@ -124,9 +165,10 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
         "revision": revision,
         "changes": difference.changes().map(object).collect::<Value>(),
         "on_leases": difference.on_leases.iter().map(name).collect::<Value>(),
-        "written": progress.count,
+        "written": progress.keys.len(),
         "written_revisions": progress.revisions,
         "conflicts": progress.conflicts.iter().map(name).collect::<Value>(),
+        "vanished": progress.vanished.iter().map(name).collect::<Value>(),
         "too_large": progress.refused.iter().map(name).collect::<Value>(),
     })
 }

@@ -1,8 +1,8 @@
-//! Compares the selected keys at two points in time, and orders the writes that undo the difference.
+//! Compares the selected keys at two points in time.
 //!
 //! The comparison lists keys without their values, and reads a few values at a time. Only values that will be written are kept.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use bytes::Bytes;
@@ -11,7 +11,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::kubernetes::{Metadata, is_namespace, may_have_owner};
+use super::kubernetes::{are_different_objects, is_being_deleted};
+use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
 use crate::action::pages::Pages;
@@ -19,7 +20,6 @@ use crate::action::server_error;
 use crate::client::Client;
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::restored::Restored;
-use quorate_go_compat::quote;
 
 /// The most values that are read at once. With the default limit of a request, they take at most 24 MiB.
 const VALUES_MAX: usize = 16;
@@ -90,8 +90,7 @@ fn explain(error: CallError) -> Failure {
 /// The changes of the selected keys since a point in time.
 #[derive(Default)]
 pub(super) struct Difference {
-    /// Each change by its key, with the revision that created the key.
-    changes: BTreeMap<Bytes, (Change, i64)>,
+    changes: BTreeMap<Bytes, Planned>,
     /// Keys that differ, too, but are or were on a lease.
     pub(super) on_leases: BTreeSet<Bytes>,
 }
@@ -144,8 +143,7 @@ impl Difference {
         }
 
         if !is_any_selected {
-            let hint = if selection.name.contains(&b'*') { " A * is a wildcard only with --pattern." } else { "" };
-            eprintln!("Nothing is selected by {}, then or now.{hint}", quote(&selection.name));
+            eprintln!("{}", selection.emptiness());
         }
         Ok(())
     }
@@ -170,79 +168,42 @@ impl Difference {
         }
 
         let created = then.as_ref().or(now.as_ref()).map_or(0, |kv| kv.create_revision);
+        let replaces =
+            then.as_ref().zip(now.as_ref()).is_some_and(|(then, now)| are_different_objects(&then.value, &now.value));
         let wanted = then.map(|kv| Bytes::copy_from_slice(&kv.value));
-        self.changes.insert(key.clone(), (Change::new(key, wanted, now.as_ref()), created));
+        self.changes.insert(key.clone(), Planned { change: Change::new(key, wanted, now.as_ref()), created, replaces });
         Ok(())
     }
 
     /// Returns the changes in the order of their keys.
     pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
-        self.changes.values().map(|(change, _)| change)
+        self.changes.values().map(|planned| &planned.change)
     }
 
-    /// Returns the changes in an order that is safe if readers see only a first part of them.
-    ///
-    /// Keys come back in the order of their creation, since a key rarely refers to a later one. No key is deleted before that.
-    pub(super) fn in_write_order(&self) -> Vec<Change> {
-        let metadata = |change: &Change| Metadata::of(change.wanted.as_ref()?);
-        let mut changes: Vec<_> =
-            self.changes.values().map(|(change, created)| (change, *created, metadata(change))).collect();
-        changes.sort_by_key(|&(change, created, _)| (stage(change), created));
+    pub(super) fn steps(&self) -> Vec<Step> {
+        order::steps(self.changes.values().collect())
+    }
+}
 
-        // Kubernetes' garbage collector deletes an object whose owner is missing, and an owner may have adopted older objects.
-        // A depth-first search therefore puts each owner before its first dependent.
-        let mut unplaced: HashMap<&str, usize> = HashMap::new();
-        unplaced.extend(
-            changes
-                .iter()
-                .enumerate()
-                .filter_map(|(position, (.., metadata))| Some((&*metadata.as_ref()?.uid, position))),
-        );
-        let (mut ordered, mut is_placed) = (Vec::new(), vec![false; changes.len()]);
-        let mut pending: Vec<usize> = (0..changes.len()).rev().collect();
-        while let Some(&position) = pending.last() {
-            let (change, _, metadata) = &changes[position];
-            let mut owners = metadata.iter().flat_map(|metadata| &metadata.owner_references);
-            if let Some(owner) = owners.find_map(|owner| unplaced.remove(&*owner.uid)) {
-                pending.push(owner);
-                continue;
+/// Returns the keys that were deleted after these changes had written them, at the given revisions.
+pub(super) async fn vanished(
+    client: &mut Client,
+    written: &[&Change],
+    revisions: &[i64],
+) -> Result<Vec<Bytes>, CallError> {
+    let mut vanished = Vec::new();
+    for changes in written.chunks(VALUES_MAX) {
+        let keys: Vec<Bytes> = changes.iter().map(|change| change.key.clone()).collect();
+        for (change, now) in changes.iter().zip(State::Cluster { revision: 0 }.values(client, &keys).await?) {
+            // A controller may already have created another object under the same name.
+            let is_same =
+                |kv: &KeyValue| kv.create_revision <= change.revision || revisions.contains(&kv.create_revision);
+            if !now.is_some_and(|kv| is_same(&kv) && !is_being_deleted(&kv.value)) {
+                vanished.push(change.key.clone());
             }
-            if !mem::replace(&mut is_placed[position], true) {
-                ordered.push((*change).clone());
-            }
-            pending.pop();
         }
-        ordered
     }
-}
-
-/// Splits ordered changes before the missing namespaces, if controllers could otherwise replace objects that are being restored.
-///
-/// One transaction does not prevent that. A controller watches each resource separately, and may see an owner before its dependents.
-pub(super) fn split_off_namespaces(changes: &[Change]) -> (&[Change], &[Change]) {
-    let has_dependents = changes.iter().filter_map(|change| change.wanted.as_deref()).any(may_have_owner);
-    let first = changes.iter().position(|change| has_dependents && stage(change) == Stage::MissingNamespace);
-    changes.split_at(first.unwrap_or(changes.len()))
-}
-
-/// The parts of a rollback, in the order in which they are written.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    /// Kubernetes deletes whatever appears in a namespace that is still terminating.
-    ExistingNamespace,
-    Put,
-    Delete,
-    /// An API server creates nothing in a missing namespace, so controllers cannot replace objects that are not back yet.
-    MissingNamespace,
-}
-
-fn stage(change: &Change) -> Stage {
-    match (&change.wanted, is_namespace(&change.key)) {
-        (None, _) => Stage::Delete,
-        (Some(_), false) => Stage::Put,
-        (Some(_), true) if change.revision == 0 => Stage::MissingNamespace,
-        (Some(_), true) => Stage::ExistingNamespace,
-    }
+    Ok(vanished)
 }
 
 #[cfg(test)]
@@ -280,35 +241,68 @@ mod tests {
         assert_eq!(difference.changes().map(|change| change.revision).collect::<Vec<_>>(), [0, 7, 7]);
     }
 
+    fn owned(uid: &str, owner: &str, created: i64) -> Option<KeyValue> {
+        let owner = format!(r#"{{"kind":"Secret","name":"{owner}","uid":"{owner}"}}"#);
+        kv(&format!(r#"{{"metadata":{{"uid":"{uid}","ownerReferences":[{owner}]}}}}"#), 0, created)
+    }
+
+    fn object(uid: &str, created: i64) -> Option<KeyValue> {
+        kv(&format!(r#"{{"metadata":{{"uid":"{uid}"}}}}"#), 0, created)
+    }
+
+    /// Shows the keys of each step, with a minus before those that are deleted.
+    fn steps(difference: &Difference) -> Vec<String> {
+        let name = |change: &Change| {
+            format!("{}{}", if change.wanted.is_none() { "-" } else { "" }, String::from_utf8_lossy(&change.key))
+        };
+        difference.steps().iter().map(|step| step.iter().map(name).collect::<Vec<_>>().join(" ")).collect()
+    }
+
     #[test]
     fn owners_come_before_their_dependents_and_a_missing_namespace_last() {
-        let owned = |uid: &str, owner: &str, created| {
-            kv(&format!(r#"{{"metadata":{{"uid":"{uid}","ownerReferences":[{{"uid":"{owner}"}}]}}}}"#), 0, created)
-        };
         let difference = difference([
             ("r/namespaces/gone", kv("", 0, 1), None),
             ("r/namespaces/terminating", kv("active", 0, 9), kv("terminating", 0, 9)),
             ("new", None, kv("", 0, 2)),
             ("adopted", owned("a", "s", 3), None),
-            ("encrypted", kv("k8s:enc:", 0, 4), None),
-            ("set", owned("s", "elsewhere", 5), None),
+            ("set", owned("s", "d", 4), None),
+            ("deployment", object("d", 5), None),
             ("cycle-1", owned("1", "2", 6), None),
             ("cycle-2", owned("2", "1", 7), None),
         ]);
-        let changes = difference.in_write_order();
-        assert_eq!(split_off_namespaces(&changes).1, &changes[7..]);
-        assert_eq!(split_off_namespaces(&changes[6..]).1, [], "without dependents, one transaction is safe");
-        let keys: Vec<Bytes> = changes.into_iter().map(|change| change.key).collect();
-        let expected = [
-            "r/namespaces/terminating",
-            "set",
-            "adopted",
-            "encrypted",
-            "cycle-1",
-            "cycle-2",
-            "new",
-            "r/namespaces/gone",
-        ];
-        assert_eq!(keys, expected);
+        let first = "r/namespaces/terminating deployment set cycle-2";
+        assert_eq!(steps(&difference), [first, "adopted cycle-1 -new", "r/namespaces/gone"]);
+    }
+
+    #[test]
+    fn without_dependents_there_is_one_step() {
+        let difference = difference([
+            ("r/namespaces/a", object("n", 1), None),
+            ("new", None, kv("", 0, 2)),
+            ("b", object("b", 3), None),
+        ]);
+        assert_eq!(steps(&difference), ["b -new r/namespaces/a"]);
+    }
+
+    #[test]
+    fn an_encrypted_object_follows_its_possible_owners_and_precedes_its_dependents() {
+        let difference = difference([
+            ("pods/n/p", kv("k8s:enc:", 0, 1), None),
+            ("map", owned("m", "s", 2), None),
+            ("secrets/n/s", kv("k8s:enc:", 0, 3), None),
+            ("certificate", owned("c", "elsewhere", 4), None),
+        ]);
+        assert_eq!(steps(&difference), ["certificate", "secrets/n/s", "map", "pods/n/p"]);
+    }
+
+    #[test]
+    fn an_object_that_was_created_again_is_deleted_first() {
+        let difference = difference([
+            ("r/namespaces/a", object("n1", 1), object("n2", 5)),
+            ("set", object("s1", 2), object("s2", 6)),
+            ("old", owned("p1", "s1", 3), None),
+            ("new", None, owned("p2", "s2", 7)),
+        ]);
+        assert_eq!(steps(&difference), ["-r/namespaces/a", "-set -new", "set old", "r/namespaces/a"]);
     }
 }

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 /// Returns the namespace that an object belongs to, or that it is. `path` follows the API server's prefix.
 ///
@@ -16,14 +17,41 @@ pub(super) fn namespace_of(path: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Returns the segment of a key that lies `back` segments before its last one.
+pub(super) fn segment(key: &[u8], back: usize) -> &[u8] {
+    key.rsplit(|&byte| byte == b'/').nth(back).unwrap_or_default()
+}
+
 /// Returns whether a key may be that of a namespace itself. The value cannot tell, because it may be encrypted.
 pub(super) fn is_namespace(key: &[u8]) -> bool {
-    key.rsplit(|&byte| byte == b'/').nth(1) == Some(b"namespaces")
+    segment(key, 1) == b"namespaces"
+}
+
+pub(super) fn is_service(key: &[u8]) -> bool {
+    segment(key, 3) == b"services" && segment(key, 2) == b"specs"
+}
+
+pub(super) fn is_encrypted(value: &[u8]) -> bool {
+    value.starts_with(b"k8s:enc:")
+}
+
+pub(super) fn is_object(value: &[u8]) -> bool {
+    is_encrypted(value) || Metadata::of(value).is_some()
 }
 
 /// Returns whether a value is an object that has an owner, or one that an API server has encrypted.
 pub(super) fn may_have_owner(value: &[u8]) -> bool {
-    value.starts_with(b"k8s:enc:") || Metadata::of(value).is_some_and(|metadata| !metadata.owner_references.is_empty())
+    is_encrypted(value) || Metadata::of(value).is_some_and(|metadata| !metadata.owner_references.is_empty())
+}
+
+/// Returns whether an object only waits for its containers or finalizers before it disappears.
+pub(super) fn is_being_deleted(value: &[u8]) -> bool {
+    Metadata::of(value).is_some_and(|metadata| metadata.deletion_timestamp.is_some())
+}
+
+/// Returns whether two values are different objects, rather than versions of one.
+pub(super) fn are_different_objects(one: &[u8], other: &[u8]) -> bool {
+    Metadata::of(one).zip(Metadata::of(other)).is_some_and(|(one, other)| one.uid != other.uid)
 }
 
 /// The identity of an object, and that of its owners.
@@ -32,14 +60,41 @@ pub(super) fn may_have_owner(value: &[u8]) -> bool {
 pub(super) struct Metadata {
     #[prost(string, tag = "5")]
     pub(super) uid: String,
+    #[prost(message, optional, tag = "9")]
+    deletion_timestamp: Option<Present>,
     #[prost(message, repeated, tag = "13")]
     pub(super) owner_references: Vec<Owner>,
 }
 
+/// A field whose content does not matter.
 #[derive(Deserialize, Message)]
+#[serde(from = "IgnoredAny")]
+struct Present {}
+
+impl From<IgnoredAny> for Present {
+    fn from(_: IgnoredAny) -> Self {
+        Self {}
+    }
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default)]
 pub(super) struct Owner {
+    #[prost(string, tag = "1")]
+    kind: String,
+    #[prost(string, tag = "3")]
+    pub(super) name: String,
     #[prost(string, tag = "4")]
     pub(super) uid: String,
+}
+
+impl Owner {
+    /// Returns whether a key in a namespace is of the owner's kind. A plural may change the last letter, as in `policies`.
+    pub(super) fn has_kind_of(&self, key: &[u8]) -> bool {
+        let mut stem = self.kind.to_ascii_lowercase();
+        stem.pop();
+        if is_service(key) { self.kind == "Service" } else { segment(key, 2).starts_with(stem.as_bytes()) }
+    }
 }
 
 #[derive(Deserialize, Message)]
@@ -58,10 +113,11 @@ struct Envelope {
 impl Metadata {
     /// Reads a built-in object (protobuf) or a custom resource (JSON). Returns `None` for any other value, or an encrypted one.
     pub(super) fn of(value: &[u8]) -> Option<Self> {
-        match value.strip_prefix(b"k8s\0") {
-            Some(encoded) => Envelope::decode(encoded).ok()?.object?.metadata,
-            None => serde_json::from_slice::<Object>(value).ok()?.metadata,
-        }
+        let object = match value.strip_prefix(b"k8s\0") {
+            Some(encoded) => Envelope::decode(encoded).ok()?.object?,
+            None => serde_json::from_slice::<Object>(value).ok()?,
+        };
+        object.metadata.filter(|metadata| !metadata.uid.is_empty())
     }
 }
 

@@ -88,6 +88,21 @@ impl Selection {
         }
     }
 
+    /// Returns the note for a selection without any key.
+    pub(super) fn emptiness(&self) -> String {
+        let hint = match &self.kind {
+            Kind::Namespaces(names) => {
+                let names: Vec<String> = names.iter().map(|name| quote(name)).collect();
+                format!(" It has no namespace {}.", names.join(" or "))
+            }
+            Kind::Pattern if self.name.ends_with(b"/") => String::new(),
+            Kind::Pattern => " A pattern includes the keys below it only if it ends with a slash.".to_owned(),
+            _ if self.name.contains(&b'*') => " A * is a wildcard only with --pattern.".to_owned(),
+            _ => String::new(),
+        };
+        format!("Nothing is selected by {}, then or now.{hint}", quote(&self.name))
+    }
+
     /// Returns whether the user must choose if a key of the range has changed that is not selected.
     pub(super) fn may_be_ambiguous(&self) -> bool {
         matches!(self.kind, Kind::Plain { is_alone: true })

@@ -1,5 +1,7 @@
 //! Writes the changes of a rollback in their order, and in one transaction if the server accepts that.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
@@ -19,12 +21,15 @@ pub(super) enum Outcome {
 
 #[derive(Default)]
 pub(super) struct WriteProgress {
-    pub(super) count: usize,
+    /// The keys that were put or deleted.
+    pub(super) keys: HashSet<Bytes>,
     pub(super) revisions: Vec<i64>,
     /// Keys that another client has changed since they were compared.
     pub(super) conflicts: Vec<Bytes>,
     /// Keys that are too large even for a put.
     pub(super) refused: Vec<Bytes>,
+    /// Kubernetes objects that were written, and then deleted by another client.
+    pub(super) vanished: Vec<Bytes>,
 }
 
 impl WriteProgress {
@@ -41,7 +46,7 @@ impl WriteProgress {
             let may_fit = batch.iter().map(Change::bytes).sum::<usize>() <= bytes_max;
             match (if may_fit { commit(batch).await? } else { Outcome::TooLarge }, batch) {
                 (Outcome::Written(revision), _) => {
-                    self.count += batch.len();
+                    self.keys.extend(batch.iter().map(|change| change.key.clone()));
                     self.revisions.push(revision);
                 }
                 (Outcome::Conflict, [change]) => self.conflicts.push(change.key.clone()),
@@ -122,7 +127,7 @@ mod tests {
         };
 
         let mut progress = WriteProgress::default();
-        assert_eq!((progress.write(&changes, 10, commit).await, progress.count), (Ok(()), 18));
+        assert_eq!((progress.write(&changes, 10, commit).await, progress.keys.len()), (Ok(()), 18));
         assert_eq!(progress.conflicts, [vec![5], vec![17]]);
         assert_eq!(progress.revisions.len(), revision as usize - 100);
         assert_eq!(written, (0..20).filter(|key| ![5, 17].contains(key)).collect::<Vec<u8>>());

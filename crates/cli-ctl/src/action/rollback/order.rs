@@ -1,0 +1,118 @@
+//! Orders the writes of a rollback, and divides them into steps that Kubernetes' controllers must see one after the other.
+//!
+//! One transaction is not enough for them, because they watch each resource separately. Other keys need only one step.
+
+use std::collections::HashMap;
+use std::mem;
+
+use super::kubernetes::{Metadata, Owner, is_encrypted, is_namespace, may_have_owner, segment};
+use crate::action::change::Change;
+
+/// The owners of an encrypted object are unknown, so its level is above that of any chain of readable objects.
+const ENCRYPTED_LEVEL: u64 = 1 << 32;
+
+pub(super) struct Planned {
+    pub(super) change: Change,
+    /// The revision that created the key.
+    pub(super) created: i64,
+    /// Whether the key now holds another Kubernetes object of the same name.
+    pub(super) replaces: bool,
+}
+
+/// Changes that may share a transaction.
+pub(super) type Step = Vec<Change>;
+
+/// Returns the steps in an order that is safe if readers see only a first part of the changes.
+///
+/// Keys come back in the order of their creation, since a key rarely refers to a later one. No key is deleted before that, unless
+/// an object is replaced: controllers do not notice a change of the UID, so they must see a deletion and a creation.
+pub(super) fn steps(mut planned: Vec<&Planned>) -> Vec<Step> {
+    planned.sort_by_key(|planned| planned.created);
+    let (mut closed, mut removed, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut existing_namespaces, mut objects, mut missing_namespaces) = (Vec::new(), Vec::new(), Vec::new());
+    for Planned { change, replaces, .. } in planned {
+        let (mut change, is_namespace) = (change.clone(), is_namespace(&change.key));
+        if *replaces {
+            let removals = if is_namespace { &mut closed } else { &mut removed };
+            removals.push(Change { wanted: None, ..change.clone() });
+            change.revision = 0;
+        }
+        match (&change.wanted, is_namespace) {
+            (None, _) => deleted.push(change),
+            (Some(_), false) => objects.push(change),
+            (Some(_), true) if change.revision == 0 => missing_namespaces.push(change),
+            (Some(_), true) => existing_namespaces.push(change),
+        }
+    }
+    if !removed.is_empty() {
+        // The garbage collector would otherwise get to the dependents of the removed objects first, which is a conflict.
+        removed.append(&mut deleted);
+    }
+
+    let has_dependents = objects.iter().filter_map(|change| change.wanted.as_deref()).any(may_have_owner);
+    let (mut steps, mut levels) = (vec![closed, removed], by_level(&objects).into_iter());
+    // Kubernetes deletes whatever appears in a namespace that is still terminating.
+    let mut last = existing_namespaces;
+    last.extend(levels.next().unwrap_or_default());
+    for level in levels {
+        steps.push(mem::replace(&mut last, level));
+    }
+    last.append(&mut deleted);
+
+    // An API server creates nothing in a missing namespace, so controllers cannot replace objects that they have not seen yet.
+    if has_dependents {
+        steps.push(mem::take(&mut last));
+    }
+    last.append(&mut missing_namespaces);
+    steps.push(last);
+    steps.retain(|step| !step.is_empty());
+    steps
+}
+
+/// Divides objects into levels, and puts each owner before its dependents, which may be older if it has adopted them.
+///
+/// The garbage collector remembers the UIDs of deleted owners. If it sees a dependent before its owner, it examines that owner,
+/// and deletes it if it remembers the owner's own owner. So the dependents of an object that has an owner belong to a later level.
+fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
+    let value = |position: usize| objects[position].wanted.as_deref().unwrap_or_default();
+    let metadata: Vec<Option<Metadata>> = (0..objects.len()).map(|position| Metadata::of(value(position))).collect();
+    let (mut by_uid, mut encrypted_by_name) = (HashMap::<&str, usize>::new(), HashMap::<&[u8], Vec<usize>>::new());
+    let mut levels = vec![0; objects.len()];
+    for (position, Change { key, .. }) in objects.iter().enumerate() {
+        by_uid.extend(metadata[position].as_ref().map(|metadata| (&*metadata.uid, position)));
+        if is_encrypted(value(position)) {
+            encrypted_by_name.entry(segment(key, 0)).or_default().push(position);
+            // Among the built-in resources, only pods have owners that have owners.
+            levels[position] = if segment(key, 2) == b"pods" { 2 * ENCRYPTED_LEVEL } else { ENCRYPTED_LEVEL };
+        }
+    }
+    let find = |owner: &Owner| {
+        let mut named = encrypted_by_name.get(owner.name.as_bytes()).into_iter().flatten();
+        by_uid.get(&*owner.uid).or_else(|| named.find(|&&other| owner.has_kind_of(&objects[other].key))).copied()
+    };
+
+    // This is a depth-first search. An owner that has been entered but not placed is part of a cycle.
+    let (mut ordered, mut is_entered, mut is_placed) =
+        (Vec::new(), vec![false; objects.len()], vec![false; objects.len()]);
+    let mut pending: Vec<usize> = (0..objects.len()).rev().collect();
+    while let Some(&position) = pending.last() {
+        is_entered[position] = true;
+        let owners = metadata[position].iter().flat_map(|metadata| &metadata.owner_references).filter_map(find);
+        if let Some(owner) = owners.clone().find(|&owner| !is_entered[owner]) {
+            pending.push(owner);
+            continue;
+        }
+        if !is_placed[position] {
+            for owner in owners.filter(|&owner| is_placed[owner]) {
+                levels[position] = levels[position].max(levels[owner] + u64::from(may_have_owner(value(owner))));
+            }
+            is_placed[position] = true;
+            ordered.push(position);
+        }
+        pending.pop();
+    }
+
+    ordered.sort_by_key(|&position| levels[position]);
+    let changes = |level: &[usize]| level.iter().map(|&position| objects[position].clone()).collect();
+    ordered.chunk_by(|&one, &other| levels[one] == levels[other]).map(changes).collect()
+}
