@@ -119,6 +119,6 @@ resources:
     memory: 1Gi
   limits:
     memory: 6Gi
-# The resources of the Jobs, and of the container that receives a snapshot file. If empty, each requests 100m and 64Mi, and is limited
-# to 500m and 256Mi.
+# The resources of the Jobs, and of the container that receives a snapshot file. By default, each requests 100m and 64Mi, and is limited
+# to 500m and 256Mi. An amount that you set replaces only that default.
 jobResources: {}

@@ -100,6 +100,13 @@ func TestAllPodsOfTheChartFitTheirPlatform(t *testing.T) {
 	}
 }
 
+func TestOneAmountForTheJobsKeepsTheOthers(t *testing.T) {
+	said, err := render(chart, ownPeerSecret, "--set=auth.enabled=true,auth.secretName=s,jobResources.limits.memory=512Mi")
+	if err != nil || !strings.Contains(said, `{"limits":{"cpu":"500m","memory":"512Mi"},"requests":{"cpu":"100m","memory":"64Mi"}}`) {
+		t.Fatalf("%v: %s", err, said)
+	}
+}
+
 // The API server refuses a pod that lacks an amount which a quota counts.
 func underAQuota(t *testing.T, i *installation) {
 	hard := object{"requests.cpu": "100", "requests.memory": "1Ti", "limits.cpu": "100", "limits.memory": "1Ti"}

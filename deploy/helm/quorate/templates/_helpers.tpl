@@ -106,7 +106,7 @@ serviceAccountName: {{ quote . }}
 
 {{/* A ResourceQuota refuses a container that lacks one of the amounts that it counts. */}}
 {{- define "quorate.jobResources" -}}
-{{ .Values.jobResources | default (fromYaml "{requests: {cpu: 100m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}") | toJson }}
+{{ .Values.jobResources | default dict | mergeOverwrite (fromYaml "{requests: {cpu: 100m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}") | toJson }}
 {{- end }}
 
 {{- define "quorate.container" -}}
