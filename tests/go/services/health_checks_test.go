@@ -1,6 +1,8 @@
 package services
 
 import (
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -54,6 +56,25 @@ func TestAnInstanceFollowsItsHTTPCheck(t *testing.T) {
 	p.Process.Signal(syscall.SIGTERM)
 	p.endsWith(0, "")
 	s.after(p, "", 0, 0)
+}
+
+func TestABodyWithoutALengthEndsWithItsConnection(t *testing.T) {
+	s := newScene(t)
+	web := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, request *http.Request) {
+		connection, _, _ := out.(http.Hijacker).Hijack()
+		defer connection.Close()
+		if request.RequestURI == "/short" {
+			io.WriteString(connection, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok")
+			return
+		}
+		io.WriteString(connection, "HTTP/1.0 200 OK\r\n\r\nok")
+		// The connection then ends with a reset.
+		connection.(*net.TCPConn).SetLinger(0)
+	}))
+	t.Cleanup(web.Close)
+
+	s.after(s.register("10.0.0.7:80", "--check-http="+web.URL+"/short"), "short: EOF", 1, 0)
+	s.after(s.register("10.0.0.7:80", "--check-http="+web.URL+"/reset"), "registered", 1, 1)
 }
 
 func TestAnHTTPCheckWaitsForTheBody(t *testing.T) {

@@ -134,5 +134,10 @@ async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), 
     }
 
     // A service that hangs may still send its headers.
-    body.skip(BODY_BYTES_MAX).await.map_err(|error| error.to_string())
+    let skipped = body.skip(BODY_BYTES_MAX).await;
+
+    // Any other body ends with its connection, which many servers close without the last message of TLS, or with a reset.
+    let has_marked_end =
+        [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].iter().any(|name| head.headers.contains_key(name));
+    if has_marked_end { skipped.map_err(|error| http1::FetchError::Http(error).to_string()) } else { Ok(()) }
 }
