@@ -9,7 +9,8 @@ pub struct StopSignals {
 }
 
 /// Signals that a Go program ignores, but that would kill this process by default.
-const IGNORED: [i32; 6] = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGIO];
+const IGNORED: [i32; 7] =
+    [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGIO, libc::SIGXFSZ];
 
 /// Makes the process ignore the signals that etcd ignores, such as SIGUSR1. Must be called in a Tokio runtime.
 pub fn ignore_signals() -> std::io::Result<()> {

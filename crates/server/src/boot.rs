@@ -126,11 +126,15 @@ fn serve(mut config: Config, greeting: Greeting) -> anyhow::Result<()> {
         quorate_telemetry::profiles::enable();
     }
 
+    // tokio panics if it cannot open its own files.
+    ensure_files()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
+    // A write beyond the limit on a file's size must fail with an error, and not end the process without a word.
+    runtime.block_on(async { quorate_daemon::ignore_signals() }).context("cannot listen for signals")?;
     if switch::apply_scheduled(&config.directories)? {
         tracing::warn!("switched the data directory, as `quorate recover` ordered");
     }

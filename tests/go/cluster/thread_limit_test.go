@@ -4,10 +4,25 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 
 	. "quorate/tests/harness"
 )
+
+func TestAMemberSaysWhichLimitStopsIt(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has other needs")
+	}
+	for limit, reason := range map[string]string{"--fsize=1000": "ile too large", "--nofile=8": "files may be open"} {
+		s := NewServer(t, Programs(t).Server, "m0")
+		s.Wrapper = []string{"prlimit", limit}
+		s.Start("", "new")
+		if code := s.AwaitExit(ReadyLimit); code != 1 || !strings.Contains(s.LogText(), reason) {
+			t.Errorf("with %s, the member ended with %d:\n%s", limit, code, s.LogText())
+		}
+	}
+}
 
 // Each start may have one more thread, as under a limit on a container's processes, until the member serves.
 func TestAMemberThatLacksAThreadSaysSo(t *testing.T) {
