@@ -452,6 +452,37 @@ func TestAMountedFileIsOverwritten(t *testing.T) {
 	}
 }
 
+func TestAMountedFileSurvivesAFullDisk(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", "{{ keys.a }}")
+	s.write("live", "")
+	Must(t, os.Mkdir(s.path("small"), 0o755))
+	Must(t, syscall.Mount("small", s.path("small"), "tmpfs", 0, "size=64k"))
+	t.Cleanup(func() { syscall.Unmount(s.path("small"), syscall.MNT_DETACH) })
+	s.write("small/file", "old")
+	Must(t, syscall.Mount(s.path("small/file"), s.path("live"), "", syscall.MS_BIND, ""))
+	t.Cleanup(func() { syscall.Unmount(s.path("live"), syscall.MNT_DETACH) })
+
+	s.put("app/a", strings.Repeat("x", 100_000))
+	s.run(1, "no space left", "render", "app", "--once", "--template=t.j2", "--to=live")
+	s.holds("live", "old")
+}
+
+func TestACheckFindsTheNewFileThroughALinkBesideItsDirectory(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", "{{ keys.a }}")
+	s.write("available/a", "good")
+	s.write("enabled/other", "good")
+	Must(t, os.Symlink("../available/a", s.path("enabled/a")))
+	s.put("app/a", "bad")
+
+	const check = `--check=cd "${RENDERED%/a}/../enabled" && echo "sees $(cat a) $(cat other)" && grep -q good a`
+	for _, target := range [][]string{{"--to-folder=available", "--prune"}, {"--template=t.j2", "--to=available/a"}} {
+		s.run(1, "sees bad good", append([]string{"render", "app", "--once", check}, target...)...)
+		s.holds("available/a", "good")
+	}
+}
+
 // The time until the report is longer than the pause between two rounds.
 func TestRenderReportsAnOutage(t *testing.T) {
 	s := newScene(t)

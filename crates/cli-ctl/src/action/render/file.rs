@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::mounts::Mounts;
 use super::permissions::Permissions;
-use super::preview::{Preview, is_writable, link_entries, temporary_directory};
+use super::preview::{Preview, is_writable, temporary_directory};
 use super::staging::{Staging, failed, has_content};
 use super::{Commands, Keys, report, resolve, template};
 
@@ -104,7 +104,7 @@ impl File {
         };
         written.map_err(|error| failed("write", &new, &error))?;
 
-        link_entries(self.staging.parent(), preview.directory(), usize::MAX);
+        preview.link_entries(self.staging.parent(), preview.directory(), usize::MAX);
         Ok(preview)
     }
 }

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
+use rustix::fs::{FallocateFlags, XattrFlags, fallocate, fremovexattr, fsetxattr, lgetxattr};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::staging::{Staging, hash_of};
@@ -119,16 +120,26 @@ impl Permissions {
 
     /// Writes into a file that cannot be replaced. It is never empty meanwhile, and keeps its owner.
     pub(super) fn overwrite(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        let mut file = File::options().write(true).open(path)?;
+        let file = File::options().write(true).open(path)?;
         if let Some(mode) = self.mode
             && !self.has_mode(&file.metadata()?)
         {
             file.set_permissions(fs::Permissions::from_mode(mode))?;
         }
 
-        file.write_all(content)?;
-        file.set_len(content.len() as u64)?;
-        file.sync_all()
+        // A full disk must not leave a fragment. Not every file system can reserve space, so the old bytes are kept too.
+        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
+            fallocate(&file, FallocateFlags::KEEP_SIZE, 0, content.len() as u64)
+        {
+            return Err(error.into());
+        }
+        let old = fs::read(path);
+        let fill = |content: &[u8]| {
+            file.write_all_at(content, 0)?;
+            file.set_len(content.len() as u64)?;
+            file.sync_all()
+        };
+        fill(content).inspect_err(|_| drop(old.and_then(|old| fill(&old))))
     }
 }
 

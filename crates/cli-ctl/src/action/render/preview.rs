@@ -4,7 +4,7 @@
 //! path of the service's directory, with links to everything along that path, so that relative includes work.
 
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, DirEntry};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
@@ -23,6 +23,8 @@ const OTHERS_SEARCH: u32 = 0o001;
 /// A private directory that is removed when it is dropped.
 pub(super) struct Preview {
     root: PathBuf,
+    /// The directory of the job's files, and its stand-in.
+    real: PathBuf,
     directory: PathBuf,
 }
 
@@ -40,10 +42,11 @@ impl Preview {
         staging.write_state_file(STATE_FILE, root.as_os_str().as_bytes())?;
         DirBuilder::new().mode(0o700).create(&root).map_err(|error| failed("create", &root, &error))?;
 
-        let preview = Self { directory: root.join(real.strip_prefix("/").unwrap_or(real)), root };
+        let preview =
+            Self { directory: root.join(real.strip_prefix("/").unwrap_or(real)), real: real.to_owned(), root };
         fs::create_dir_all(&preview.directory).map_err(|error| failed("create", &preview.directory, &error))?;
         for (real, stand_in) in real.ancestors().zip(preview.directory.ancestors()).skip(1) {
-            link_entries(real, stand_in, LINKS_MAX);
+            preview.link_entries(real, stand_in, LINKS_MAX);
         }
         Ok(preview)
     }
@@ -51,6 +54,30 @@ impl Preview {
     /// Returns the stand-in for the directory of the job's files.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// Gives `stand_in` a link to each entry of `real` that it lacks. A check reports by itself if it misses one.
+    ///
+    /// A link such as those in `sites-enabled` must lead to the new file. So a directory in or beside the job's that has such a link
+    /// gets a stand-in too.
+    pub(super) fn link_entries(&self, real: &Path, stand_in: &Path, count_max: usize) {
+        let is_near = self.real.ancestors().take(2).any(|near| near == real);
+        for entry in entries(real).take(count_max) {
+            let (path, link) = (entry.path(), stand_in.join(entry.file_name()));
+            let directory = entry.metadata().ok().filter(|found| is_near && found.is_dir());
+            match directory.filter(|_| entries(&path).take(LINKS_MAX).any(|entry| self.redirected(&entry).is_some())) {
+                Some(found) if DirBuilder::new().mode(found.mode() & 0o755 | 0o700).create(&link).is_ok() => {
+                    self.link_entries(&path, &link, usize::MAX);
+                }
+                _ => drop(symlink(self.redirected(&entry).unwrap_or(path), link)),
+            }
+        }
+    }
+
+    /// Returns the stand-in for the end of a link that leads into the job's directory.
+    fn redirected(&self, entry: &DirEntry) -> Option<PathBuf> {
+        let end = entry.file_type().ok()?.is_symlink().then(|| super::resolve(&entry.path()))?;
+        Some(self.directory.join(end.strip_prefix(&self.real).ok()?))
     }
 
     /// Lets other users pass where they can pass on the way to the `real` directory, for a check that changes its user.
@@ -69,12 +96,8 @@ impl Drop for Preview {
     }
 }
 
-/// Gives `stand_in` a link to each entry of `real` that it lacks. A check reports by itself if it misses one.
-pub(super) fn link_entries(real: &Path, stand_in: &Path, count_max: usize) {
-    let entries = fs::read_dir(real).into_iter().flatten().flatten();
-    for entry in entries.filter(|entry| !is_own(&entry.file_name())).take(count_max) {
-        let _ = symlink(entry.path(), stand_in.join(entry.file_name()));
-    }
+fn entries(directory: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().filter(|entry| !is_own(&entry.file_name()))
 }
 
 fn is_own(name: &OsStr) -> bool {
