@@ -1,7 +1,6 @@
-//! Bounds the time, the memory and the stack of a template, so that a mistake in it ends in an error.
+//! Bounds the memory and the stack of a template, so that a mistake in it ends in an error.
 //!
-//! The engine's fuel is one budget for steps and bytes. Nested loops over many keys need so much of it that it would allow
-//! gigabytes, so the output and each value have a bound of their own.
+//! A whole rendering has no fuel: the engine also charges for copied bytes, which a text that grows in a loop soon exhausts.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,11 +11,9 @@ use minijinja::value::{Value, ValueKind};
 
 use super::values::invalid;
 
-/// The engine's steps for one rendering. 64 bytes that it processes count as a step.
-pub(super) const FUEL: u64 = 100_000_000;
 /// The most bytes of the output, and of one value.
 const BYTES_MAX: usize = 128 << 20;
-/// The fuel for one call of a filter, which is enough for 64 MiB of JSON.
+/// The fuel for one call of a filter, which is enough for 64 MiB of JSON. A unit pays for 64 bytes.
 pub(super) const FILTER_FUEL: u64 = 8 * BYTES_MAX as u64 / 64;
 /// The memory of an item of a list or map, beside its text.
 const ITEM_BYTES: usize = 32;

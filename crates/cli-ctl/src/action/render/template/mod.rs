@@ -91,7 +91,7 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
 
     operators::render(environment, name, source, variables, written).map_err(|error| {
         if error.kind() == ErrorKind::OutOfFuel {
-            return format!("{error}: the template takes too many steps or too much memory");
+            return format!("{error}: the template takes too much memory");
         }
         let missing = keys.last_missing.lock().unwrap_or_else(PoisonError::into_inner);
         match may_be_missing_key(&error) && !missing.is_empty() {
@@ -116,8 +116,6 @@ fn environment(written: Arc<Written>) -> Environment<'static> {
     environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
     // This makes an error name the value that is missing.
     environment.set_debug(true);
-
-    environment.set_fuel(Some(limits::FUEL));
 
     environment.set_formatter(move |out, state, value| {
         limits::ensure_small(value)?;
@@ -272,6 +270,13 @@ mod tests {
             let in_macro = format!("{{% macro m() %}}{{{{ {expression} }}}}{{% endmacro %}}{{{{ m() }}}}");
             assert_eq!(rendered(&in_macro).as_deref(), Ok(expected), "{expression}");
         }
+    }
+
+    #[test]
+    fn a_text_may_grow_in_a_long_loop() {
+        let source = "{% set n = namespace(a='x' * 1000000) %}{% for i in range(4000) %}{% set n.a = n.a ~ 'y' %}{% endfor %}\
+                      {{ n.a | length }}";
+        assert_eq!(rendered(source).as_deref(), Ok("1004000"));
     }
 
     #[test]

@@ -119,7 +119,10 @@ fn add_trampolines(instructions: &mut Instructions<'_>) {
 
         let check = match &operator {
             Instruction::Add | Instruction::Mul | Instruction::StringConcat => Some(CHECK_RESULT),
-            Instruction::BuildList(Some(_)) | Instruction::BuildTuple(_) | Instruction::BuildMap(_) => {
+            // The check visits all that the literal holds. Only a namespace can carry a value into the next round of a loop.
+            Instruction::BuildList(Some(_)) | Instruction::BuildTuple(_) | Instruction::BuildMap(_)
+                if matches!(instructions.get(at + 2), Some(Instruction::SetAttr(_))) =>
+            {
                 Some(CHECK_LITERAL)
             }
             _ => None,
