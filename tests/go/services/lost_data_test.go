@@ -77,13 +77,18 @@ func TestNoCommandTakesLostKeysForDeleted(t *testing.T) {
 		t.Error(said)
 	}
 
+	// The first instance that returns says nothing about the others.
 	s.putInstance("app/web/new")
-	s.awaitFile("out/web/old", absent)
-	s.holds("out/later", "1")
+	s.awaitFile("out/web/new", `{"Addr":"10.0.0.1:80"}`)
+	s.holds("out/later", "1", "out/web/old", `{"Addr":"10.0.0.1:80"}`)
 
 	s.returnWith(backup)
-	s.awaitFile("out/later", absent)
+	s.awaitFile("out/a", "1")
 	s.awaitFile("file", "1 1")
+	s.holds("out/later", "1")
+	_, err := s.client.Delete(t.Context(), "app/b")
+	Must(t, err)
+	s.awaitFile("out/b", absent)
 }
 
 func TestRenderRemembersItsKeysUntilTheLossIsAccepted(t *testing.T) {
@@ -112,11 +117,58 @@ func TestRenderRemembersItsKeysUntilTheLossIsAccepted(t *testing.T) {
 func TestANewKeyWithAnOldRevisionIsNoRestore(t *testing.T) {
 	s := newScene(t)
 	s.put("app/a", "1", "app/b", "1")
+	s.put("app/a", "3")
 	s.run(0, "wrote", "render", "app", "--to-folder=out", "--once")
 
 	s.returnWith("")
 	s.put("app/a", "2")
 	s.run(1, "has lost keys", "render", "app", "--to-folder=out", "--once")
+	s.holds("out/b", "1")
+}
+
+func TestACompactionHidesNeitherADeletionNorALoss(t *testing.T) {
+	s := newScene(t)
+	words := []string{"render", "app", "--to-folder=out", "--once"}
+	compact := func() {
+		for range 10 {
+			s.put("other", "")
+		}
+		last, err := s.client.Get(t.Context(), "other")
+		Must(t, err)
+		_, err = s.client.Compact(t.Context(), last.Header.Revision)
+		Must(t, err)
+	}
+	s.put("app/a", "1", "app/b", "1")
+	s.run(0, "wrote", words...)
+
+	_, err := s.client.Delete(t.Context(), "app/a")
+	Must(t, err)
+	compact()
+	s.run(0, "", words...)
+	s.holds("out/a", absent)
+
+	s.returnWith("")
+	compact()
+	compact()
+	s.run(1, "has lost keys", words...)
+	s.holds("out/b", "1")
+}
+
+// A proxy keeps the watch open while the member behind it is replaced.
+func TestRenderNoticesALossBehindAProxy(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "0", "app/b", "1")
+	p := s.prepare("render", "app", "--to-folder=out", "--wait=0")
+	p.Args[3] = s.server.StartProxy().ClientURL
+	p.launch()
+	s.awaitFile("out/a", "0")
+	s.put("app/a", "1")
+	s.awaitFile("out/a", "1")
+
+	s.returnWith("")
+	s.put("app/a", "2")
+	s.awaitFile("out/a", "2")
+	p.says(lossWarning, 1)
 	s.holds("out/b", "1")
 }
 

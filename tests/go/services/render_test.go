@@ -176,7 +176,7 @@ func TestRenderAndObserveFollowAClusterThatWentBack(t *testing.T) {
 	s.returnWith(older)
 	s.put("app/a", "new")
 	s.awaitFile("out/a", "new")
-	s.holds("out/gone", absent)
+	s.holds("out/gone", "old")
 	observer.says("new", 1)
 }
 

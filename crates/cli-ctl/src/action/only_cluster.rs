@@ -8,7 +8,7 @@ use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::StatusQuery;
 
-use crate::client::Client;
+use crate::client::{Client, Deadline};
 
 const NAME: &str = "only-cluster";
 
@@ -17,11 +17,18 @@ pub(crate) const ONLY_CLUSTER: Flag =
 
 /// Returns the ID that names the client's cluster.
 async fn cluster_name(client: &mut Client) -> Result<u64, CallError> {
-    match client.call_with_timeout(StatusQuery { release: true, ..StatusQuery::default() }).await {
-        Ok(answer) if answer.timeline != 0 => Ok(answer.timeline),
-        Err(error) if !super::server_error::is_permission_denied(&error) => Err(error),
+    match timeline(client, client.command_deadline()).await? {
+        0 => cluster_id(client).await,
+        timeline => Ok(timeline),
+    }
+}
+
+/// Returns the ID of the cluster's timeline, or 0 if it reports none.
+pub(super) async fn timeline(client: &mut Client, deadline: Deadline) -> Result<u64, CallError> {
+    match client.call(StatusQuery { release: true, ..StatusQuery::default() }, deadline).await {
         // etcd shows its status only to root.
-        _ => cluster_id(client).await,
+        Err(error) if super::server_error::is_permission_denied(&error) => Ok(0),
+        answer => Ok(answer?.timeline),
     }
 }
 

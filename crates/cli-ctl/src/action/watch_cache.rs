@@ -3,24 +3,32 @@
 //! Invariant: the local copy equals the store at the revision of the last received change. If a compaction removes
 //! unread events, the keys are read again, and the difference is reported, including deletions.
 //!
-//! The exception is a cluster that comes back without its data. No client has deleted the keys that it lacks, so they count as
-//! *lost*: they keep their last values until they are written again or restored.
+//! A key is dropped only if its deletion was seen, or if the cluster's history is proven to continue. Other keys that the cluster
+//! lacks, as after a wipe or a restore, count as *lost*: they keep their last values until the cluster has them again.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_proto::code::Code;
+use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+use quorate_proto::quoratepb::StatusQueryReply;
 use ring::digest::{SHA256, digest};
+use tokio::time::sleep;
 
+use super::only_cluster::timeline;
 use super::pages::range_of;
+use super::server_error::is_future_revision;
 use crate::client::{Client, Deadline, Watch};
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::notice;
 use quorate_cli_common::watch_reply::WatchReply;
 use quorate_go_compat::{counted, word};
+
+/// The pause between two looks at the cluster behind a watch.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -33,28 +41,66 @@ pub(crate) struct WatchCache {
     lost: Keys,
     /// Whether lost keys are kept. Otherwise they count as deleted.
     keeps_lost: bool,
-    /// Set if the cluster's history does not lead to `cached`. It counts the endpoints that lacked keys since then.
-    diverged: Option<usize>,
-    cluster_id: u64,
+    origin: Origin,
     watch: Watch,
     /// Selects the keys whose changes are reported.
     filter: fn(&KeyValue) -> bool,
     /// The revision of the store that `cached` shows.
     revision: i64,
-    /// Whether the keys must be read again, because the watch has missed changes or may have.
-    is_stale: bool,
-    /// Whether the watch has resumed on a new stream, and `cached` was not compared with the cluster yet.
-    is_resumed: bool,
-    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long
-    /// read again.
-    reading: Option<BoxFuture<'static, (Client, Result<pb::RangeResponse, CallError>)>>,
+    /// The comparison with the cluster that is under way. It is kept here, so that a caller that drops [`Self::next`] does not
+    /// begin a long read again.
+    survey: Option<BoxFuture<'static, Result<Survey, CallError>>>,
+    /// See [`await_replacement`].
+    probe: Option<BoxFuture<'static, ()>>,
 }
 
-/// What the cluster says about a revision that was seen before.
-enum Past {
-    Keys(Keys),
-    Compacted,
-    NotReached,
+/// The cluster that keys came from.
+#[derive(Clone, Copy)]
+struct Origin {
+    cluster_id: u64,
+    /// It is 0 if the cluster reports none.
+    timeline: u64,
+}
+
+impl Origin {
+    /// Asks for the origin of a read. A linearizable read has made the member learn its timeline.
+    async fn of(read: &pb::RangeResponse, client: &mut Client, deadline: Deadline) -> Result<Self, CallError> {
+        Ok(Self { cluster_id: read.header.unwrap_or_default().cluster_id, timeline: timeline(client, deadline).await? })
+    }
+
+    /// A cluster that bootstraps again with the same flags repeats its ID, but etcd offers nothing better.
+    fn is_same(self, other: Self) -> bool {
+        if self.timeline == 0 || other.timeline == 0 {
+            return self.cluster_id == other.cluster_id;
+        }
+        self.timeline == other.timeline
+    }
+}
+
+/// What was last seen of a cluster.
+struct Known {
+    origin: Origin,
+    revision: i64,
+    /// The [`identity`] of each key that it had at that revision.
+    keys: Vec<KeyValue>,
+}
+
+/// What a cluster has now, and how that relates to what is [`Known`].
+struct Survey {
+    client: Client,
+    origin: Origin,
+    read: pb::RangeResponse,
+    history: History,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum History {
+    /// The cluster has the known keys at the known revision, and every change since.
+    Complete,
+    /// The history continues, but the keys must be taken as they are now.
+    Continued,
+    /// Nothing proves that the history continues.
+    Unknown,
 }
 
 impl WatchCache {
@@ -93,21 +139,19 @@ impl WatchCache {
     ) -> Result<(Self, pb::RangeResponse), Failure> {
         let read = client.call(range.clone(), deadline).await?;
         let watch = watch_after(&client, &range, &read);
-        let pb::ResponseHeader { cluster_id, revision, .. } = read.header.unwrap_or_default();
+        let origin = Origin::of(&read, &mut client, deadline).await?;
         let cache = Self {
             client,
             range,
             cached: by_key(&read),
             lost: Keys::new(),
             keeps_lost: false,
-            diverged: None,
-            cluster_id,
+            origin,
             watch,
             filter: |_| true,
-            revision,
-            is_stale: false,
-            is_resumed: false,
-            reading: None,
+            revision: read.header.unwrap_or_default().revision,
+            survey: None,
+            probe: None,
         };
         Ok((cache, read))
     }
@@ -144,38 +188,39 @@ impl WatchCache {
         self.cached.retain(|key, _| !lost.contains_key(key));
     }
 
-    /// Returns the [`identity`] of each key, for [`Self::recall`] in a later process. A lost key has the version 0.
-    pub(crate) fn listing(&self) -> pb::RangeResponse {
-        let header = pb::ResponseHeader { cluster_id: self.cluster_id, revision: self.revision, ..Default::default() };
+    /// Returns the origin and the [`identity`] of each key, for [`Self::recall`] in a later process. A lost key has the version 0.
+    pub(crate) fn listing(&self) -> Vec<u8> {
+        let Origin { cluster_id, timeline } = self.origin;
+        let header = pb::ResponseHeader { cluster_id, revision: self.revision, ..Default::default() };
         let kvs = self.present().map(identity).chain(self.lost.values().cloned()).collect();
-        pb::RangeResponse { header: Some(header), kvs, ..Default::default() }
+        let keys = pb::RangeResponse { header: Some(header), kvs, ..Default::default() };
+
+        // The two messages have no field number in common, so each can be decoded from the whole.
+        [keys.encode_to_vec(), StatusQueryReply { timeline, ..Default::default() }.encode_to_vec()].concat()
     }
 
     /// Finds the keys of an earlier process's [`Self::listing`] that the cluster has lost. Call it before [`Self::next`].
     ///
     /// # Errors
     /// A read fails.
-    pub(crate) async fn recall(&mut self, mut listing: pb::RangeResponse) -> Result<(), Failure> {
+    pub(crate) async fn recall(&mut self, listing: &[u8]) -> Result<(), Failure> {
+        let pb::RangeResponse { header, mut kvs, .. } = Message::decode(listing).unwrap_or_default();
+        let StatusQueryReply { timeline, .. } = Message::decode(listing).unwrap_or_default();
+        let pb::ResponseHeader { cluster_id, revision, .. } = header.unwrap_or_default();
+
         // The earlier process may have had another prefix.
         let pb::RangeRequest { key: start, range_end: end, .. } = &self.range;
-        listing.kvs.retain(|kv| kv.key >= start && (kv.key < end || end[..] == [0]));
-        if listing.kvs.iter().all(|kv| self.cached.contains_key(&kv.key)) {
+        kvs.retain(|kv| kv.key >= start && (kv.key < end || end[..] == [0]));
+        if kvs.iter().all(|kv| self.cached.contains_key(&kv.key)) {
             return Ok(());
         }
 
-        let pb::ResponseHeader { cluster_id, revision, .. } = listing.header.unwrap_or_default();
-        let past = self.read_past(revision).await?;
-        let is_continued = match &past {
-            Past::Keys(keys) => listing.kvs.iter().all(|kv| kv.version == 0 || is_among(kv, keys)),
-            Past::Compacted => cluster_id == self.cluster_id,
-            Past::NotReached => false,
-        };
-
-        // A script that fills the empty cluster again repeats the old revisions, so its first keys would pass for a restore.
-        let is_refilled =
-            |kv: &KeyValue| is_continued && matches!(past, Past::Keys(_)) && self.cached.contains_key(&kv.key);
-        let doubted = listing.kvs.into_iter().filter(|kv| (kv.version == 0 || !is_continued) && !is_refilled(kv));
-        self.lost = lost_among(doubted, &self.cached);
+        let (mut lost, keys): (Vec<_>, _) = kvs.into_iter().partition(|kv| kv.version == 0);
+        let known = Known { origin: Origin { cluster_id, timeline }, revision, keys };
+        if known.history(&mut self.client, &self.range, self.origin).await? == History::Unknown {
+            lost.extend(known.keys);
+        }
+        self.lost = lost_among(lost.into_iter(), &self.cached);
         Ok(())
     }
 
@@ -190,32 +235,42 @@ impl WatchCache {
     /// The server has cancelled the watch, or a read fails.
     pub(crate) async fn next(&mut self) -> Result<WatchReply, Failure> {
         loop {
-            // After a restore from a backup, the cluster lacks the known revision, or has other keys at that revision.
-            if self.is_resumed {
-                let past = self.read_past(self.revision).await?;
-                self.is_stale = !matches!(&past, Past::Keys(keys) if keys.values().eq(self.present()));
-                self.diverged = (self.is_stale && !matches!(past, Past::Compacted)).then_some(0);
-                self.is_resumed = false;
-            }
-
-            if self.is_stale {
-                let changes = self.resync().await?;
+            if let Some(survey) = &mut self.survey {
+                let survey = survey.await;
+                self.survey = None;
+                let changes = self.adopt(survey?);
                 if !changes.events.is_empty() {
                     return Ok(changes);
                 }
             }
 
-            let mut reply = self.watch.next().await;
+            let probe = self.probe.get_or_insert_with(|| {
+                let (client, key) = (self.client.clone().already_reported(), self.range.key.clone());
+                let replaced = await_replacement(client, key, self.origin, self.revision);
+                // A watch may outlive its login. Only the end of the watch ends the command.
+                Box::pin(async {
+                    if replaced.await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                })
+            });
+            let reply = tokio::select! {
+                reply = self.watch.next() => reply,
+                () = probe, if self.keeps_lost => {
+                    self.begin_survey(false);
+                    continue;
+                }
+            };
+
             if reply.compact_revision > 0 {
-                self.is_stale = true;
+                self.begin_survey(false);
                 continue;
             }
             if let Some(reason) = reply.ended {
                 return Err(Failure::new(failure::INTERRUPTED, reason));
             }
             if reply.events.is_empty() {
-                self.client = self.watch.client();
-                self.is_resumed = true;
+                self.begin_survey(true);
                 continue;
             }
 
@@ -230,106 +285,118 @@ impl WatchCache {
                 };
                 is_reported |= before.iter().chain(after).any(self.filter);
             }
-
-            // See `lost_among`.
-            if reply.events.iter().flat_map(|event| &event.kv).any(|kv| kv.lease != 0) {
-                for (key, _) in self.lost.extract_if(.., |_, kv| kv.lease != 0) {
-                    is_reported |= self.cached.remove(&key).iter().any(self.filter);
-                    reply.events.push(deletion(&key, self.revision));
-                }
-            }
             if is_reported {
                 return Ok(reply);
             }
         }
     }
 
-    async fn read_past(&mut self, revision: i64) -> Result<Past, CallError> {
-        match self.read_at(revision).await {
-            Ok(read) => Ok(Past::Keys(by_key(&read))),
-            Err(CallError { code: Code::OutOfRange, message }) if message.contains("compacted") => Ok(Past::Compacted),
-            Err(CallError { code: Code::OutOfRange, .. }) => Ok(Past::NotReached),
-            Err(error) => Err(error),
+    /// Begins to compare the keys with the cluster. The watch can only go on if it `has_resumed` just now.
+    fn begin_survey(&mut self, has_resumed: bool) {
+        let known =
+            Known { origin: self.origin, revision: self.revision, keys: self.present().map(identity).collect() };
+        let (mut client, range) = (self.watch.client(), self.range.clone());
+        let mut endpoints_left = if self.keeps_lost { client.endpoint_count() } else { 1 };
+        let mut can_go_on = has_resumed;
+
+        self.probe = None;
+        self.survey = Some(Box::pin(async move {
+            loop {
+                let read = client.call(range.clone(), None).await?;
+                let origin = Origin::of(&read, &mut client, None).await?;
+                let history = match known.history(&mut client, &range, origin).await? {
+                    History::Complete if !can_go_on => History::Continued,
+                    history => history,
+                };
+
+                // A member without its data may have bootstrapped a cluster of its own, while the others go on.
+                let is_missing = |kv: &KeyValue| read.kvs.binary_search_by(|found| found.key.cmp(&kv.key)).is_err();
+                endpoints_left -= 1;
+                if history != History::Unknown || endpoints_left == 0 || !known.keys.iter().any(is_missing) {
+                    return Ok(Survey { client, origin, read, history });
+                }
+                client.leave_endpoint();
+                can_go_on = false;
+            }
+        }));
+    }
+
+    /// Unless the watch can go on, takes the keys of a survey, restarts the watch there, and returns the difference as events.
+    fn adopt(&mut self, Survey { client, mut origin, read, history }: Survey) -> WatchReply {
+        // During a rolling upgrade, only some members report the timeline.
+        if origin.timeline == 0 && history != History::Unknown {
+            origin.timeline = self.origin.timeline;
         }
-    }
+        (self.client, self.origin) = (client, origin);
+        if history == History::Complete {
+            return WatchReply::default();
+        }
 
-    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has
-    /// that revision.
-    async fn read_at(&mut self, revision: i64) -> Result<pb::RangeResponse, CallError> {
-        let reading = self.reading.get_or_insert_with(|| {
-            let (mut client, range) = (self.client.clone(), pb::RangeRequest { revision, ..self.range.clone() });
-            Box::pin(async move {
-                let read = client.call(range, None).await;
-                (client, read)
-            })
-        });
-
-        let (client, read) = reading.await;
-        (self.client, self.reading) = (client, None);
-        read
-    }
-
-    /// Reads the keys again, restarts the watch at that revision, and returns the difference as events.
-    async fn resync(&mut self) -> Result<WatchReply, Failure> {
-        let (read, mut newer, lost) = loop {
-            let read = self.read_at(0).await?;
-            let newer = by_key(&read);
-            if read.header.unwrap_or_default().cluster_id != self.cluster_id {
-                self.diverged.get_or_insert(0);
-            }
-
-            let doubted = self.present().filter(|_| self.keeps_lost && self.diverged.is_some());
-            let lost = lost_among(doubted.map(identity).chain(self.lost.values().cloned()), &newer);
-
-            // A member without its data may have bootstrapped a cluster of its own, while the others go on.
-            match &mut self.diverged {
-                Some(tried) if !lost.is_empty() && *tried + 1 < self.client.endpoint_count() => *tried += 1,
-                _ => break (read, newer, lost),
-            }
-            self.client.leave_endpoint();
-        };
-
-        if self.diverged.take().is_some() && !lost.is_empty() {
+        let mut newer = by_key(&read);
+        let doubted = self.present().filter(|_| self.keeps_lost && history == History::Unknown);
+        let lost = lost_among(doubted.map(identity).chain(self.lost.values().cloned()), &newer);
+        if history == History::Unknown && !lost.is_empty() {
             let count = counted(lost.len() as u64, "key");
-            notice::warn(format!("the cluster came back without its data; keeping the last values of {count}"));
+            notice::warn(format!(
+                "the cluster came back without its data, or with older data; keeping the last values of {count}"
+            ));
         }
         newer.extend(lost.keys().filter_map(|key| Some((key.clone(), self.cached.get(key)?.clone()))));
 
-        let pb::ResponseHeader { cluster_id, revision, .. } = read.header.unwrap_or_default();
+        let revision = read.header.unwrap_or_default().revision;
         let events = difference(&self.cached, &newer, revision);
-        (self.lost, self.cluster_id) = (lost, cluster_id);
         self.watch = watch_after(&self.client, &self.range, &read);
-        self.cached = newer;
-        self.revision = revision;
-        self.is_stale = false;
-        Ok(WatchReply { header: read.header, events, ..WatchReply::default() })
+        (self.cached, self.lost, self.revision) = (newer, lost, revision);
+        WatchReply { header: read.header, events, ..WatchReply::default() }
     }
 }
 
-/// Returns those of the `doubted` identities that are lost, if the cluster now has the keys `found` and no history that explains them.
-///
-/// A cluster that has one of these keys from its creation on was restored, which is an operator's order, so none is lost. Keys with
-/// leases, such as instances, are lost only until the first of their kind is back, because their owners may have gone meanwhile.
+impl Known {
+    /// Finds out whether the cluster of `origin` continues this history. The read is linearizable, so a member that lags has the
+    /// revision.
+    async fn history(
+        &self,
+        client: &mut Client,
+        range: &pb::RangeRequest,
+        origin: Origin,
+    ) -> Result<History, CallError> {
+        match client.call(pb::RangeRequest { revision: self.revision, ..range.clone() }, None).await {
+            Ok(past) => {
+                let past: Keys = past.kvs.iter().map(|kv| (kv.key.clone(), identity(kv))).collect();
+                Ok(match self.keys.iter().all(|kv| past.get(&kv.key) == Some(kv)) {
+                    true if past.len() == self.keys.len() => History::Complete,
+                    true => History::Continued,
+                    false => History::Unknown,
+                })
+            }
+            // etcd's proxy passes these errors on without their code.
+            Err(error) if error.is_compacted() && self.origin.is_same(origin) => Ok(History::Continued),
+            Err(error) if error.is_compacted() || is_future_revision(&error) => Ok(History::Unknown),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns when the cluster has another timeline, or its revision has gone back. A proxy keeps a watch open through that, and lets
+/// it wait for a revision of the old history.
+async fn await_replacement(mut client: Client, key: Bytes, known: Origin, mut revision: i64) -> Result<(), CallError> {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let read =
+            client.call(pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() }, None).await?;
+        let Origin { timeline, .. } = Origin::of(&read, &mut client, None).await?;
+
+        let earlier = std::mem::replace(&mut revision, read.header.unwrap_or_default().revision);
+        if revision < earlier || timeline != 0 && timeline != known.timeline {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns those of the `doubted` identities whose keys are not `found`.
 fn lost_among(doubted: impl Iterator<Item = KeyValue>, found: &Keys) -> Keys {
-    let has_leases = found.values().any(|kv| kv.lease != 0);
-    let mut lost = Keys::new();
-    for kv in doubted {
-        if is_among(&kv, found) {
-            return Keys::new();
-        }
-        if !found.contains_key(&kv.key) && (kv.lease == 0 || !has_leases) {
-            lost.insert(kv.key.clone(), KeyValue { version: 0, ..kv });
-        }
-    }
-    lost
-}
-
-/// Returns whether `keys` has a version of the key with this [`identity`] that can belong to the same history.
-fn is_among(kv: &KeyValue, keys: &Keys) -> bool {
-    keys.get(&kv.key).is_some_and(|found| {
-        found.create_revision == kv.create_revision
-            && (found.mod_revision != kv.mod_revision || identity(found).value == kv.value)
-    })
+    let missing = doubted.filter(|kv| !found.contains_key(&kv.key));
+    missing.map(|kv| (kv.key.clone(), KeyValue { version: 0, ..kv })).collect()
 }
 
 /// Returns a key with a hash in place of its value.

@@ -159,6 +159,11 @@ impl Client {
         self.call(request, self.command_deadline()).await
     }
 
+    /// The same client, which does not report its next wait for a connection, because another one does.
+    pub(crate) fn already_reported(self) -> Self {
+        Self { waiting: Some((Instant::now(), true)), ..self }
+    }
+
     /// Returns whether this client has ever had a connection.
     pub(crate) fn was_connected(&self) -> bool {
         self.was_connected

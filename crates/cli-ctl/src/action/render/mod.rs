@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
-use quorate_proto::Message;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -126,7 +125,7 @@ pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
             }
         };
         let listing = fs::read(job.target.staging().state_file(LISTING)).unwrap_or_default();
-        cache.recall(Message::decode(&listing[..]).unwrap_or_default()).await.map(|()| cache)
+        cache.recall(&listing).await.map(|()| cache)
     };
     let mut cache = tokio::select! {
         started = start => started?,
@@ -185,7 +184,7 @@ impl Job {
         }
 
         *has_listing = false;
-        target.staging().write_state_file(LISTING, &cache.listing().encode_to_vec())?;
+        target.staging().write_state_file(LISTING, &cache.listing())?;
         *has_listing = true;
 
         let loss = cache.has_lost_keys().then(|| {
