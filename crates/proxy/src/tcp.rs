@@ -6,6 +6,7 @@
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
+use quorate_net::client::connect::set_nodelay_and_keepalive;
 use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
@@ -140,8 +141,8 @@ impl Gateway {
 
     async fn serve(&self, mut client: TcpStream) {
         let Some(mut upstream) = self.connect().await else { return };
-        // Nagle's algorithm would delay small messages. A failure to disable it only costs latency.
-        let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
+        // Each side's own keepalive only reaches the gateway. If setting it fails, the connection still works.
+        let _ = [&client, &upstream].map(set_nodelay_and_keepalive);
         let ((from_client, to_client), (from_member, to_member)) = (client.split(), upstream.split());
         // An error only means that one side has closed the connection.
         let _ = tokio::try_join!(copy(from_client, to_member), copy(from_member, to_client));
@@ -266,6 +267,36 @@ mod tests {
         let [_refusing, started] = sockets;
         let _listener = started.listen(8).unwrap();
         assert!(gateway.connect().await.is_some());
+    }
+
+    #[tokio::test]
+    async fn both_sides_of_a_connection_have_keepalive() {
+        let bind = || async { TcpListener::bind("127.0.0.1:0").await.unwrap() };
+        let (front, member) = (bind().await, bind().await);
+        let addresses = [&front, &member].map(|listener| listener.local_addr().unwrap());
+        let record = Srv { priority: 0, weight: 0, port: addresses[1].port(), target: "127.0.0.1".to_owned() };
+        tokio::spawn(Gateway::new(vec![Remote::new(record)], Duration::ZERO).run(front));
+        let mut client = TcpStream::connect(addresses[0]).await.unwrap();
+        let (accepted, upstream) = member.accept().await.unwrap();
+        client.write_u8(1).await.unwrap();
+        accepted.readable().await.unwrap();
+
+        // The kernel shows a socket's ports, and 02 for a keepalive timer once no data is unacknowledged.
+        let has_timer = |local: u16, remote: u16| {
+            let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
+            std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|line| {
+                let fields: Vec<_> = line.split_whitespace().collect();
+                fields[1].ends_with(&local) && fields[2].ends_with(&remote) && fields[5].starts_with("02:")
+            })
+        };
+        let sides =
+            [(addresses[0].port(), client.local_addr().unwrap().port()), (upstream.port(), addresses[1].port())];
+        let until_both = async {
+            while !sides.iter().all(|&(local, remote)| has_timer(local, remote)) {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(60), until_both).await.unwrap();
     }
 
     #[test]

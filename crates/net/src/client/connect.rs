@@ -7,7 +7,7 @@ use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::time::Duration;
 use thiserror::Error;
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 /// Longest wait for a connection.
@@ -39,10 +39,14 @@ pub enum ConnectError {
 /// Turns off Nagle's algorithm, and makes TCP detect a dead peer. Does nothing for a Unix socket.
 pub fn set_socket_options(socket: &Socket) -> io::Result<()> {
     let Socket::Tcp(stream) = socket else { return Ok(()) };
+    set_nodelay_and_keepalive(stream)?;
+    SockRef::from(stream).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
+}
+
+/// Turns off Nagle's algorithm, and makes TCP detect a dead peer of an idle connection. The peer may still stop reading.
+pub fn set_nodelay_and_keepalive(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
+    SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
 /// Lets the peer of a connection stop reading, which Linux would treat like its death. The caller needs a timeout of its own.
