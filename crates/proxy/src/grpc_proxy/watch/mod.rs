@@ -115,6 +115,10 @@ impl ResponseStream {
                     self.due_progress = self.pending.lock().before_response(id);
                     self.deferred = outgoing.ok();
                 }
+                Ok(Outgoing::Canceled(id, _)) => {
+                    self.due_progress = self.pending.lock().forget(id);
+                    return Some(outgoing);
+                }
                 other => return Some(other),
             }
         }
@@ -139,7 +143,7 @@ impl ResponseStream {
 
             let (id, body) = match self.next_due().await? {
                 Err(status) => return Some(Err(status)),
-                Ok(Outgoing::Response(id, body)) => (id, body),
+                Ok(Outgoing::Response(id, body) | Outgoing::Canceled(id, body)) => (id, body),
                 Ok(Outgoing::Verbatim(body)) => (0, body),
                 Ok(Outgoing::Relayed(_, chunks)) => {
                     self.relayed = Some(chunks);
@@ -336,7 +340,7 @@ impl ClientStream {
         let _ = handle.stop.send(true);
         self.proxy.shared_watches.leave(&handle.params, handle.serial);
         let cancelled = WatchResponse { header: Some(self.header), canceled: true, ..WatchResponse::default() };
-        self.outbox.put(Outgoing::Response(id, cancelled.encode_to_vec().into())).await;
+        self.outbox.put(Outgoing::Canceled(id, cancelled.encode_to_vec().into())).await;
     }
 
     /// Requests the progress of all watchers.

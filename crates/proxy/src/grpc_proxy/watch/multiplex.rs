@@ -9,7 +9,7 @@
 use super::passthrough::Passthrough;
 use super::progress::ALL_WATCHERS;
 use super::source::WatchParams;
-use super::upstream_call::{UpstreamCall, malformed_response};
+use super::upstream_call::{SHARED_BYTES_MAX, SHARED_BYTES_MIN, UpstreamCall, malformed_response};
 use crate::grpc_proxy::Proxy;
 use crate::grpc_proxy::identity::has_credentials;
 use crate::grpc_proxy::upstream::call_buffered;
@@ -45,8 +45,9 @@ const STREAM_BYTES_MAX: usize = 256 << 10;
 const WATCH_BYTES_MIN: usize = 256;
 /// A watch with longer keys needs a stream of its own, since a member ends a stream after a request that is too large.
 pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
-/// The largest response that is buffered. It fits any single put with its previous value.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// A response may be buffered if it takes at most one part in this many of the budget. A larger one interrupts its watch, which
+/// then needs the history.
+const RESPONSES_PER_BUDGET: usize = 32;
 /// A watch is interrupted when this many bytes wait for its client.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// After reading this much, the stream lets the watches empty their inboxes.
@@ -390,7 +391,7 @@ impl Shared {
         };
 
         tokio::select! {
-            end = self.receive(UpstreamCall::new(answers), &proxy.unattributed) => end,
+            end = self.receive(UpstreamCall::new(answers), proxy) => end,
             never = sending => never,
             never = heartbeat => never,
         }
@@ -414,13 +415,15 @@ impl Shared {
     }
 
     /// Reads the responses, and passes each to its watch.
-    async fn receive(&self, mut call: UpstreamCall, account: &ConnectionHandle) -> Result<Infallible, Status> {
+    async fn receive(&self, mut call: UpstreamCall, proxy: &Proxy) -> Result<Infallible, Status> {
+        let account = &proxy.unattributed;
+        let bytes_max = (proxy.settings.budget.bytes / RESPONSES_PER_BUDGET).min(SHARED_BYTES_MAX);
         let mut turn_bytes = 0;
         loop {
             let length = call.next_length(account).await?;
             call.buffer.advance(FRAME_HEAD_BYTES);
 
-            let is_buffered = length <= RESPONSE_BYTES_MAX;
+            let is_buffered = length <= SHARED_BYTES_MIN || length <= bytes_max && account.can_buffer_response(length);
             let mut body = Vec::with_capacity(if is_buffered { length } else { 0 });
             let _permit = account.charge_response(body.capacity());
             let mut parser = Passthrough::without_id(length);

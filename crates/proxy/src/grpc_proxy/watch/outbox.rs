@@ -42,6 +42,8 @@ pub(super) fn response_head(id: i64, length: usize) -> Vec<u8> {
 pub(super) enum Outgoing {
     /// A watch id, and an encoded response that does not contain the id yet.
     Response(i64, Bytes),
+    /// Like `Response`, for the last response of a watcher.
+    Canceled(i64, Bytes),
     /// An encoded response that is sent unchanged.
     Verbatim(Bytes),
     /// A member's response to a progress request.
@@ -53,7 +55,7 @@ pub(super) enum Outgoing {
 impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
-            Self::Response(_, body) | Self::Verbatim(body) => body.len(),
+            Self::Response(_, body) | Self::Canceled(_, body) | Self::Verbatim(body) => body.len(),
             Self::Progress(..) | Self::Relayed(..) => 0,
         }
     }

@@ -37,6 +37,18 @@ impl PendingProgress {
         if self.missing.remove(&progress.id) {
             self.reports.push(progress);
         }
+        self.take_due()
+    }
+
+    /// Stops waiting for a watcher that has ended, and returns the notifications that are due after its last response.
+    pub(super) fn forget(&mut self, id: i64) -> Vec<Progress> {
+        if !self.missing.remove(&id) {
+            self.reports.retain(|report| report.id != id);
+        }
+        self.take_due()
+    }
+
+    fn take_due(&mut self) -> Vec<Progress> {
         if !self.is_split && !self.missing.is_empty() {
             return Vec::new();
         }

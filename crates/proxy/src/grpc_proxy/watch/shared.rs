@@ -236,7 +236,7 @@ async fn serve_dedicated(
                     .put(if was_refused {
                         Outgoing::Verbatim(encoded.body)
                     } else {
-                        Outgoing::Response(id, encoded.body)
+                        Outgoing::Canceled(id, encoded.body)
                     })
                     .await;
                 return;
@@ -350,7 +350,7 @@ async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify
             }
             Ok(SourceEvent::Canceled(encoded)) => {
                 end_watchers(watches.remove(&source.params), |watcher| {
-                    let message = Outgoing::Response(watcher.id, encoded.body.clone());
+                    let message = Outgoing::Canceled(watcher.id, encoded.body.clone());
                     tokio::spawn(async move { watcher.outbox.put(message).await });
                 });
                 return;

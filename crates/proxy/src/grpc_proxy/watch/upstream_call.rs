@@ -14,8 +14,8 @@ use quorate_proto::etcdserverpb::WatchResponse;
 /// A response is buffered up to this size for each watcher that receives it.
 pub(super) const BUFFERED_BYTES_PER_WATCHER: usize = 256 << 10;
 /// The bounds of that size for a shared watch. The lower one fits any single put with its previous value.
-const SHARED_BYTES_MIN: usize = 4 << 20;
-const SHARED_BYTES_MAX: usize = 32 << 20;
+pub(super) const SHARED_BYTES_MIN: usize = 4 << 20;
+pub(super) const SHARED_BYTES_MAX: usize = 32 << 20;
 
 /// A response together with its encoding, which has no watch id.
 #[derive(Clone, Debug)]
