@@ -275,7 +275,7 @@ func TestNoWatcherHoldsUpTheOthersOnItsStream(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	member := Single(t, Programs(t).Server)
-	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{member})
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{member}, "--quorate-client-memory-bytes=268435456")
 	const writes, futureRevision = 100, 60
 	ctx, writer := patiently(t), Client(t, member)
 	future, _ := watchAll(t, ctx, proxy.Conn(), &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("l"), StartRevision: futureRevision})

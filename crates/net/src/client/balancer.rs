@@ -24,7 +24,7 @@ use http::header::HeaderMap;
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::Message;
-use quorate_proto::method::{Method, Property};
+use quorate_proto::method::{Kind, Method, Property};
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -82,6 +82,25 @@ pub enum Resend {
     Harmless(Bytes),
 }
 
+/// What decides the connection of a call.
+#[derive(Clone, Copy)]
+struct Route {
+    method: Method,
+    /// Whether the response is large, and is read only as fast as a client takes it.
+    is_paced: bool,
+}
+
+impl Route {
+    fn of(method: Method) -> Self {
+        Self { method, is_paced: matches!(method, Method::RangeStream | Method::Snapshot) }
+    }
+
+    /// Returns whether the answer begins without waiting for other calls, so that they may queue behind this one.
+    fn is_short(self) -> bool {
+        self.method.kind() == Kind::Unary && !self.method.has(Property::Waits) || self.method == Method::RangeStream
+    }
+}
+
 /// The connections to one server. A member refuses calls on a connection on which too many responses wait, or closes it. Reads and
 /// watches can be repeated after that, but writes and locks would fail, so each kind has its own connection.
 #[derive(Clone)]
@@ -90,8 +109,9 @@ struct Server {
     calls: Channel,
     reads: Channel,
     watches: Channel,
-    /// The streams that are read only as fast as a client takes them. Behind HAProxy, one that waits holds up its whole connection.
+    /// The watches that are read only as fast as a client takes them. Behind HAProxy, one that waits holds up its whole connection.
     paced: Channel,
+    observers: Channel,
     /// A snapshot cannot be resumed, and one that waits for a slow disk makes its connection the first to be closed.
     snapshots: Channel,
     /// A renewal must not wait behind large writes.
@@ -113,14 +133,15 @@ impl Server {
             Channel::new(Target::from(&address), address.to_string(), settings)
         };
         let [calls, reads, snapshots, renewals] = [STREAM_WINDOW_BYTES; 4].map(channel);
-        let [watches, paced] = [WATCH_WINDOW_BYTES; 2].map(channel);
-        Self { calls, reads, watches, paced, snapshots, renewals, address }
+        let [watches, paced, observers] = [WATCH_WINDOW_BYTES; 3].map(channel);
+        Self { calls, reads, watches, paced, observers, snapshots, renewals, address }
     }
 
-    fn channel_for(&self, method: Method) -> &Channel {
+    fn channel_for(&self, Route { method, is_paced }: Route) -> &Channel {
         match method {
+            Method::Watch if is_paced => &self.paced,
             Method::Watch => &self.watches,
-            Method::Observe => &self.paced,
+            Method::Observe => &self.observers,
             Method::LeaseKeepAlive => &self.renewals,
             Method::Snapshot => &self.snapshots,
             _ if method.has(Property::ReadOnly) && !method.has(Property::NoData) => &self.reads,
@@ -128,8 +149,8 @@ impl Server {
         }
     }
 
-    fn channels(&self) -> [&Channel; 6] {
-        [&self.calls, &self.reads, &self.watches, &self.paced, &self.snapshots, &self.renewals]
+    fn channels(&self) -> [&Channel; 7] {
+        [&self.calls, &self.reads, &self.watches, &self.paced, &self.observers, &self.snapshots, &self.renewals]
     }
 
     /// Returns whether one of the connections is lost or has just failed. The server may hang then, and an idle connection would
@@ -138,10 +159,10 @@ impl Server {
         self.channels().iter().any(|channel| channel.is_lost() || channel.has_failed_within(BACKOFF))
     }
 
-    /// Opens the connection for `method` and the lost ones in the background, unless they have just failed.
-    fn connect_if_due(&self, method: Method) {
+    /// Opens the connection for `route` and the lost ones in the background, unless they have just failed.
+    fn connect_if_due(&self, route: Route) {
         let lost = self.channels().into_iter().filter(|channel| channel.is_lost());
-        for channel in lost.chain([self.channel_for(method)]).filter(|channel| !channel.has_failed_within(BACKOFF)) {
+        for channel in lost.chain([self.channel_for(route)]).filter(|channel| !channel.has_failed_within(BACKOFF)) {
             channel.connect_in_background();
         }
     }
@@ -188,7 +209,7 @@ impl Balancer {
 
     /// Returns the channels in the order in which to try them: connected ones first, and those of suspect servers last.
     /// Opens missing connections in the background.
-    fn ordered_channels(&self, method: Method) -> Vec<Channel> {
+    fn ordered_channels(&self, route: Route) -> Vec<Channel> {
         let endpoints = self.endpoints.lock();
         let mut servers: Vec<&Server> = endpoints.iter().collect();
         if servers.len() > 1 {
@@ -196,15 +217,15 @@ impl Balancer {
             servers.rotate_left(first);
 
             for server in &servers {
-                server.connect_if_due(method);
-                let channel = server.channel_for(method);
+                server.connect_if_due(route);
+                let channel = server.channel_for(route);
                 if channel.responsiveness() > Responsiveness::Refused && !channel.has_failed_within(BACKOFF) {
                     tokio::spawn(channel.clone().probe_again());
                 }
             }
-            servers.sort_by_cached_key(|server| (server.is_suspect(), rank(server.channel_for(method))));
+            servers.sort_by_cached_key(|server| (server.is_suspect(), rank(server.channel_for(route))));
         }
-        servers.iter().map(|server| server.channel_for(method).clone()).collect()
+        servers.iter().map(|server| server.channel_for(route).clone()).collect()
     }
 
     /// Probes all connected servers in the background. Calls avoid each of them until it has answered.
@@ -214,7 +235,7 @@ impl Balancer {
         }
     }
 
-    /// Returns whether a server reports within `timeout` that unread responses leave one of its connections too little memory.
+    /// Returns whether unread responses hinder other calls on a connection. The servers have `timeout` to answer.
     pub async fn is_congested(&self, timeout: Duration) -> bool {
         let probes: FuturesUnordered<_> = self
             .endpoints
@@ -223,14 +244,19 @@ impl Balancer {
             .flat_map(Server::channels)
             .flat_map(Channel::with_overflows)
             .cloned()
-            .map(Channel::probe_congestion)
+            .map(|channel| channel.probe_congestion(timeout))
             .collect();
-        tokio::time::timeout(timeout, probes.any(ready)).await == Ok(true)
+        probes.any(ready).await
+    }
+
+    /// Returns whether renewals pass a load balancer, at which streams are scarce.
+    pub fn renews_through_load_balancer(&self) -> bool {
+        self.endpoints.lock().iter().any(|server| server.renewals.is_load_balancer())
     }
 
     /// Connects to any server.
     pub async fn connect(&self) -> Result<(), Unreachable> {
-        connect_any(&self.ordered_channels(Method::HealthCheck)).await
+        connect_any(&self.ordered_channels(Route::of(Method::HealthCheck))).await
     }
 
     /// Sends a request to the first endpoint that accepts it. Adds the headers that gRPC requires to `metadata`.
@@ -241,18 +267,18 @@ impl Balancer {
         body: RequestBody,
         resend: Resend,
     ) -> Result<CallResponse, Status> {
-        self.send_on(self.ordered_channels(method), method, metadata, body, resend).await
+        self.send_on(Route::of(method), metadata, body, resend).await
     }
 
     async fn send_on(
         &self,
-        mut channels: Vec<Channel>,
-        method: Method,
+        route: Route,
         metadata: &HeaderMap,
         mut body: RequestBody,
         resend: Resend,
     ) -> Result<CallResponse, Status> {
         let unavailable = |reason| Status::new(Code::Unavailable, format!("{NO_ENDPOINT_REACHED}: {reason}"));
+        let mut channels = self.ordered_channels(route);
         if channels.len() > 1 && channels[0].connected().is_none() {
             connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
             channels.sort_by_cached_key(rank);
@@ -261,7 +287,11 @@ impl Balancer {
         let mut last = NO_ENDPOINT.to_owned();
         let (mut channels, mut repeats, mut detours) = (VecDeque::from(channels), 0, 0);
         while let Some(channel) = channels.pop_front() {
-            let Admitted { channel: used, mut sender, place } = match channel.admit().await {
+            let admitting = async {
+                let turn = if route.is_short() { Some(channel.take_turn().await?) } else { None };
+                channel.admit().await.map(|admitted| (turn, admitted))
+            };
+            let (_turn, Admitted { channel: used, mut sender, place }) = match admitting.await {
                 Ok(admitted) => admitted,
                 Err(error) => {
                     last = channel.describe(&error);
@@ -269,12 +299,13 @@ impl Balancer {
                 }
             };
 
-            let request = channel.request(method, metadata.clone(), body);
+            let paced = used.pacing().upgrade().filter(|_| route.is_paced);
+            let request = channel.request(route.method, metadata.clone(), body);
             let mut failure = match sender.try_send_request(request).await {
                 Ok(response) => {
                     let is_congested = response.headers().contains_key(CONGESTED);
                     let status = match CallResponse::new(response) {
-                        Ok(response) => return Ok(response.holding(place)),
+                        Ok(response) => return Ok(response.holding([Some(place), paced], used.pacing())),
                         Err(status) => status,
                     };
 
@@ -340,7 +371,7 @@ impl Balancer {
         first: Bytes,
         read: fn(CallResponse, usize) -> Responses,
     ) -> Result<StreamingCall<Responses>, Status> {
-        self.open_stream_on(self.ordered_channels(method), method, metadata, first, read).await
+        self.open_stream_on(Route::of(method), metadata, first, read).await
     }
 
     /// Starts a watch stream whose responses may stay unread for long, apart from the other watch streams.
@@ -349,14 +380,13 @@ impl Balancer {
         metadata: &HeaderMap,
         first: Bytes,
     ) -> Result<StreamingCall<ChunkStream>, Status> {
-        let channels = self.ordered_channels(Method::Observe);
-        self.open_stream_on(channels, Method::Watch, metadata, first, CallResponse::chunks).await
+        self.open_stream_on(Route { method: Method::Watch, is_paced: true }, metadata, first, CallResponse::chunks)
+            .await
     }
 
     async fn open_stream_on<Responses>(
         &self,
-        channels: Vec<Channel>,
-        method: Method,
+        route: Route,
         metadata: &HeaderMap,
         first: Bytes,
         read: fn(CallResponse, usize) -> Responses,
@@ -364,7 +394,7 @@ impl Balancer {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = framed_stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
-        let response = self.send_on(channels, method, metadata, body, Resend::Never).await?;
+        let response = self.send_on(route, metadata, body, Resend::Never).await?;
         Ok(StreamingCall { requests, answers: read(response, self.response_bytes_max) })
     }
 

@@ -6,7 +6,7 @@
 mod tests;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_proto::method::Method;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::channel_error::{ChannelError, first_cause, is_refused_stream};
@@ -42,6 +43,10 @@ const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// How many further connections a channel opens when its own is full.
 const OVERFLOWS_MAX: usize = 255;
+/// How many connections of a channel may be left to responses that wait for their readers.
+const PACED_CONNECTIONS_MAX: usize = 64;
+/// A server that allows no more streams than this is taken for a load balancer.
+const BALANCER_STREAMS_MAX: usize = 256;
 
 /// The result of a channel's last probe, from the best to the worst. It only orders channels, and excludes none: a load balancer
 /// may refuse the probe, and pass the real calls.
@@ -96,6 +101,8 @@ struct Shared {
     received_bytes: Arc<AtomicU64>,
     /// Each call that [`Channel::admit`] has let in holds a clone.
     calls: Arc<()>,
+    /// Each response that may wait for its reader holds a clone. HAProxy holds up a whole connection behind such a response.
+    paced: Arc<()>,
     /// The channel to the same server for the calls for which this one has no room.
     overflow: OnceLock<Channel>,
 }
@@ -104,6 +111,8 @@ struct Shared {
 struct State {
     sender: Option<Sender>,
     stream_limit: Option<StreamLimit>,
+    /// The queue of [`Channel::take_turn`], with the stream limit for which it was made.
+    turns: Option<(usize, Arc<Semaphore>)>,
     responsiveness: Responsiveness,
     /// The time and the error of the latest failure. A new connection clears it.
     failure: Option<(Instant, DialError)>,
@@ -121,7 +130,7 @@ impl Channel {
     /// Creates the channel without connecting. `label` names the server in the log.
     pub fn new(target: Target, label: String, settings: ChannelSettings) -> Self {
         let origin = origin(&target, if settings.tls.is_some() { "https" } else { "http" });
-        let (state, connecting, probing, received_bytes, calls, overflow) = Default::default();
+        let (state, connecting, probing, received_bytes, calls, paced, overflow) = Default::default();
         Self(Arc::new(Shared {
             target,
             label,
@@ -132,6 +141,7 @@ impl Channel {
             probing,
             received_bytes,
             calls,
+            paced,
             overflow,
         }))
     }
@@ -217,11 +227,19 @@ impl Channel {
         }
     }
 
-    /// Asks the server whether the open connection is [congested](CONGESTED). A failed probe does not confirm that.
-    pub(super) async fn probe_congestion(self) -> bool {
+    /// Returns whether unread responses hinder other calls on the open connection. Either the server reports it as
+    /// [congested](CONGESTED), or a load balancer sends nothing on it within `limit`. A failed probe confirms neither.
+    pub(super) async fn probe_congestion(self, limit: Duration) -> bool {
         let Some(mut sender) = self.connected() else { return false };
-        let response = sender.send_request(self.probe_beside_calls()).await;
-        response.is_ok_and(|response| response.headers().contains_key(CONGESTED))
+        let before = self.0.received_bytes.load(Relaxed);
+        match timeout(limit, sender.send_request(self.probe_beside_calls())).await {
+            Ok(response) => response.is_ok_and(|response| response.headers().contains_key(CONGESTED)),
+            Err(_) => {
+                let has_several_calls = Arc::strong_count(&self.0.calls) > 2;
+                let is_silent = self.0.received_bytes.load(Relaxed) - before < SIGN_OF_LIFE_BYTES;
+                self.may_be_held_up() && has_several_calls && is_silent
+            }
+        }
     }
 
     /// Returns a read without a key, which a member refuses at once. A load balancer may close the whole connection after a call
@@ -251,15 +269,46 @@ impl Channel {
         }
     }
 
-    /// Returns the first of this channel and its overflows that has room for a call. Watches and waits for a lock may never end, so a
-    /// call must not queue behind them.
+    fn stream_limit(&self) -> usize {
+        self.0.state.lock().stream_limit.as_ref().map_or(usize::MAX, StreamLimit::get)
+    }
+
+    pub(super) fn is_load_balancer(&self) -> bool {
+        self.stream_limit() <= BALANCER_STREAMS_MAX
+    }
+
+    fn may_be_held_up(&self) -> bool {
+        Arc::strong_count(&self.0.paced) > 1 && self.is_load_balancer()
+    }
+
+    /// Returns the mark that keeps further calls off this connection while it is upgraded.
+    pub(super) fn pacing(&self) -> Weak<()> {
+        Arc::downgrade(&self.0.paced)
+    }
+
+    /// Waits until fewer short calls are unanswered than one connection carries. nginx spends one of its few connections on each
+    /// stream, so a burst of calls must queue here.
+    pub(super) async fn take_turn(&self) -> Result<OwnedSemaphorePermit, DialError> {
+        self.connect().await?;
+        let limit = self.stream_limit().clamp(2, Semaphore::MAX_PERMITS);
+        let turns = {
+            let turns = &mut self.0.state.lock().turns;
+            turns.take_if(|(known, _)| *known != limit);
+            turns.get_or_insert_with(|| (limit, Arc::new(Semaphore::new(limit - 1)))).1.clone()
+        };
+        Ok(turns.acquire_owned().await.expect("the queue is never closed"))
+    }
+
+    /// Returns the first of this channel and its overflows that has room for a call. Watches, waits for a lock and unread responses
+    /// may never end, so a call must not queue behind them.
     pub(super) async fn admit(&self) -> Result<Admitted, DialError> {
         let (mut channel, mut overflows) = (self, 0);
         loop {
             let sender = channel.connect().await?;
             // The channel's own reference counts for one stream, which stays free for probes.
-            let limit = channel.0.state.lock().stream_limit.as_ref().map_or(usize::MAX, StreamLimit::get);
-            if Arc::strong_count(&channel.0.calls) < limit.max(2) || overflows == OVERFLOWS_MAX {
+            let has_room = Arc::strong_count(&channel.0.calls) < channel.stream_limit().max(2);
+            let is_avoided = overflows < PACED_CONNECTIONS_MAX && channel.may_be_held_up();
+            if has_room && !is_avoided || overflows == OVERFLOWS_MAX {
                 return Ok(Admitted { channel: channel.clone(), sender, place: channel.0.calls.clone() });
             }
             (channel, overflows) = (channel.overflow(), overflows + 1);

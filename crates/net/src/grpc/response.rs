@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 /// A response whose headers have arrived.
@@ -25,13 +25,15 @@ pub struct CallResponse {
     body: HeldBody,
     /// Whether the headers already carried an OK status, so that no messages follow.
     is_trailers_only: bool,
+    /// While this is upgraded, further calls avoid the connection if a response that is not read could hold them up.
+    pub pacing: Weak<()>,
 }
 
 /// A body, and what its call holds until it ends.
 #[derive(Debug)]
 struct HeldBody {
     frames: Incoming,
-    held: Option<Arc<()>>,
+    held: [Option<Arc<()>>; 2],
 }
 
 /// Why a response did not end in success.
@@ -85,12 +87,17 @@ impl CallResponse {
                 format!("unexpected HTTP status code received from server: {}", parts.status),
             ));
         }
-        Ok(Self { headers: parts.headers, body: HeldBody { frames: body, held: None }, is_trailers_only })
+        Ok(Self {
+            headers: parts.headers,
+            body: HeldBody { frames: body, held: [None, None] },
+            is_trailers_only,
+            pacing: Weak::new(),
+        })
     }
 
     /// Keeps `held` until the response is dropped.
-    pub(crate) fn holding(mut self, held: Arc<()>) -> Self {
-        self.body.held = Some(held);
+    pub(crate) fn holding(mut self, held: [Option<Arc<()>>; 2], pacing: Weak<()>) -> Self {
+        (self.body.held, self.pacing) = (held, pacing);
         self
     }
 

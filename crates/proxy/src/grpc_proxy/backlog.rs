@@ -2,7 +2,7 @@
 //!
 //! A member holds the part of a response that the proxy has not read, and charges it to a connection that all clients of the proxy
 //! share. Only the member knows how much that is, and only the proxy knows which client does not read. So a client is closed if three
-//! facts hold: it has stalled, a member waits to send it more, and a member reports congestion.
+//! facts hold: it has stalled, a member waits to send it more, and unread responses hinder other calls on a connection.
 
 use super::Proxy;
 use futures::stream::poll_fn;
@@ -89,7 +89,7 @@ impl Backlog {
     }
 }
 
-/// Closes stalled clients one at a time, for as long as a member reports congestion. Runs until the proxy exits.
+/// Closes stalled clients one at a time, for as long as a connection is congested. Runs until the proxy exits.
 pub(super) async fn relieve_members(proxy: Arc<Proxy>) {
     loop {
         // The client is chosen after the probe, because it may have read in the meantime.

@@ -15,6 +15,7 @@ use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST};
 use hyper::body::Incoming;
+use quorate_net::client::balancer::NO_ENDPOINT_REACHED;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
 use quorate_net::grpc::head::CallHead;
@@ -29,13 +30,19 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_proto::method::{Kind, Method, Property};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The maximum size of a request, as in gRPC-Go, unless `--max-send-bytes` allows more.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A larger request is not cached, since the cache keeps it.
 const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
+/// The first and the longest pause of a call that waits for a member to become reachable.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A call that the proxy forwards.
+#[derive(Clone)]
 struct ProxiedCall<'a> {
     proxy: &'a Arc<Proxy>,
     connection: &'a ConnectionHandle,
@@ -87,7 +94,7 @@ pub(super) async fn respond(
             }
 
             let call = ProxiedCall { proxy, connection, method, metadata: forwarded_headers(headers), message };
-            Ok(match unary(call).await? {
+            Ok(match when_reachable(call, head.timeout, stopping).await? {
                 // The member holds the request of a stream until the stream ends.
                 Reply::Stream(chunks) if method.kind() != Kind::Unary => {
                     Reply::Stream(Box::pin(chunks.inspect(move |_| {
@@ -107,6 +114,24 @@ fn forwarded_headers(mut headers: HeaderMap) -> HeaderMap {
     headers.remove("grpc-encoding");
     headers.remove("grpc-accept-encoding");
     headers
+}
+
+/// Repeats a call that has reached no member, until the caller's deadline, as etcd's proxy waits for a connection. A health check
+/// fails at once.
+async fn when_reachable(call: ProxiedCall<'_>, limit: Option<Duration>, stopping: Stopping) -> Result<Reply, Status> {
+    let (started, mut pause) = (Instant::now(), PAUSE_MIN);
+    loop {
+        match unary(call.clone()).await {
+            Err(status)
+                if status.message.starts_with(NO_ENDPOINT_REACHED)
+                    && call.method.service() != Method::HealthCheck.service()
+                    && limit.is_none_or(|limit| started.elapsed() + pause < limit)
+                    && !*stopping.borrow() => {}
+            outcome => return outcome,
+        }
+        sleep(pause).await;
+        pause = (2 * pause).min(PAUSE_MAX);
+    }
 }
 
 async fn unary(call: ProxiedCall<'_>) -> Result<Reply, Status> {

@@ -19,13 +19,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The maximum number of a client's renewals that are unanswered or unread, as at a member. Further ones are not read.
 const CLIENT_RENEWALS_MAX: usize = 256;
 /// The maximum number of unanswered renewals on a stream to a member.
 const UNANSWERED_MAX: usize = 4_096;
+/// nginx spends one of its few connections on each open stream. So behind a load balancer, only this many callers with a token
+/// keep their stream between renewals. The others open a new one each time, with their own token.
+static IDLE_STREAMS: Semaphore = Semaphore::const_new(64);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A member may stay silent for this long before the next one is asked. The time is twice the last wait, so that a
 /// slow cluster can answer at all.
@@ -108,7 +111,7 @@ impl Renewals {
                 Err(_) => Err(self.leave_silent_member()),
             };
             match outcome {
-                Ok(()) => return,
+                Ok(()) => {}
                 Err(status) if is_retryable(&status, &self.metadata) => tokio::time::sleep(RETRY_PAUSE).await,
                 // A member answers in order, so the error belongs to the first renewal. The others are sent again.
                 Err(status) => self.answer(Err(status)),
@@ -116,13 +119,23 @@ impl Renewals {
         }
     }
 
-    /// Forwards renewals over one call, which was opened with the first unanswered renewal.
+    /// Forwards renewals over one call, which was opened with the first unanswered renewal. Returns when the call is not needed.
     async fn serve(&mut self, mut member: StreamingCall) -> Result<(), Status> {
         let ended = || Status::new(Code::Unavailable, "the member ended the call");
         // The number of unanswered renewals that this member has been sent.
         let mut sent = 1;
         let mut waiting_since = Instant::now();
+        let mut right_to_idle = None;
         loop {
+            if self.unanswered.is_empty()
+                && right_to_idle.is_none()
+                && has_credentials(&self.metadata)
+                && self.proxy.balancer.renews_through_load_balancer()
+            {
+                let Ok(permit) = IDLE_STREAMS.try_acquire() else { return Ok(()) };
+                right_to_idle = Some(permit);
+            }
+
             tokio::select! {
                 slot = member.requests.reserve(), if sent < self.unanswered.len() => {
                     let requests: Vec<_> = self.unanswered.range(sent..).map(|renewal| &renewal.request[..]).collect();

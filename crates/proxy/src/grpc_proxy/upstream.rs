@@ -124,6 +124,15 @@ async fn call_within_budget<Call: Future<Output = Result<ChunkStream, Status>>>(
     Ok((response, permit))
 }
 
+/// Returns the chunks of a unary response. If the member may have to hold a part of it, further calls avoid its connection.
+fn paced_if_large(proxy: &Proxy, response: CallResponse) -> ChunkStream {
+    let (pacing, charge_max, mut mark) = (response.pacing.clone(), streamed_charge_max(proxy), None);
+    Box::pin(response.chunks(proxy.settings.response_bytes_max).inspect_ok(move |first| {
+        let is_large = || announced(&first.bytes).is_none_or(|bytes| FRAME_HEAD_BYTES + bytes > charge_max);
+        mark.get_or_insert_with(|| pacing.upgrade().filter(|_| is_large()));
+    }))
+}
+
 /// Makes a unary call, and returns the chunks of the response as they arrive.
 pub(super) async fn call_streamed(
     proxy: &Proxy,
@@ -132,10 +141,8 @@ pub(super) async fn call_streamed(
     metadata: HeaderMap,
     message: Bytes,
 ) -> Result<ChunkStream, Status> {
-    let call = || {
-        send(proxy, method, &metadata, &message).map_ok(|response| response.chunks(proxy.settings.response_bytes_max))
-    };
     let charge_max = streamed_charge_max(proxy);
+    let call = || send(proxy, method, &metadata, &message).map_ok(|response| paced_if_large(proxy, response));
     let (mut response, permit) = call_within_budget(connection, method, charge_max, call).await?;
 
     if response.framed_bytes > charge_max {

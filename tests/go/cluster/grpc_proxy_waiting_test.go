@@ -1,0 +1,134 @@
+package cluster
+
+// At the gRPC proxy, short calls wait for a stream or a member, and nobody waits for another client.
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	. "quorate/tests/harness"
+)
+
+// putMebibytes writes that many keys of 1 MiB under k/.
+func putMebibytes(t *testing.T, client *clientv3.Client, count int) {
+	for number := range count {
+		_, err := client.Put(within(t), fmt.Sprint("k/", number), strings.Repeat("v", 1<<20))
+		Must(t, err)
+	}
+}
+
+// narrowConn returns a connection whose streams take little that is not read.
+func narrowConn(t *testing.T, proxy *Server) *grpc.ClientConn {
+	conn, err := grpc.NewClient(proxy.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
+	Must(t, err)
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func TestABurstOfCallsQueuesAtAProxyBehindNginx(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{behind(t, "nginx", Single(t, Programs(t).Server))})
+	ctx, kv, results := patiently(t), pb.NewKVClient(proxy.Conn()), make(chan error, 1_000)
+	for range 3 {
+		for range cap(results) {
+			go func() {
+				_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
+				results <- err
+			}()
+		}
+		for range cap(results) {
+			Must(t, <-results)
+		}
+	}
+}
+
+func TestACallAtAProxyWaitsForAMember(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	member := NewServer(t, Programs(t).Server, "late")
+	proxy, log := grpcProxy(t, Programs(t).Server, []*Server{member})
+	ctx, kv, result := patiently(t), pb.NewKVClient(proxy.Conn()), make(chan error, 1)
+	go func() {
+		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
+		result <- err
+	}()
+	Eventually(t, ReadyLimit, "the first attempt", func() error {
+		if !strings.Contains(log.Text(), "cannot connect to an endpoint") {
+			return Wanted("%s", log.Text())
+		}
+		return nil
+	})
+	member.Start("", "new")
+	Must(t, <-result)
+}
+
+func TestLoggedInLeaseHoldersLeaveNginxItsConnections(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	member := Single(t, Programs(t).Server, cheap...)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{behind(t, "nginx", member)})
+	users(t, member)
+	ctx, lease := withToken(patiently(t), token(t, member, "a", password)), grant(t, as(t, "a", password, member))
+	for range 600 {
+		Must(t, renewal(ctx, proxy, lease))
+	}
+}
+
+func TestAProxyAnswersAProgressRequestAfterACancellation(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{Single(t, Programs(t).Server)})
+	for range 10 {
+		stream, _ := watchAll(t, within(t), proxy.Conn(), &pb.WatchCreateRequest{Key: []byte("a")}, &pb.WatchCreateRequest{Key: []byte("b")})
+		Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}))
+		Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: 1}}}))
+		for isAnswered := false; !isAnswered; {
+			reply, err := stream.Recv()
+			Must(t, err)
+			isAnswered = reply.WatchId == clientv3.InvalidWatchID
+		}
+	}
+}
+
+// The list and the deletion are too large for the proxy to buffer.
+func TestAFrozenClientOfAProxyHoldsUpNobodyBehindHAProxy(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	member := Single(t, Programs(t).Server)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{behind(t, "haproxy", member)}, "--quorate-client-memory-bytes=134217728")
+	const keys = 20
+	ctx, direct, frozen := patiently(t), Client(t, member), narrowConn(t, proxy)
+	putMebibytes(t, direct, keys)
+	list := &pb.RangeRequest{Key: []byte("k/"), RangeEnd: []byte("l")}
+	unread, err := frozen.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName, grpc.MaxCallRecvMsgSize(1<<30))
+	Must(t, err)
+	Must(t, unread.SendMsg(list))
+	unread.Header()
+	for range 2 {
+		_, err = pb.NewKVClient(proxy.Conn()).Range(ctx, list, grpc.MaxCallRecvMsgSize(1<<30))
+		Must(t, err)
+	}
+
+	watchAll(t, ctx, frozen, &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("l"), PrevKv: true})
+	live, _ := watchAll(t, ctx, proxy.Conn(), &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("m"), PrevKv: true})
+	_, err = direct.Delete(ctx, "k/", clientv3.WithPrefix())
+	Must(t, err)
+	if reply, err := live.Recv(); err != nil || len(reply.Events) != keys {
+		t.Fatalf("%d events, %v", len(reply.GetEvents()), err)
+	}
+
+	_, err = v3electionpb.NewElectionClient(member.Conn()).Campaign(ctx, &v3electionpb.CampaignRequest{Name: []byte("e"), Lease: int64(grant(t, direct))})
+	Must(t, err)
+	observer, err := v3electionpb.NewElectionClient(proxy.Conn()).Observe(ctx, &v3electionpb.LeaderRequest{Name: []byte("e")})
+	Must(t, err)
+	_, err = observer.Recv()
+	Must(t, err)
+}
