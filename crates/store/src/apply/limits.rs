@@ -1,19 +1,20 @@
 //! Enforces the operator's limits on the number of keys, or of bytes, under a key prefix.
 //!
 //! Only a write that increases the usage is refused, so clients can always delete and shrink. Above a quota on bytes,
-//! maintenance writes may use a reserve, as in a full store (see [`crate::meta::quota`]). The check runs in the apply loop, so
+//! maintenance writes may use a reserve, as in a full store (see [`crate::meta::quota`]). No compaction frees that
+//! reserve, so each [`Purpose`] has its own ceiling. The check runs in the apply loop, so
 //! concurrent writes through different members cannot exceed a limit together.
 
 use crate::apply::txn::Step;
 use crate::error::Error;
+use crate::kv::kubernetes::{is_being_deleted, is_control_plane_key, is_kubernetes_object, is_lease_object};
 use crate::kv::range::KeyRange;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::limits::Tracked;
+use crate::meta::limits::{Purpose, Tracked};
 use crate::meta::quota::is_maintenance_put;
 use crate::mvcc::state::{State, visible};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::quoratepb::limit::Kind;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -26,6 +27,8 @@ const VISITS_MAX: usize = 10_000;
 
 /// A renewal changes a timestamp, and so makes a value at most this many bytes longer.
 const RENEWAL_BYTES_MAX: u64 = 64;
+/// An encrypted object hides its deletion mark, so any write that adds at most this many bytes may belong to a deletion.
+const HIDDEN_MARK_BYTES_MAX: u64 = 512;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
 /// counter of each limit that the write would exceed.
@@ -36,7 +39,8 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
             state.limits.0[position].settle();
         }
         let tracked = &state.limits.0[position];
-        if !tracked.bounds_storage() {
+        let is_below = |step: &Step<'_>| matches!(step, Step::Put(put) if put.key.starts_with(&tracked.limit.name));
+        if !tracked.bounds_storage() || !steps.iter().any(is_below) {
             continue;
         }
 
@@ -44,7 +48,9 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
         // budget of key visits. If they used up a shared budget, the check of an enforced limit would miss the keys
         // that the write deletes, and could refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
-        if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
+        let visits_left = if is_dry_run { &mut dry_visits_left } else { &mut visits_left };
+        let implied = (state.feature_level >= FeatureLevel::V0_8).then(|| state.limits.implied_by(tracked)).flatten();
+        if std::iter::once(tracked).chain(&implied).any(|tracked| exceeds(state, tracked, steps, visits_left)) {
             state.limits.0[position].hits += 1;
             outcome = if is_dry_run { outcome } else { Err(Error::OverLimit) };
         }
@@ -55,24 +61,28 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
 fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &mut usize) -> bool {
     let (mut added, mut freed) = (0, 0);
     let mut counted = BTreeSet::new();
-    let has_reserve = state.feature_level >= FeatureLevel::V0_8 && tracked.limit.kind() == Kind::Bytes;
-    let mut quarters = has_reserve.then_some(4);
-    for step in steps {
-        let Step::Put(put) = step else { continue };
-        if put.key.starts_with(&tracked.limit.name) {
-            let before =
-                visible(state.index.get(&put.key), state.revision).map(|version| version.stored_bytes(&put.key));
-            let after = if put.ignore_value { before } else { Some((put.key.len() + put.value.len()) as u64) };
-            quarters = quarters.min(reserve_quarters(put, before));
-            added += tracked.weight(&put.key, after);
-            if counted.insert(put.key.clone()) {
-                freed += tracked.weight(&put.key, before);
-            }
+    let puts = steps.iter().filter_map(|step| match step {
+        Step::Put(put) if put.key.starts_with(&tracked.limit.name) => {
+            let version = visible(state.index.get(&put.key), state.revision);
+            Some((put, version.map(|version| version.stored_bytes(&put.key))))
+        }
+        _ => None,
+    });
+    for (put, before) in puts.clone() {
+        let after = if put.ignore_value { before } else { Some((put.key.len() + put.value.len()) as u64) };
+        added += tracked.weight(&put.key, after);
+        if counted.insert(put.key.clone()) {
+            freed += tracked.weight(&put.key, before);
         }
     }
 
-    let ceiling = quarters.map_or(tracked.limit.amount, |quarters| tracked.ceiling(quarters));
-    let capacity = ceiling.saturating_sub(tracked.used);
+    // Only a write that exceeds the quota pays for a look into its values.
+    if added <= freed.saturating_add(tracked.limit.amount.saturating_sub(tracked.used)) {
+        return false;
+    }
+    let purposes = puts.map(|(put, before)| purpose(put, before));
+    let purpose = purposes.min().filter(|_| state.feature_level >= FeatureLevel::V0_8).unwrap_or(Purpose::Growth);
+    let capacity = tracked.ceiling(purpose).saturating_sub(tracked.used);
     let fits = |freed: u64| added <= freed.saturating_add(capacity);
     for step in steps {
         let Step::DeleteRange(delete) = step else { continue };
@@ -91,12 +101,22 @@ fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &m
     !fits(freed)
 }
 
-/// Returns how many quarters of the reserve a put may use, or `None` if it is no maintenance write. A prefix's reserve is not
-/// freed by compactions, so new keys such as events must leave some of it to updates, and those must leave some to renewals.
-fn reserve_quarters(put: &PutRequest, old_bytes: Option<u64>) -> Option<u64> {
-    is_maintenance_put(put, old_bytes).then(|| match old_bytes {
-        None => 2,
-        Some(old) if (put.key.len() + put.value.len()) as u64 > old + RENEWAL_BYTES_MAX => 3,
-        Some(_) => 4,
-    })
+/// `old_bytes` is the size of the key with its value, or `None` for a new key.
+fn purpose(put: &PutRequest, old_bytes: Option<u64>) -> Purpose {
+    let adds_at_most = |bytes| old_bytes.is_some_and(|old| (put.key.len() + put.value.len()) as u64 <= old + bytes);
+    if is_kubernetes_object(&put.value) {
+        if is_control_plane_key(&put.key) || (is_lease_object(&put.key) && old_bytes.is_some()) {
+            return Purpose::ControlPlane;
+        }
+        if old_bytes.is_some() && is_being_deleted(&put.value).unwrap_or(adds_at_most(HIDDEN_MARK_BYTES_MAX)) {
+            return Purpose::Deletion;
+        }
+    }
+
+    match old_bytes {
+        _ if !is_maintenance_put(put, old_bytes) => Purpose::Growth,
+        None => Purpose::SmallKey,
+        Some(_) if adds_at_most(RENEWAL_BYTES_MAX) => Purpose::Renewal,
+        Some(_) => Purpose::Update,
+    }
 }

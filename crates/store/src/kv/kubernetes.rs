@@ -1,6 +1,7 @@
-//! Recognizes Kubernetes' objects, and the keys that it attaches to leases.
+//! Recognizes Kubernetes' objects, their deletion marks, and the keys that it attaches to leases or needs to run.
 
 use super::lock_queue::is_queue_key;
+use prost::encoding::{WireType, decode_key, decode_varint};
 use quorate_proto::etcdserverpb::PutRequest;
 
 /// Whether a put writes one of the keys that Kubernetes attaches to leases: an event, or the address of an API server. None of
@@ -12,12 +13,63 @@ pub(crate) fn is_of_kubernetes(put: &PutRequest) -> bool {
         && !is_queue_key(&put.key, put.lease)
 }
 
-/// Whether a value is an object of Kubernetes: in its protobuf encoding, encrypted, or a custom resource in JSON.
+/// Whether a value is an object of Kubernetes: in its protobuf encoding, encrypted, or in JSON, as custom resources are.
 pub(crate) fn is_kubernetes_object(value: &[u8]) -> bool {
-    value.starts_with(b"k8s") || value.starts_with(br#"{"apiVersion":"#)
+    value.starts_with(b"k8s") || value.starts_with(br#"{"apiVersion":"#) || value.starts_with(br#"{"kind":"#)
 }
 
 /// Kubernetes keeps an event at `PREFIX/events/NAMESPACE/NAME`.
 pub(crate) fn is_kubernetes_event(key: &[u8]) -> bool {
     key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"events")
+}
+
+/// Whether a key is one that an API server writes at its start, or a Lease of the control plane or of a node.
+pub(crate) fn is_control_plane_key(key: &[u8]) -> bool {
+    let mut parts = key.rsplit(|&byte| byte == b'/');
+    let [name, parent, grandparent] = std::array::from_fn(|_| parts.next().unwrap_or_default());
+    match (grandparent, parent) {
+        (b"roles" | b"rolebindings" | b"leases", b"kube-system" | b"kube-public" | b"kube-node-lease") => true,
+        (b"specs" | b"endpoints" | b"endpointslices", b"default") => name == b"kubernetes",
+        (b"configmaps", b"kube-system") => name == b"extension-apiserver-authentication",
+        (_, b"namespaces") => matches!(name, b"default" | b"kube-system" | b"kube-public" | b"kube-node-lease"),
+        (_, b"clusterroles" | b"clusterrolebindings" | b"priorityclasses") => {
+            name.starts_with(b"system") || matches!(name, b"cluster-admin" | b"admin" | b"edit" | b"view")
+        }
+        (_, b"masterleases" | b"peerserverleases" | b"ranges" | b"servicecidrs" | b"ipaddresses") => true,
+        (_, b"apiservices" | b"flowschemas" | b"prioritylevelconfigurations") => true,
+        _ => false,
+    }
+}
+
+/// Kubernetes keeps a Lease object at `PREFIX/leases/NAMESPACE/NAME`.
+pub(crate) fn is_lease_object(key: &[u8]) -> bool {
+    key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"leases")
+}
+
+/// Whether an object has a `deletionTimestamp`. Returns `None` if the object is encrypted.
+pub(crate) fn is_being_deleted(object: &[u8]) -> Option<bool> {
+    match object.strip_prefix(b"k8s\0") {
+        // These are the numbers of `raw` in the envelope, of `metadata` in the object, and of the timestamp in that.
+        Some(envelope) => Some([2, 1, 9].into_iter().try_fold(envelope, field).is_some()),
+        None if object.starts_with(b"k8s:enc:") => None,
+        None => Some(memchr::memmem::find(object, br#""deletionTimestamp":""#).is_some()),
+    }
+}
+
+/// Returns a nested message. A derived decoder would recurse without a limit into the groups of a client's value.
+fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
+    loop {
+        let (found, wire_type) = decode_key(&mut message).ok()?;
+        let length = decode_varint(&mut message).ok()?;
+        match wire_type {
+            WireType::Varint => {}
+            WireType::LengthDelimited => {
+                let content = message.split_off(..usize::try_from(length).ok()?)?;
+                if found == number {
+                    return Some(content);
+                }
+            }
+            _ => return None,
+        }
+    }
 }

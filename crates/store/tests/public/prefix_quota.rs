@@ -150,10 +150,73 @@ fn maintenance_writes_use_a_bounded_reserve() {
     assert!((shrunk + 1..=shrunk + shrunk / 4).contains(&used(&member)));
 }
 
+/// Writes `head`, followed by zeros.
+fn write_object(member: &mut Member, key: &str, head: &[u8], bytes: usize) -> Result<(), Error> {
+    let mut value = head.to_vec();
+    value.resize(bytes, 0);
+    member.apply(Operation::Put(PutRequest { value: value.into(), ..put(key, 0) }))
+}
+
+const OBJECT: &[u8] = b"k8s\0\x0a\x00\x12\x07\x0a\x05\x0a\x01p\x38\x01";
+const MARKED: &[u8] = b"k8s\0\x0a\x00\x12\x09\x0a\x07\x0a\x01p\x38\x01\x4a\x00";
+
+#[test]
+fn growth_leaves_room_for_deletions_and_those_for_the_control_plane() {
+    let mut member = far_above_its_quota(6);
+    let before = used(&member);
+    write_object(&mut member, "a/leases/app/leader", OBJECT, 30).unwrap();
+    grow(&mut member, 50);
+    grow(&mut member, 1);
+
+    let custom = br#"{"apiVersion":"x/v1","metadata":{"deletionTimestamp":"2027"#;
+    let definition = br#"{"kind":"CustomResourceDefinition","metadata":{"deletionTimestamp":"2027"#;
+    for head in [OBJECT, br#"{"apiVersion":"x/v1","metadata":{"deletionTimestamp":null"#, b"k8s\0\x12\xff\x7f"] {
+        assert_eq!(write_object(&mut member, "a/pod", head, 601), Err(Error::OverLimit));
+    }
+    assert_eq!(write_object(&mut member, "a/pod", b"k8s:enc:", 1_200), Err(Error::OverLimit));
+    assert_eq!(write_object(&mut member, "a/new", MARKED, 600), Err(Error::OverLimit));
+    for (head, bytes) in [(&custom[..], 674), (definition, 1_000), (b"k8s:enc:", 1_100), (MARKED, 4_000)] {
+        assert_eq!(write_object(&mut member, "a/pod", head, bytes), Ok(()), "{bytes}");
+    }
+
+    assert!((40..1_000).any(|size| write_object(&mut member, "a/pod", MARKED, size * 100).is_err()));
+    for key in ["a/clusterroles/mine", "a/events/kube-system/e", "a/leases/app/new", "a/pods/kube-system/p"] {
+        assert_eq!(write_object(&mut member, key, OBJECT, 500), Err(Error::OverLimit), "{key}");
+    }
+    member.limit(vec![limit("a/", Kind::Keys, 1)]).unwrap();
+    for key in ["a/masterleases/10.0.0.1", "a/clusterroles/system:new", "a/services/endpoints/default/kubernetes"] {
+        assert_eq!(write_object(&mut member, key, OBJECT, 3_000), Ok(()), "{key}");
+    }
+    assert_eq!(write_object(&mut member, "a/leases/app/leader", OBJECT, 200), Ok(()));
+
+    assert!((0..100).any(|name| write_object(&mut member, &format!("a/ranges/{name}"), OBJECT, 3_000).is_err()));
+    assert!(used(&member) <= before + before / 2 + (64 << 10));
+}
+
+#[test]
+fn a_quota_on_bytes_bounds_tiny_keys() {
+    let mut member = Member::new();
+    member.limit(vec![limit("a/", Kind::Bytes, 5_000 * 64)]).unwrap();
+    let puts = (0..5_001).map(|name| RequestOp { request: Some(Request::RequestPut(put(&format!("a/{name}"), 0))) });
+    member.apply(Operation::Txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() })).unwrap();
+
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 6, timeline: 0 })).unwrap();
+    assert_eq!([write(&mut member, "a/x", 0), write(&mut member, "a/0", 9)], [Err(Error::OverLimit), Ok(())]);
+    member = member.restarted();
+    for key in ["a/0", "a/1"] {
+        member.apply(Operation::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })).unwrap();
+    }
+    assert_eq!([write(&mut member, "a/x", 0), write(&mut member, "a/y", 0)], [Ok(()), Err(Error::OverLimit)]);
+
+    member.limit(vec![limit("a/", Kind::Keys, 6_000)]).unwrap();
+    assert_eq!(write(&mut member, "a/y", 0), Ok(()));
+}
+
 #[test]
 fn a_log_of_the_previous_level_has_no_reserve() {
     let mut member = far_above_its_quota(5);
     assert_eq!(write(&mut member, "a/lease", 601), Err(Error::OverLimit));
+    assert_eq!(write_object(&mut member, "a/masterleases/10.0.0.1", OBJECT, 100), Err(Error::OverLimit));
     member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 6, timeline: 0 })).unwrap();
     assert_eq!(write(&mut member, "a/lease", 601), Ok(()));
 }
