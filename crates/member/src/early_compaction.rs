@@ -21,12 +21,22 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An alarm that outlasts this is not merely left over from before a compaction, or from before the quota was raised.
 const STALE_ALARM_MAX: Duration = Duration::from_millis(1_500);
 
+/// The alarm of another member, which may have a smaller quota than this leader.
+#[derive(Clone, Copy)]
+struct OtherAlarm {
+    /// When the alarm was first seen, or last confirmed.
+    since: Instant,
+    /// The smallest size of the store at which the alarm was seen to stay. It stands in for the other member's quota.
+    bytes: u64,
+    /// Whether the alarm has outlasted `STALE_ALARM_MAX`.
+    is_confirmed: bool,
+}
+
 /// Compacts early for as long as the member runs.
 pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
     let (reader, limits) = (handle.reader(), handle.limits());
     let (mut interval, mut seen_revision, mut searched_revision) = (POLL_INTERVAL, 0, 0);
-    // When this leader first saw the alarm of another member, and the store's size at that time.
-    let mut alarmed: Option<(Instant, u64)> = None;
+    let mut alarmed: Option<OtherAlarm> = None;
     loop {
         ticker::tick(interval).await;
         if !handle.is_leader() || reader.health().is_quarantined() {
@@ -38,9 +48,14 @@ pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
         let is_busy = revision != seen_revision && limits.quota.bytes != 0 && live_bytes > limits.quota.bytes / 2;
         (interval, seen_revision) = (if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL }, revision);
 
-        // Another member may have a smaller quota. The size at which it raised the alarm stands in for that.
-        alarmed = is_another_member_full(&handle).then(|| alarmed.unwrap_or((Instant::now(), live_bytes)));
-        let smaller = alarmed.filter(|(since, _)| since.elapsed() > STALE_ALARM_MAX).map(|(_, bytes)| Quota { bytes });
+        let first = OtherAlarm { since: Instant::now(), bytes: live_bytes, is_confirmed: false };
+        alarmed = is_another_member_full(&handle).then(|| alarmed.unwrap_or(first));
+        // The store may have grown far beyond the other quota before the alarm came, so one compaction may not be enough.
+        if let Some(alarm) = alarmed.as_mut().filter(|alarm| alarm.since.elapsed() > STALE_ALARM_MAX) {
+            *alarm = OtherAlarm { bytes: alarm.bytes.min(live_bytes), is_confirmed: true, ..first };
+            searched_revision = 0;
+        }
+        let smaller = alarmed.filter(|alarm| alarm.is_confirmed).map(|alarm| Quota { bytes: alarm.bytes });
         let kept = smaller.and_then(|quota| quota.history_to_keep(space, 0));
         let Some(kept) = kept.into_iter().chain(limits.history_to_keep(space)).min() else { continue };
         if revision == searched_revision {

@@ -124,6 +124,21 @@ func TestALeaderCompactsForAMemberWithASmallerQuota(t *testing.T) {
 	Must(t, rewrite(t, Client(t, c.Members[1]), "busy"))
 }
 
+func TestALeaderFarAboveAnotherMembersQuotaCompactsUntilTheAlarmEnds(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const retention = "--auto-compaction-retention=1h"
+	c := startUnequal(t, []string{retention}, []string{smallQuota, retention})
+	for range 2 {
+		Must(t, rewrite(t, Client(t, c.Members[0]), "busy"))
+	}
+	follower := Client(t, c.Members[1])
+	Eventually(t, ReadyLimit, "room at the follower", func() error {
+		_, err := follower.Put(within(t), "new", strings.Repeat("n", 500))
+		return err
+	})
+}
+
 // The container image passes this flag, to new volumes and to those of earlier releases alike.
 func TestOnlyNewDataGetsTheRetentionForNewData(t *testing.T) {
 	t.Parallel()
