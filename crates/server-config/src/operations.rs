@@ -25,7 +25,7 @@ pub struct OperationsSettings {
     pub features: Features,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`. With `None`, the history is kept until a client compacts it.
     pub auto_compaction: Option<AutoCompaction>,
-    /// `--quorate-new-data-retention`, unless `--auto-compaction-retention` is given.
+    /// `--quorate-new-data-retention`, unless `--auto-compaction-retention` is given. It is a time in either mode.
     pub new_data_compaction: Option<AutoCompaction>,
     /// `--quorate-compression`.
     pub compression: bool,
@@ -88,12 +88,9 @@ pub(super) fn resolve(flags: &FlagValues<'_>, notes: &mut Vec<Note>) -> Result<O
     Ok(OperationsSettings {
         features,
         auto_compaction: auto_compaction(flags.text("auto-compaction-mode"), flags.text("auto-compaction-retention"))?,
-        new_data_compaction: auto_compaction(
-            flags.text("auto-compaction-mode"),
-            flags.text("quorate-new-data-retention"),
-        )
-        .map_err(|reason| format!("--quorate-new-data-retention: {reason}"))?
-        .filter(|_| !flags.is_set("auto-compaction-retention")),
+        new_data_compaction: auto_compaction("periodic", flags.text("quorate-new-data-retention"))
+            .map_err(|reason| format!("--quorate-new-data-retention: {reason}"))?
+            .filter(|_| !flags.is_set("auto-compaction-retention")),
         warning_apply_duration: flags.duration("warning-apply-duration"),
         warning_unary_request_duration: flags
             .positive_duration("warning-unary-request-duration")

@@ -37,6 +37,10 @@ pub enum ConfigError {
     Settings(String),
 }
 
+/// The variable by which the image changes the default of `--quorate-new-data-retention`. Unlike an `ETCD_*` variable, it
+/// also applies beside a file, and yields to the flag.
+const DEFAULT_RETENTION: &str = "QUORATE_DEFAULT_RETENTION";
+
 /// Flags of old releases that etcd still takes and ignores.
 const IGNORED: [&str; 13] = [
     "cluster-active-size",
@@ -115,6 +119,9 @@ fn collect(
             enforced::check_ignored(ignored.iter().map(|(name, text)| (*name, text)).chain(variables), &values, &path)?;
         }
         None => drop(retired.splice(..0, read_environment(environment, &mut values, &mut notes)?)),
+    }
+    if let Some((_, text)) = environment.iter().find(|(name, text)| name == DEFAULT_RETENTION && !text.is_empty()) {
+        values.entry("quorate-new-data-retention").or_insert_with(|| text.clone());
     }
     retired::apply(retired, &mut values, &mut notes)?;
     enforced::check_spelling(&notes, environment, &values)?;

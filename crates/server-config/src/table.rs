@@ -173,7 +173,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Clustering, "strict-reconfig-check", Kind::Bool, "true", Support::Served, "Whether to refuse membership changes that would lose the quorum."),
     flag(Section::Clustering, "pre-vote", Kind::Bool, "true", Support::WithoutEffect, "Whether a candidate asks before it raises the term; always so in Quorate."),
     flag(Section::Clustering, "auto-compaction-retention", Kind::Text, "0", Support::Served, "How much history automatic compaction keeps: hours, a duration, or revisions; 0: no automatic compaction."),
-    flag(Section::Clustering, "quorate-new-data-retention", Kind::Text, "0", Support::Served, "The default of --auto-compaction-retention in a cluster that was bootstrapped empty with this flag."),
+    flag(Section::Clustering, "quorate-new-data-retention", Kind::Text, "0", Support::Served, "How long a cluster that was bootstrapped empty with this flag keeps history, unless --auto-compaction-retention is set."),
     flag(Section::Clustering, "auto-compaction-mode", Kind::Text, "periodic", Support::Served, "Whether --auto-compaction-retention is a time (periodic) or a number of revisions (revision)."),
     flag(Section::Clustering, "v2-deprecation", Kind::Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only", Support::Deprecated("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."), "Deprecation stage of etcd's v2 store."),
     flag(Section::Security, "cert-file", Kind::Text, "", Support::Served, "TLS certificate (PEM, with its chain) for https client URLs; it is reloaded when it changes."),

@@ -59,6 +59,25 @@ fn history_is_kept_by_time_or_by_number() {
 }
 
 #[test]
+fn the_images_retention_is_a_time_that_yields_to_every_setting() {
+    let dockerfile = include_str!("../../../../packaging/Dockerfile");
+    let variables = dockerfile.lines().filter_map(|line| line.strip_prefix("ENV ")?.split_once('='));
+    let environment: Vec<_> = variables.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
+    for (argument, file, hours) in [
+        ("--name=a", "", Some(24)),
+        ("--auto-compaction-mode=revision", "", Some(24)),
+        ("--quorate-new-data-retention=0", "", None),
+        ("--auto-compaction-retention=0", "", None),
+        ("--config-file=f", "name: a", Some(24)),
+        ("--config-file=f", "quorate-new-data-retention: 1h", Some(1)),
+    ] {
+        let (values, notes) = parse::given_values(&[argument.to_owned()], &environment, &|_| Ok(file.into())).unwrap();
+        let kept = crate::checks::resolve(&values, notes).unwrap().operations.new_data_compaction;
+        assert_eq!(kept, hours.map(|hours| AutoCompaction::Periodic(Duration::from_hours(hours))), "{argument} {file}");
+    }
+}
+
+#[test]
 fn log_rotation_is_configured_as_in_etcd() {
     let file = "--log-outputs=/tmp/etcd.log";
     let settings = operations(&[file, "--enable-log-rotation"]).log_rotation.expect("rotation");
