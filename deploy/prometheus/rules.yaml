@@ -174,7 +174,8 @@ groups:
           summary: '{{ $labels.instance }}: live data exceeds 80 % of the storage quota'
           description: >-
             Use the dashboard at `/dashboard` on a member to find the keys that are growing. Delete the keys that you do
-            not need and compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
+            not need, or raise `--quota-backend-bytes` on all members. With `--auto-compaction-retention`, the leader
+            compacts before the history fills the quota. Without it, compact now.
 
       # While authentication is on, the client port has only the metric that names no prefix.
       - alert: QuoratePrefixQuotaWarning

@@ -1,7 +1,7 @@
 //! Judges the alarms, the storage quota and the quotas of prefixes.
 
 use crate::finding::{Finding, Kind};
-use crate::observation::{Cluster, bound_command};
+use crate::observation::{Cluster, Report, bound_command};
 use quorate_go_compat::{count, counted, quote, size_text};
 use quorate_proto::quoratepb::{LimitStatus, limit};
 use quorate_store::meta::limits;
@@ -70,6 +70,16 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
     });
     let (share, name) = shares.max()?;
 
+    // A manual compaction would discard the history that the leader still keeps. Any member may become the leader.
+    let compacts =
+        |report: &Report| report.settings.get("auto-compaction-retention").is_some_and(|kept| kept != "none");
+    if cluster.reports().all(|(_, report)| compacts(report)) {
+        return Some(Finding::warning(&format!(
+            "member {name} is using {share}% of its storage quota. The leader compacts early before the history fills it. If the \
+             current data grows (see `quorate ctl du`), or to keep the whole retention, raise --quota-backend-bytes"
+        )));
+    }
+
     let text = format!(
         "member {name} is using {share}% of its storage quota. A compaction frees the space of old versions and deleted keys, \
          and discards the history"
@@ -97,4 +107,22 @@ fn prefix_quota(status: &LimitStatus) -> Option<Finding> {
         quote(&limit.name),
         counted(status.hits, "write")
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observation::{Member, Role, State};
+
+    #[test]
+    fn only_a_cluster_without_a_retention_is_told_to_discard_its_history() {
+        for (retention, is_told) in [("none", true), ("1h0m0s", false)] {
+            let settings = [("auto-compaction-retention".to_owned(), retention.to_owned())].into();
+            let report = Some(Report { used_bytes: 83, quota_bytes: 100, settings, ..Report::default() });
+            let (name, label) = (String::new(), String::new());
+            let members = vec![Member { id: 1, name, label, role: Role::Voter, state: State::Serving, report }];
+            let finding = nearly_full(&Cluster { members, ..Cluster::default() }).unwrap();
+            assert_eq!(finding.lines().contains("compaction --physical"), is_told);
+        }
+    }
 }

@@ -41,6 +41,24 @@ func runCtl(t *testing.T, s *Server, words ...string) (string, error) {
 	return string(said), err
 }
 
+func TestOnlyAReportWithAnswersReplacesAnEarlierOne(t *testing.T) {
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	path := filepath.Join(t.TempDir(), "support.json")
+	Must(t, os.WriteFile(path, []byte(strings.Repeat("x", 1<<20)), 0o644))
+	said, _ := runCtl(t, s, "health", "--report", path)
+	good, _ := os.ReadFile(path)
+	if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 || !json.Valid(good) {
+		t.Fatalf("%v, %v: %s", info, err, said)
+	}
+
+	s.Kill()
+	said, _ = runCtl(t, s, "health", "--report", path, "--command-timeout=200ms", "--dial-timeout=200ms")
+	if kept, _ := os.ReadFile(path); string(kept) != string(good) || !strings.Contains(said, "the existing file is kept") {
+		t.Error(said)
+	}
+}
+
 func TestTheSupportFileHasNoSecretsAndNeedsNoQuorum(t *testing.T) {
 	t.Parallel()
 	const secret = "S3CR3T"

@@ -4,9 +4,9 @@
 //! no keys, and each text passes through [`shareable`]. No call needs a quorum, and each is authorized as usual.
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -30,7 +30,7 @@ use crate::settings::Settings;
 const PAGES: [(&str, &str); 3] =
     [("settings", "/quorate/settings/given"), ("common_settings", SETTINGS_PAGE), ("history", "/dashboard/history")];
 
-/// A file that is open, and still empty.
+/// A file that is open, and still unchanged.
 pub(super) struct SupportFile {
     path: String,
     file: File,
@@ -52,7 +52,7 @@ impl SupportFile {
             return Err(Failure::arguments("--report needs the name of a file, and does not work with --watch"));
         }
 
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(word::os_string(path));
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(word::os_string(path));
         let file = file.map_err(|error| cannot_write(path, &error))?;
         Ok(Some(Self { path: path.to_owned(), file, missing: Vec::new() }))
     }
@@ -103,12 +103,26 @@ impl SupportFile {
         });
         hide_secrets(&mut document);
 
-        self.file.write_all(format!("{document:#}\n").as_bytes()).map_err(|error| cannot_write(&self.path, &error))?;
+        let written = self.replace(&format!("{document:#}\n"), !seen.is_empty());
         for missing in &self.missing {
             eprintln!("The report lacks {}", shareable(missing));
         }
+        written.map_err(|error| cannot_write(&self.path, &error))?;
         eprintln!("The report is in {}", self.path);
         Ok(())
+    }
+
+    fn replace(&mut self, text: &str, has_answers: bool) -> std::io::Result<()> {
+        let earlier = self.file.metadata()?;
+        if earlier.is_file() {
+            if earlier.len() > 0 && !has_answers {
+                return Err(std::io::Error::other("no member gave its status, so the existing file is kept"));
+            }
+            // Some file systems have no modes, and the report holds no secret.
+            let _ = self.file.set_permissions(Permissions::from_mode(0o600));
+            self.file.set_len(0)?;
+        }
+        self.file.write_all(text.as_bytes())
     }
 }
 
