@@ -42,8 +42,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::time::Interval;
 
-/// Maximum total size of the events that the store's watch hub queues for one stream, in bytes.
-const QUEUE_BYTES_MAX: usize = 1 << 20;
+/// Maximum total size of the events that the store's watch hub queues for one stream, in bytes. It holds a burst of large
+/// writes, which would otherwise make the stream's watchers fall behind and overtake each other.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of watchers on one stream.
 const WATCHERS_MAX: usize = 200_000;

@@ -54,7 +54,7 @@ func TestAConnectionShowsItsWatchersWithTheirLagAndItsLeases(t *testing.T) {
 		Must(t, err)
 	}
 
-	// The first value fills the buffers on the way to the client, and the others overflow the stream's queue.
+	// The first value fills the buffers on the way to the client, and the others wait in the stream's queue.
 	writer, newest := connect(t, d.server, "", "127.0.0.2"), int64(0)
 	put(t, writer, "busy/k", strings.Repeat("x", 1_400_000))
 	for range 200 {

@@ -303,7 +303,7 @@ func TestLiveEventsComeOneRevisionAtATimeAndInOrder(t *testing.T) {
 		}
 
 		// The writes of a round are applied together, but are too few to leave a watcher of etcd behind.
-		const rounds, writes = 8, 20
+		const rounds, writes = 4, 20
 		var joined, misordered, wrongHeaders int
 		var last int64
 		for range rounds {
@@ -311,7 +311,7 @@ func TestLiveEventsComeOneRevisionAtATimeAndInOrder(t *testing.T) {
 			for number := range writes {
 				writers.Go(func() {
 					value := "v"
-					if number == writes/2 {
+					if number%4 != 0 {
 						value = strings.Repeat("v", 200_000)
 					}
 					write(t, s, fmt.Sprint(number%2, "/", number), value)

@@ -416,3 +416,34 @@ fn live_events_leave_a_stream_one_revision_at_a_time_and_in_order() {
         assert_eq!(revisions, Vec::from_iter((first..first + 5).flat_map(|revision| vec![revision; watchers])));
     }
 }
+
+#[test]
+fn a_client_that_reads_but_keeps_a_long_queue_loses_the_queue_and_no_event() {
+    let mut world = World::new(&mut SeededRandom::new(1));
+    let [slow, other] = ["slow", "other"].map(|key| {
+        let limits = StreamLimits { queue_bytes_max: 16 << 20, watchers_max: 1 };
+        let stream = world.store.reader().watch_hub().open_stream(limits, Arc::new(|| ()));
+        stream.create(watching(KeyRange::of_prefix(key.as_bytes()), 0)).unwrap();
+        stream
+    });
+    let put = |key: &'static str, bytes| {
+        Operation::Put(PutRequest { key: key.into(), value: vec![1; bytes].into(), ..PutRequest::default() })
+    };
+    let queued = || slow.hub.with(|registry| registry.streams[&slow.id].waiting());
+
+    world.apply((0..100).map(|_| put("slow", 100_000)).collect());
+    assert_eq!(queued(), 100);
+    let mut received = 0;
+    for _ in 0..20 {
+        received += slow.next(1).len();
+        world.apply(vec![put("other", 4 << 20)]);
+        assert_eq!(other.next_with_large(1).0.len(), 1);
+        slow.hub.work();
+    }
+    assert!(queued() < 10, "{} events wait", queued());
+
+    while let [Delivery::Events { events, .. }] = &slow.next(1)[..] {
+        received += events.len();
+    }
+    assert_eq!(received, 100);
+}

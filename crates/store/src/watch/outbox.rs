@@ -26,6 +26,10 @@ pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// could never be delivered, or would be read again for each watcher of a part of it.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
+/// A client keeps up only if it leaves less than this of the live events in its queue. So a longer queue lasts only for a burst, and
+/// the memory of slow clients is bounded like that of clients that have stopped.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
 /// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
 const KEPT_ITEMS_MAX: usize = 64;
 
@@ -133,7 +137,7 @@ pub(super) struct Stream {
     ///
     /// The client counts as keeping up:
     ///
-    /// - when the stream takes items from the queue;
+    /// - when the stream takes items from the queue, and leaves less than [`BACKLOG_BYTES_MAX`];
     /// - when an event is added, and the queue is empty or begins with an event of the same revision.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
@@ -351,7 +355,7 @@ impl Stream {
     ///
     /// The limit bounds the memory of responses. While an event is queued, all streams share one copy of it. Once it is
     /// taken, each stream copies it into its own response.
-    pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
+    pub(super) fn take(&mut self, bytes_max: usize, budget: &Budget) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut total) = (Vec::new(), 0);
         while !self.queue.is_empty() {
@@ -379,6 +383,9 @@ impl Stream {
         if self.queue.is_empty() {
             debug_assert_eq!((self.discarded, &self.held), (0, &Held::default()), "counters of an empty queue");
             self.queue.shrink_to(KEPT_ITEMS_MAX);
+        }
+        if self.held.live < BACKLOG_BYTES_MAX {
+            self.moved_at = budget.now();
         }
         taken
     }

@@ -255,10 +255,9 @@ impl Registry {
         let mut dequeued = Dequeued::default();
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else { return dequeued };
-        stream.moved_at = self.budget.now();
 
         let (responses, mut last_batches, mut ended) = (&mut dequeued.responses, BTreeMap::new(), Vec::new());
-        for Queued { watch_id, item, .. } in stream.take(bytes_max) {
+        for Queued { watch_id, item, .. } in stream.take(bytes_max, &self.budget) {
             let Some(watcher) = stream.watchers.get(&watch_id) else { continue };
             let taken = match item {
                 Item::Event { event, from_history } => {
