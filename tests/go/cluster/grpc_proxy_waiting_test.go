@@ -132,3 +132,24 @@ func TestAFrozenClientOfAProxyHoldsUpNobodyBehindHAProxy(t *testing.T) {
 	_, err = observer.Recv()
 	Must(t, err)
 }
+
+func TestALargeRevisionDoesNotSendAWatcherOfAProxyToTheHistory(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	member := Single(t, Programs(t).Server)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{member}, "--quorate-client-memory-bytes=1073741824")
+	ctx, direct := patiently(t), Client(t, member)
+	putMebibytes(t, direct, 6)
+	stream, _ := watchAll(t, ctx, proxy.Conn(), &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("l"), PrevKv: true})
+	_, err := direct.Delete(ctx, "k/", clientv3.WithPrefix())
+	Must(t, err)
+	for range 3 {
+		_, err = direct.Put(ctx, "k/small", "v")
+		Must(t, err)
+	}
+	for _, events := range []int{6, 1, 1, 1} {
+		if reply, err := stream.Recv(); err != nil || len(reply.Events) != events {
+			t.Fatalf("%d events instead of %d, %v", len(reply.GetEvents()), events, err)
+		}
+	}
+}

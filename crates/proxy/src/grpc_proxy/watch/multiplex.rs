@@ -48,7 +48,7 @@ pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
 /// A response may be buffered if it takes at most one part in this many of the budget. A larger one interrupts its watch, which
 /// then needs the history.
 const RESPONSES_PER_BUDGET: usize = 32;
-/// A watch is interrupted when this many bytes wait for its client.
+/// A watch is interrupted when this many bytes wait for its client behind the first response, which may be larger.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// After reading this much, the stream lets the watches empty their inboxes.
 const TURN_BYTES: usize = 64 << 10;
@@ -236,7 +236,8 @@ impl Slot {
     /// Returns whether a response of `bytes` may wait here. An empty inbox takes any small one, so that every watch advances.
     fn has_room(&self, bytes: usize) -> bool {
         let is_exempt = self.inbox.is_empty() && bytes as u64 <= scheduler::LARGE_BYTES;
-        is_exempt || self.bytes < INBOX_BYTES_MAX && self.client.can_buffer_response(bytes)
+        let behind_first = self.bytes - self.inbox.front().map_or(0, Received::bytes);
+        is_exempt || behind_first < INBOX_BYTES_MAX && self.client.can_buffer_response(bytes)
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc};
 pub(super) const WATCHERS_MAX: usize = 65_536;
 /// The maximum number of queued messages.
 const MESSAGES_MAX: usize = 1_024;
-/// The maximum of queued bytes. The last message may exceed it.
+/// The maximum of queued bytes. The first message does not count, and the last may exceed it.
 const BYTES_MAX: usize = 4 << 20;
 /// The limit for a watcher that shares its bytes with no other. Such a watcher loses nothing by waiting.
 const OWN_BYTES_MAX: usize = 256 << 10;
@@ -121,10 +121,11 @@ impl Outbox {
         if state.is_closed {
             return Ok(());
         }
+        let behind_first = state.bytes - state.queue.front().map_or(0, |(first, _)| first.bytes());
         // A progress request is answered only if the reports of all watchers fit.
         let is_full = match message {
             Outgoing::Progress(_) => state.queue.len() >= MESSAGES_MAX + WATCHERS_MAX,
-            _ => state.queue.len() >= MESSAGES_MAX || state.bytes >= BYTES_MAX || state.own_bytes >= own_bytes_max,
+            _ => state.queue.len() >= MESSAGES_MAX || behind_first >= BYTES_MAX || state.own_bytes >= own_bytes_max,
         };
         if is_full {
             return Err(message);
@@ -224,13 +225,17 @@ mod tests {
     #[tokio::test]
     async fn a_full_outbox_blocks_the_sender() {
         let outbox = Arc::new(Outbox::new(quorate_net::memory::MemoryPool::new().unattributed()));
-        assert_eq!(outbox.try_put(response(0, BYTES_MAX)), Ok(()));
+        for _ in 0..2 {
+            assert_eq!(outbox.try_put(response(0, BYTES_MAX)), Ok(()));
+        }
         assert_eq!(outbox.try_put(response(1, 1)), Err(response(1, 1)), "too many bytes");
         let putting = tokio::spawn({
             let outbox = outbox.clone();
             async move { outbox.put(response(1, 1)).await }
         });
-        assert_eq!(outbox.next().await, Some(Ok(response(0, BYTES_MAX))));
+        for _ in 0..2 {
+            assert_eq!(outbox.next().await, Some(Ok(response(0, BYTES_MAX))));
+        }
         putting.await.expect("there is room again");
         assert_eq!(outbox.next().await, Some(Ok(response(1, 1))));
         for id in 0..MESSAGES_MAX as i64 {
