@@ -74,7 +74,7 @@ const FULL_WEIGHT: u64 = 60;
 
 /// The clients of a lock, and how much longer faults strike with them, us: leases have to run out meanwhile.
 const LOCK_CLIENTS: usize = 3;
-const LOCKS_CHAOS_US: u64 = 1_000_000;
+const LOCKS_CHAOS_US: u64 = 2_000_000;
 
 /// The options of a run.
 #[derive(Clone, Copy, Debug, Default)]

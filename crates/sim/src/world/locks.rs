@@ -34,7 +34,7 @@ const LEASES_FROM: i64 = 1_000;
 /// A usual pause between two calls, us.
 const PAUSE_US: u64 = 10_000;
 /// A paused holder sleeps for up to this long after its lease may have expired, us.
-const SLEEP_MORE_US: u64 = EXPIRY_MARGIN_MS * 1_000 + 300_000;
+const SLEEP_MORE_US: u64 = 300_000;
 /// A call is cleaned up at most so long after its end, us.
 const CLEAN_UP_US: u64 = 100_000;
 /// One in so many calls that have to wait is cleaned up.
@@ -277,7 +277,8 @@ impl World {
         }
         let mut delay_us = client.random.duration_us(PAUSE_US);
         if client.held.is_some_and(|held| held.writes == 0 && held.release_mode == ReleaseMode::Sleep) {
-            delay_us = client.until_us.saturating_sub(now_us) + client.random.below(SLEEP_MORE_US);
+            let expiry_us = client.until_us + EXPIRY_MARGIN_MS * 1_000;
+            delay_us = expiry_us.saturating_sub(now_us) + client.random.below(SLEEP_MORE_US);
         }
         self.schedule_after(delay_us, Event::LockTurn { client: number });
         if let Some((delay_us, event)) = clean_up {
