@@ -148,7 +148,7 @@ function showRestorePoints() {
 }
 
 /**
- * Returns the next step for the backup's state, and its commands.
+ * Returns the next step for the backup's state, and its commands. The header explains the problems of a running backup.
  * @param {BackupReply} status
  * @returns {[hint: string, ...commands: string[]]}
  */
@@ -159,19 +159,15 @@ function backupAdviceOf({ url, running, oldest, remedy }) {
   }
 
   const list = `quorate backup list ${shellWord(utf8(url))}`;
-  if (remedy && running) return [`${remedy.advice}:`, ...remedy.commands];
-  if (remedy) return [`${remedy.advice}. The one below it lists the restore points:`, ...remedy.commands, list];
+  if (remedy && !running) return [`${remedy.advice}. The one below it lists the restore points:`, ...remedy.commands, list];
   if (oldest) return ["This command lists all restore points:", list];
   return ["No restore point is currently confirmed. This command lists the restore points at the backup destination:", list];
 }
 
 /** @param {BackupReply} status */
 function showBackup(status) {
-  const { problem, warnings } = status;
   backup = status;
   showBackupFacts(status);
-  say("backup-problem", problem && `The backup is failing: ${plain(problem)}.`);
-  say("backup-warnings", warnings.map(warning => `Warning: ${plain(warning)}.`).join("\n"));
 
   const [hint, ...commands] = backupAdviceOf(status);
   say("backup-hint", hint);
@@ -185,7 +181,7 @@ function clearBackup(note = "") {
   isReadingBackup = false;
   backup = undefined;
 
-  for (const id of ["facts", "problem", "warnings", "kept", "command"]) say(`backup-${id}`, "");
+  for (const id of ["facts", "kept", "command"]) say(`backup-${id}`, "");
   for (const id of ["restore-keys", "restore-drill", "restore-cluster", "axis-first", "axis-last"]) say(id, "");
   say("backup-hint", note);
   showRestorePoints();

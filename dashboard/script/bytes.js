@@ -8,9 +8,9 @@ const ESCAPE = /\\x[0-9a-f]{2}/i;
 
 /**
  * These characters are invisible. Joiners, marks of direction and tags are an exception after a character that is not
- * ASCII, because emoji and scripts such as Persian are written with them.
+ * ASCII or before an Arabic letter, because emoji and scripts such as Persian are written with them.
  */
-const INVISIBLE = /(?!(?<=\P{ASCII})[\u200c-\u200f\u061c\u{e0020}-\u{e007f}])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+const INVISIBLE = /(?!(?<=\P{ASCII})[\u200c-\u200f\u061c\u{e0020}-\u{e007f}]|[\u200c-\u200f]\p{sc=Arabic})[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
 /** @param {Base64 | undefined} text */
 const bytesOf = text => Uint8Array.from(atob(text || ""), c => c.charCodeAt(0));

@@ -67,14 +67,15 @@ async function failureOf(response) {
  * Sends a request to the gateway. The caller checks the address first.
  * @param {string} base
  * @param {string} path
- * @param {object} body
+ * @param {object | object[]} body A stream takes several messages.
  * @param {AbortSignal} signal
  * @param {Record<string, string>} metadata
  */
 function post(base, path, body, signal, metadata = {}) {
   const headers = { "Content-Type": "application/json", ...authorization(), ...metadata };
+  const messages = [body].flat().map(message => JSON.stringify(message));
   // The query tells the member that this client knows that its certificate names no user here.
-  return request(`${base}${path}?dashboard`, { method: "POST", headers, body: JSON.stringify(body), signal });
+  return request(`${base}${path}?dashboard`, { method: "POST", headers, body: messages.join("\n"), signal });
 }
 
 /**
@@ -88,7 +89,7 @@ function post(base, path, body, signal, metadata = {}) {
  */
 async function ask(base, path, body, parse = response => response.json()) {
   const response = await (path.startsWith("/dashboard/")
-    ? request(`${base}${path}`, { headers: authorization() })
+    ? request(`${base}${path}?${new URLSearchParams(/** @type {Record<string, string>} */ (body))}`, { headers: authorization() })
     : post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS)));
   if (!response.ok) throw await failureOf(response);
 

@@ -21,6 +21,10 @@ function clearClients(note = "") {
 async function refreshClients() {
   if (!isRoot) return clearClients("Only a user with the root role can see the clients.");
 
+  if ([...members.values()].every(seen => seen.failure) && isConnected) {
+    return clearClients("The dashboard cannot ask each member. A load balancer must keep this browser on one member.");
+  }
+
   const choices = [place.by, place.sort, place.last].join();
   if (choices === clientsAsked || ![...members.values()].some(seen => seen.status)) return undefined;
   clientsAsked = choices;

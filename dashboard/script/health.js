@@ -1,7 +1,8 @@
 // This file shows the verdict on the cluster's health in the page's header, and the findings and remedies below it.
 //
 // A member judges the cluster by the rules of `quorate ctl health`. The page adds only what no member can know: the state
-// of its own connection. It uses `showCluster` from cluster.js, which comes later in the joined script.
+// of its own connection, and what a client finds at the members' URLs. It uses `showCluster` from cluster.js, which comes later
+// in the joined script.
 
 /** This table maps each kind of finding to the ID of its notice. */
 const NOTICES = { failure: "failure", alarm: "alarms", warning: "warnings" };
@@ -13,6 +14,31 @@ let isReadingHealth = false;
 /** Returns the last answer about the cluster's health, unless it says nothing about the present. */
 const currentHealth = () => (isConnected && health && Date.now() - health.answeredAt < STALE_MS ? health : undefined);
 
+/**
+ * Returns whether a failure at the members' URLs says something about the members. It does not behind a load balancer or a
+ * tunnel, or if the browser trusts only the certificate of the page's own address.
+ */
+function canUseClientUrls() {
+  const all = [...members.values()];
+  const isAdvertised = all.some(({ member }) => basesOf(member).includes(""));
+  return all.some(({ base }) => base) || (isAdvertised && location.protocol === "http:");
+}
+
+/**
+ * Returns what the last look found at a member's URLs, or undefined if that proves nothing.
+ * @param {Seen} seen
+ */
+function sightingOf(seen) {
+  const { member, status, failure = "", isAsked } = seen;
+  if (status && isAsked) return undefined;
+  if (status && !knowsLeader(seen)) return "leaderless";
+  if (status) return status.errors?.length ? undefined : "led";
+
+  const urls = basesOf(member);
+  const wasTried = urls.length && !urls.includes("") && member.ID !== homeId && canUseClientUrls();
+  return wasTried && ["unreachable", "not responding"].includes(failure) ? "unreachable" : undefined;
+}
+
 /** Asks for a new verdict. That takes seconds if a member hangs, so the poll does not wait for it. */
 async function followHealth() {
   // The next connection must not begin with an old verdict.
@@ -21,14 +47,18 @@ async function followHealth() {
   isReadingHealth = true;
   const [turn, askedAt] = [sessionTurn, Date.now()];
 
-  const answer = await call("/dashboard/health", {}).then(
+  const sightings = [...members].map(([id, seen]) => [id, sightingOf(seen)]).filter(([, sighting]) => sighting);
+  const answer = await call("/dashboard/health", Object.fromEntries(sightings)).then(
     reply => ({ reply }),
     error => ({ failure: reason(error) }),
   );
   isReadingHealth = false;
   if (turn !== sessionTurn || isPaused) return;
 
-  health = { ...answer, askedAt, answeredAt: Date.now() };
+  // A member that was cut off meanwhile cannot judge the others. The next call goes to one of them.
+  const judge = "reply" in answer ? members.get(answer.reply.member_id) : undefined;
+  const isCutOff = judge?.status && !knowsLeader(judge) && !isLeaderless;
+  health = isCutOff ? undefined : { ...answer, askedAt, answeredAt: Date.now() };
   showCluster();
 }
 
@@ -38,7 +68,8 @@ const ownFinding = (kind, text) => ({ kind, text, commands: [] });
 /** Returns a warning if the page can read, but not write. */
 function homeFindings() {
   if (isHomeStrange) return [ownFinding("warning", STRANGE_HOME)];
-  if (!members.get(homeId)?.failure || !failing.has("") || answering === homeId) return [];
+  const hasFailed = members.get(homeId)?.failure && failing.has("");
+  if (!(hasFailed || adrift.has("")) || answering === homeId || isLeaderless) return [];
 
   const [home, other] = [homeId, answering].map(nameOf);
   const text = `Member ${home} served this page, but the dashboard now reads from member ${other}.`;
@@ -49,7 +80,10 @@ function homeFindings() {
 function headerOf() {
   if (isLost && pollRefusal) return { summary: "refused", tone: "bad", findings: [ownFinding("failure", pollRefusal)] };
   if (isLost) {
-    const text = isHomeStrange ? STRANGE_HOME : `${NO_MEMBER} The dashboard keeps retrying.`;
+    // The others refuse a page whose own member was removed, and a browser cannot tell that from a failure.
+    const others = [...members.values()].flatMap(({ base }) => (base ? `${base}/dashboard` : []));
+    const advice = others.length ? ` If this page's member was removed, open ${others.join(" or ")}.` : "";
+    const text = isHomeStrange ? STRANGE_HOME : `${NO_MEMBER} The dashboard keeps retrying.${advice}`;
     return { summary: "no connection", tone: "bad", findings: [ownFinding("failure", text)] };
   }
 

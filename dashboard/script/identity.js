@@ -208,7 +208,11 @@ async function recognise(base, look, earlier) {
 
   const own = processes.get(look.process);
   if (own) return accept(own.isSettled);
-  return (isHome || members.get(look.id)?.base === base) && hasOurTimeline(look) && accept(true);
+  if (!(isHome || members.get(look.id)?.base === base) || !hasOurTimeline(look)) return false;
+
+  // An earlier copy of a data directory has the same timeline.
+  mayHaveGoneBack = true;
+  return accept(true);
 }
 
 /**

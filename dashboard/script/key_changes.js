@@ -43,6 +43,7 @@ function reportChange(key, text, isRefusal = false) {
 
   const isChosen = chosen?.key && chosen.name === shown(key);
   if (!isChosen || place.view !== "keys") showOutcome(key, text, isRefusal);
+  else dropOutcome(key);
   if (!isChosen) return;
 
   sayOfKey(text, isRefusal);
@@ -170,6 +171,10 @@ async function deleteKey(key, revision) {
   if ("error" in outcome) reportChange(key, changeFailure(outcome.error), true);
   else if (!outcome.kv) reportChange(key, "The key was deleted.");
   else reportChange(key, "The key was not deleted, because another client changed it. Review its new value first.", true);
+  if (!("error" in outcome && isUncertain(outcome.error))) return;
+
+  const now = await newest(key).catch(() => undefined);
+  if (now && !now.kv && turn === sessionTurn) reportChange(key, "The key was deleted.");
 }
 
 $("editor").onsubmit = event => {

@@ -153,8 +153,22 @@ function restoreValue(value) {
 /** @param {"editor-name" | "editor-value"} id */
 const readField = id => ({ text: $(id).value, isBytes: $(`${id}-form`).value === "bytes" });
 
-$("editor-value").oninput = $("editor-value-form").oninput = () => {
+$("editor-value").oninput = () => {
   present(openEdit()).value = readField("editor-value");
+  showEditor();
+};
+
+// The choice says what a typed text means. A value that the user has not touched keeps its bytes, and changes its notation.
+$("editor-value-form").oninput = () => {
+  const [edit, field] = [present(openEdit()), readField("editor-value")];
+  if (isChanged(edit)) {
+    edit.value = field;
+  } else {
+    const bytes = bytesOfField(edit.value);
+    const converted = field.isBytes ? { ...field, text: shown(bytes, LINE_CHARACTERS) } : fieldOf(bytes, LINE_CHARACTERS);
+    edit.value = edit.begun = converted;
+    edit.failure = converted.isBytes === field.isBytes ? "" : "This value has bytes that Text cannot show.";
+  }
   showEditor();
 };
 

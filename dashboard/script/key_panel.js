@@ -84,7 +84,7 @@ async function readV3Key(mine, isDropped) {
   const { kv, revision } = await newest(key);
   if (isDropped()) return;
 
-  if (!mine.isRead || kv?.mod_revision !== mine.kv?.mod_revision) {
+  if (!mine.isRead || kv?.mod_revision !== mine.kv?.mod_revision || kv?.value !== mine.kv?.value) {
     const absence = mine.kv ? "This key was deleted." : "This key does not exist.";
     const value = kv && bytesOf(kv.value);
     Object.assign(mine, { kv, isRead: true, seenAt: 0 });

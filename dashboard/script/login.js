@@ -10,6 +10,46 @@ let lastUser = "";
  */
 let rightsRevision;
 let isReadingLogin = false;
+/**
+ * The end of a login has interrupted this watch of `lastUser`.
+ * @type {Watch | undefined}
+ */
+let interruptedWatch;
+
+/** The page keeps trying to end the sessions of at most this many former tokens. */
+const FORMER_TOKENS_MAX = 8;
+/**
+ * The page no longer uses these tokens, but no member has confirmed the end of their sessions.
+ * @type {string[]}
+ */
+let formerTokens = [];
+/** This text tells the outcome of the last attempt to end those sessions. */
+let endOfSessions = Promise.resolve("");
+
+/** @param {string[]} tokens */
+function keepFormerTokens(tokens) {
+  formerTokens = tokens.slice(-FORMER_TOKENS_MAX);
+  saveInTab("quorate-former-tokens", formerTokens);
+}
+
+/**
+ * Replaces the page's token, and ends the earlier sessions. A token that one member refuses may still be valid at the others.
+ * @param {Login} [login]
+ */
+function useLogin(login) {
+  if (token && token !== login?.token) keepFormerTokens([...formerTokens, token]);
+  token = login?.token ?? "";
+  saveInTab("quorate-login", login);
+
+  // An open watch would end with its session, so it connects again with the new token.
+  watch?.connection?.abort();
+  endOfSessions = Promise.all(formerTokens.map(endSession)).then(doubts => doubts.findLast(Boolean) ?? "You have logged out.");
+}
+
+function forgetWork() {
+  edits.clear();
+  interruptedWatch = undefined;
+}
 
 /**
  * Removes everything that the page has read for one user, and continues as another.
@@ -25,7 +65,7 @@ function changeUser(name) {
   isLost = false;
   heardAt = Date.now();
 
-  if (name && lastUser && name !== lastUser) edits.clear();
+  if (name && lastUser && name !== lastUser) forgetWork();
   lastUser = name || lastUser;
   say("user", "");
   $("logout").hidden = true;
@@ -37,8 +77,7 @@ function changeUser(name) {
  */
 async function beginSession(login) {
   const name = login?.name ?? "";
-  token = login?.token ?? "";
-  saveInTab("quorate-login", login);
+  useLogin(login);
 
   // A user who renews a login keeps the open watch and everything else on the page.
   if (needsLogin || name !== userName) changeUser(name);
@@ -55,17 +94,20 @@ async function beginSession(login) {
   goToOwnPrefix();
   showSavedDeletions();
   route();
+  if (interruptedWatch) startWatch(interruptedWatch.name, interruptedWatch.isPrefix, interruptedWatch.next);
+  interruptedWatch = undefined;
 }
 
-/** Forgets the token, removes the user's data from the page and from its address, and shows the login form. */
+/** Ends the session, removes the user's data from the page and from its address, and shows the login form. */
 function askLogin() {
   if (needsLogin) return;
   guardAddress();
   say("login-reason", token ? "Your login has ended." : "Authentication is enabled.");
   say("login-failure", "");
 
-  token = "";
-  saveInTab("quorate-login");
+  const isTyping = document.activeElement?.matches("input, textarea");
+  interruptedWatch = watch;
+  useLogin();
   needsLogin = true;
   changeUser("");
   setPaused(false);
@@ -74,7 +116,8 @@ function askLogin() {
   showState("login required", "warn");
   showClusterName();
   route();
-  $("login-name").focus();
+  // The rest of a text, which may be a secret, must not appear as the user's name.
+  if (!isTyping) $("login-name").focus();
 }
 
 /**
@@ -130,7 +173,8 @@ $("login-form").onsubmit = async event => {
 };
 
 /**
- * Asks the members in turn to end the session of a token, and returns the outcome as text. A repetition does no harm.
+ * Asks the members in turn to end the session of a token, and returns the text for the user if it stays valid.
+ * A repetition does no harm.
  * @param {string} ended
  */
 async function endSession(ended) {
@@ -143,7 +187,8 @@ async function endSession(ended) {
 
       /** @type {LogoutReply} */
       const reply = await response.json();
-      return reply.ended ? "You have logged out." : `You have logged out of this tab only. ${reply.message}`;
+      if (reply.ended) keepFormerTokens(formerTokens.filter(other => other !== ended));
+      return reply.ended ? "" : `You have logged out of this tab only. ${reply.message}`;
     } catch {
       failing.add(base);
     }
@@ -151,15 +196,19 @@ async function endSession(ended) {
   return "You have logged out of this tab, but no member confirmed the end of the session. Its token may stay valid until it expires.";
 }
 
-$("logout").onclick = async () => {
-  const ended = token;
-  edits.clear();
+async function logOut() {
+  $("leave").close();
   saveInTab("quorate-deletions");
   askLogin();
+  forgetWork();
   history.replaceState(null, "");
   say("login-reason", "Logging out…");
 
   const turn = sessionTurn;
-  const outcome = await endSession(ended);
+  const outcome = await endOfSessions;
   if (turn === sessionTurn) say("login-reason", outcome);
-};
+}
+
+$("logout").onclick = () => ([...edits.values()].some(isChanged) ? $("leave").showModal() : logOut());
+$("leave-yes").onclick = logOut;
+$("leave-no").onclick = () => $("leave").close();

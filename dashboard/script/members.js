@@ -56,6 +56,7 @@ async function lookAt(seen, reached) {
     try {
       const look = await check(base);
       const { last } = seen;
+      if (look.id !== ID && base) failure = "not confirmed";
       if (look.id !== ID) continue;
       const status = await ask(base, "/v3/maintenance/status", {});
       if (status.header.member_id !== ID) continue;
@@ -145,7 +146,9 @@ function takeStatuses(statuses) {
   raftTerm = Number((led ?? newestFirst[0]).raftTerm || 0);
 
   heardAt = Date.now();
-  storeRevision = Math.max(...statuses.map(({ header }) => Number(header.revision || 0)));
+  const revision = Math.max(...statuses.map(({ header }) => Number(header.revision || 0)));
+  if (revision < storeRevision) mayHaveGoneBack = true;
+  storeRevision = revision;
   const looks = [...processes.values()].map(({ look }) => look);
   compactRevision = Math.max(...looks.map(({ metrics }) => metrics.sums.etcd_debugging_mvcc_compact_revision || 0));
 }

@@ -73,6 +73,8 @@ function placeOf(hash) {
     ...found,
     view: Object.hasOwn(VIEWS, view) ? view : START.view,
     api: found.api === "v2" ? "v2" : "v3",
+    // A key has many spellings, but its edits and links need one.
+    key: found.api === "v2" ? found.key : shown(typed(found.key)),
     range: Object.hasOwn(RANGES, found.range) ? found.range : START.range,
     by: Object.hasOwn(BYS, found.by) ? found.by : START.by,
     sort: Object.hasOwn(SORTS, found.sort) ? found.sort : START.sort,

@@ -1,5 +1,5 @@
 // This file holds the page's one record of its connection, its login and its rights. All views read this record, and
-// only members.js, login.js and rights.js change it.
+// only identity.js, members.js, views.js, login.js and rights.js change it.
 //
 // It uses `timeline` from identity.js, which comes later in the joined script.
 
@@ -18,6 +18,8 @@ let leaderId = "";
 let raftTerm = 0;
 /** This is the highest revision that a member reported at the last poll. */
 let storeRevision = 0;
+/** The members may run on an earlier copy of their data, so a revision does not show that a view is up to date. */
+let mayHaveGoneBack = false;
 /** This is the highest revision of a compaction that a member reported. */
 let compactRevision = 0;
 

@@ -41,6 +41,7 @@ function setPaused(pauses) {
 async function start() {
   // The saved values belong to one cluster, so the page must know its cluster first.
   await check("").catch(() => {});
+  formerTokens = savedInTab("quorate-former-tokens") ?? [];
   await beginSession(savedInTab("quorate-login"));
 
   document.onvisibilitychange = tick;

@@ -10,7 +10,7 @@ type Base64 = string;
 /** This table maps each path that the page calls to its request and its reply. */
 interface Calls {
   "/dashboard/backup": { request: NoFields; reply: BackupReply };
-  "/dashboard/health": { request: NoFields; reply: HealthReply };
+  "/dashboard/health": { request: Record<Int64, "led" | "leaderless" | "unreachable">; reply: HealthReply };
   "/v3/auth/authenticate": { request: { name: string; password: string }; reply: Reply & { token: string } };
   "/v3/auth/role/get": { request: { role: string }; reply: Reply & { perm?: Permission[] } };
   "/v3/auth/role/list": { request: NoFields; reply: Reply & { roles?: string[] } };
@@ -123,6 +123,7 @@ interface TimeToLiveReply {
 interface WatchReply extends Reply {
   /** A PUT event has no type. */
   events?: { type?: "DELETE"; kv: KeyValue }[];
+  created?: boolean;
   canceled?: boolean;
   cancel_reason?: string;
   compact_revision?: Int64;
@@ -318,6 +319,7 @@ interface Finding {
 
 /** /dashboard/health gives this reply. It has no header. */
 interface HealthReply extends Partial<Reply> {
+  member_id: Int64;
   summary: string;
   tone: Tone;
   findings: Finding[];
@@ -344,6 +346,7 @@ interface Deletion {
 /** This table maps each name in the tab's storage to the type of its value. */
 interface Saved {
   "quorate-login": Login;
+  "quorate-former-tokens": string[];
   "quorate-deletions": { user: string; list: Deletion[] };
 }
 
@@ -374,6 +377,7 @@ interface Elements {
   measured: HTMLInputElement;
   overwrite: HTMLButtonElement;
   prefix: HTMLInputElement;
+  leave: HTMLDialogElement;
   remedy: HTMLDialogElement;
   "remedy-dry": HTMLInputElement;
   "remedy-form": HTMLFormElement;

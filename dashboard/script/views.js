@@ -55,10 +55,19 @@ function clearViews() {
 
 /** Reads the data of the views again, because the user may now read more or less of it. Unsaved texts stay. */
 function rereadViews() {
+  const [isNew, focused] = [chosen?.isNew, document.activeElement];
   clearList();
   chosen = undefined;
   closeDiff();
   route();
+  if (isNew) chooseKey(true);
+  if (isNew && focused instanceof HTMLElement) focused.focus();
+}
+
+/** Makes the next refresh read the list and the key, whatever the revision of the store is. */
+function forgetRevisions() {
+  mayHaveGoneBack = false;
+  for (const part of [listing, chosen]) if (part && part.seenAt < Infinity) part.seenAt = 0;
 }
 
 function showAge() {
@@ -80,6 +89,7 @@ async function refreshView() {
   const began = Date.now();
   if (began < mine.dueAt) return;
   mine.dueAt = Infinity;
+  if (mayHaveGoneBack) forgetRevisions();
 
   // A view may skip a read because the last poll found no change, so its data is only as new as that poll.
   const readAt = heardAt;

@@ -7,11 +7,14 @@ const TIMES_PER_POLL = 20;
 
 /**
  * @typedef {object} Watch
+ * @property {string} name
+ * @property {boolean} isPrefix
  * @property {Uint8Array} key
  * @property {Uint8Array} end
  * @property {Int64} [next] The next connection starts at this revision.
  * @property {string} [base]
  * @property {AbortController} [connection]
+ * @property {number} heardAt The connection began, or brought its last message, at this time.
  * @property {boolean} [isOpen] The member has confirmed the watch on this connection.
  * @property {boolean} [isTiming] The page is reading the times of changes.
  */
@@ -70,13 +73,17 @@ function showWatchState({ base = "", isOpen }) {
   else say("watch-note", "The list may be stale, because the connection was lost. The dashboard is reconnecting.");
 }
 
-/** Moves the watch away from a member that has failed or is cut off, and reads the times of the newest changes. */
+/** Moves the watch away from a member that has failed, is cut off or is silent, and reads the times of the newest changes. */
 async function followWatch() {
   const mine = watch;
   if (mine?.base === undefined) return;
 
-  if (failing.has(mine.base) || troubleOf(bases()[0]) < troubleOf(mine.base)) mine.connection?.abort();
-  if (mine.isOpen) showWatchState(mine);
+  // Behind a load balancer, the polls say nothing about the watch's member. Only a new connection tells a member that
+  // hangs from keys that do not change.
+  const silentMs = Date.now() - mine.heardAt;
+  const isInDoubt = silentMs > STALE_MS && !(mine.isOpen && Number(mine.next) === storeRevision + 1);
+  if (mine.isOpen || silentMs > INTERVAL_MS) showWatchState(mine);
+  if (isInDoubt || failing.has(mine.base) || troubleOf(bases()[0]) < troubleOf(mine.base)) mine.connection?.abort();
   if (mine.isTiming) return;
 
   const fields = /** @type {HTMLElement[]} */ ([...$("changes").querySelectorAll("[data-untimed]")]);
@@ -99,7 +106,9 @@ function takeChanges(mine, { header, events = [], canceled, cancel_reason, compa
     return;
   }
 
-  mine.next ||= String(BigInt(header.revision || 0) + 1n);
+  // After the confirmation, a reply without events says that the watch has had all changes up to its revision.
+  const following = BigInt(header.revision || 0) + 1n;
+  if (!mine.next || (mine.isOpen && !events.length && following > BigInt(mine.next))) mine.next = String(following);
   if (!events.length) return;
 
   // Only what stays in the list becomes a row, however many changes arrive at once.
@@ -109,17 +118,40 @@ function takeChanges(mine, { header, events = [], canceled, cancel_reason, compa
 }
 
 /**
+ * Begins the list again if the cluster lacks revisions that the watch has seen, and returns whether it did.
+ * @param {Watch} mine
+ * @param {WatchReply} confirmation
+ */
+async function restartIfAhead(mine, { header }) {
+  /** @param {ReplyHeader} header */
+  const isAheadOf = ({ revision }) => Number(mine.next) > Number(revision) + 1;
+  if (!isAheadOf(header)) return false;
+
+  // The member may only lag, so a quorum has to confirm it.
+  const current = await call("/v3/kv/range", { key: base64(mine.key), keys_only: true });
+  if (watch !== mine || !isAheadOf(current.header)) return false;
+
+  const { revision = "0" } = current.header;
+  mine.next = String(BigInt(revision) + 1n);
+  const note = "The cluster has gone back to earlier data. The list shows only the changes after this revision.";
+  $("changes").replaceChildren(row("", [revision, "number"], "", note));
+  return true;
+}
+
+/**
  * Reads one line of JSON for each message, until the connection ends.
  * @param {Watch} mine
  */
 async function readChanges(mine) {
   mine.base = bases()[0];
   mine.connection = new AbortController();
+  mine.heardAt = Date.now();
   const create_request = { key: base64(mine.key), range_end: base64(mine.end), start_revision: mine.next || "0" };
   await check(mine.base);
   // Behind a load balancer, only the member itself can tell that it is cut off. CORS forbids this header at other addresses.
   const metadata = mine.base ? undefined : { "Grpc-Metadata-hasleader": "true" };
-  const response = await post(mine.base, "/v3/watch", { create_request }, mine.connection.signal, metadata);
+  const messages = [{ create_request }, { progress_request: {} }];
+  const response = await post(mine.base, "/v3/watch", messages, mine.connection.signal, metadata);
   if (!response.ok) throw await failureOf(response);
 
   const reader = present(response.body).pipeThrough(new TextDecoderStream()).getReader();
@@ -136,9 +168,13 @@ async function readChanges(mine) {
       if (!result) throw new Unavailable(error?.message);
 
       checkHeader(result.header);
+      if (result.created && !result.canceled && (await restartIfAhead(mine, result))) mine.connection.abort();
+      mine.connection.signal.throwIfAborted();
+
       takeChanges(mine, result);
       if (result.canceled) return;
-      mine.isOpen = true;
+      mine.heardAt = Date.now();
+      mine.isOpen ||= result.created;
       showWatchState(mine);
     }
   }
@@ -148,13 +184,15 @@ async function readChanges(mine) {
  * Starts a watch, and reconnects until the user stops it or lacks the permission for it.
  * @param {string} name
  * @param {boolean} isPrefix
+ * @param {Int64} [next] The watch continues an earlier one at this revision.
  */
-async function startWatch(name, isPrefix) {
+async function startWatch(name, isPrefix, next) {
   closeWatch();
   const key = typed(name);
   const isAll = !key.length;
+  const end = isPrefix ? prefixEnd(key) : new Uint8Array();
   /** @type {Watch} */
-  const mine = { key: isAll ? Uint8Array.of(0) : key, end: isPrefix ? prefixEnd(key) : new Uint8Array() };
+  const mine = { name, isPrefix, key: isAll ? Uint8Array.of(0) : key, end, next, heardAt: Date.now() };
   watch = mine;
 
   $("watch").hidden = false;
@@ -179,6 +217,8 @@ async function startWatch(name, isPrefix) {
 
     // The next connection continues after the last change that arrived.
     mine.isOpen = false;
+    // If the page itself has ended the connection to a member that works, the user need not notice.
+    if (mine.connection?.signal.aborted && !troubleOf(bases()[0])) continue;
     showWatchState(mine);
     await delay(RETRY_MS);
   }

@@ -59,7 +59,7 @@ impl Finding {
         match self.members.as_slice() {
             [] => format!("{}.", capitalized(&self.text)),
             [member] => format!("Member {member}: {}.", self.text),
-            members => format!("Members {}: {}.", members.join(", "), self.text),
+            members => format!("Members {} each report: {}.", members.join(", "), self.text),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The rules for a cluster's health: the verdict, the findings and their remedies.
 //!
 //! `quorate ctl health` and the dashboard's header both show the result of [`assess`]. The command observes the members at their
-//! client ports, and a member observes them for the dashboard at their peer ports. This crate does no I/O.
+//! client ports, and a member observes them for the dashboard at their peer ports. The browser adds what it
+//! finds at the client ports. This crate does no I/O.
 //!
 //! Invariant: a finding rests on what a member has reported. A member that cannot report something, because of its release or
 //! the caller's permissions, is left out of that comparison.
@@ -16,7 +17,7 @@ mod tests;
 
 pub use availability::{Tone, Verdict, member_state};
 pub use finding::{Finding, Kind};
-pub use observation::{Backup, Cluster, Figures, Member, PAUSE_LEASES, Report, Role, State, cluster_name};
+pub use observation::{Backup, Cluster, Figures, Member, PAUSE_LEASES, Report, Role, Sighting, State, cluster_name};
 pub use risks::expiry;
 
 /// The judgement on a cluster.

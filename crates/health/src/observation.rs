@@ -81,6 +81,16 @@ pub enum State {
     Foreign,
 }
 
+/// What a client has found at a member's advertised client URLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sighting {
+    /// Its status names a leader, and has no errors.
+    Led,
+    /// Its status names no leader.
+    Leaderless,
+    Unreachable,
+}
+
 /// What a member says about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -150,6 +160,18 @@ impl Member {
             _ => Role::Voter,
         };
         Self { id: entry.id, name: name_of(entry), label: name_of(entry), role, state, report }
+    }
+
+    /// Corrects the result of a check at the peer port, which can work while the client port fails, or the reverse.
+    pub fn add_sighting(&mut self, sighting: Sighting) {
+        match (&self.state, sighting) {
+            (State::Serving | State::Connected, Sighting::Unreachable) => self.state = State::Unreachable,
+            (State::Unreachable, Sighting::Led) => self.state = State::Connected,
+            (State::Unreachable | State::NotResponding | State::Connected, Sighting::Leaderless) => {
+                (self.state, self.report) = (State::NoRead, Some(Report::default()));
+            }
+            _ => {}
+        }
     }
 }
 

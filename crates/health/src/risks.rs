@@ -68,8 +68,12 @@ impl Backup {
         // The members replicate only the text of a problem. They never create the directory, since a mount may be missing.
         let path = url.trim_start_matches("file://");
         let is_gone = [NEW_DESTINATION, NOT_FOUND].iter().any(|sign| self.problem.contains(sign));
-        let advice = "Put the directory back, and the upload continues. If it is lost for good, these commands begin a new \
-            backup. Run the first on a member's machine, as the member's user";
+        let advice = if self.problem.contains(NEW_DESTINATION) {
+            "To begin that new backup, run these commands, the first on a member's machine as the member's user"
+        } else {
+            "Put the directory back, and the upload continues. If it is lost for good, these commands begin a new backup. \
+             Run the first on a member's machine, as the member's user"
+        };
         (path.starts_with('/') && is_gone)
             .then(|| (advice, vec![format!("mkdir -p {}", shell_word(path)), bound_command(NEW_DESTINATION, cluster)]))
     }

@@ -8,6 +8,10 @@ use quorate_store::meta::limits;
 use quorate_store::meta::quota::Quota;
 use std::collections::BTreeSet;
 
+/// The remedy if live keys fill the storage quota.
+const MORE_SPACE: &str = "delete keys that you do not need (`quorate ctl du` lists the largest prefixes) and compact again, \
+    or raise --quota-backend-bytes";
+
 pub(crate) fn findings(cluster: &Cluster) -> Vec<Finding> {
     let store = no_space(cluster).or_else(|| nearly_full(cluster));
     let corrupt = alarmed(cluster, "CORRUPT").map(|subject| {
@@ -47,8 +51,7 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
 
     let text = format!(
         "{subject} a NOSPACE alarm: the storage quota is full, and the cluster refuses writes. Old versions and deleted keys \
-         take space until a compaction discards the history, so compact as shown below. If the alarm stays, delete keys that you \
-         do not need (`quorate ctl du` lists the largest prefixes) and compact again, or raise --quota-backend-bytes"
+         take space until a compaction discards the history, so compact as shown below. If the alarm stays, {MORE_SPACE}"
     );
     let commands = [
         Some(compaction(cluster)),
@@ -82,7 +85,7 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
 
     let text = format!(
         "member {name} is using {share}% of its storage quota. A compaction frees the space of old versions and deleted keys, \
-         and discards the history"
+         and discards the history. If that is not enough, {MORE_SPACE}"
     );
     Some(Finding::warning(&text).with_commands([compaction(cluster)]))
 }

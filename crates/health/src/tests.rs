@@ -77,3 +77,17 @@ fn a_full_dns_zone_is_a_warning() {
         assert_eq!(found.all_findings().filter(|finding| finding.text.contains("DNS zone is full")).count(), warnings);
     }
 }
+
+#[test]
+fn what_a_client_finds_corrects_the_check_at_the_peer_port() {
+    for (state, sighting, summary) in [
+        (State::Serving, Sighting::Unreachable, "1 of 3 unreachable"),
+        (State::Unreachable, Sighting::Led, "healthy"),
+        (State::Unreachable, Sighting::Leaderless, "1 of 3 cannot write"),
+        (State::NoWrite, Sighting::Led, "1 of 3 cannot write"),
+    ] {
+        let mut cluster = cluster(&[State::Serving, State::Serving, state], 1);
+        cluster.members[2].add_sighting(sighting);
+        assert_eq!(assess(&cluster).summary, summary, "{sighting:?}");
+    }
+}

@@ -74,7 +74,11 @@ func TestTheBackup(t *testing.T) {
 
 	Must(t, os.Rename(directory, directory+".away"))
 	put(t, client, "app/a", "not uploaded")
-	p.await("#backup-problem", "is failing", "cannot upload")
+	p.await("#backup-facts", "State failing")
+	p.await("#failure", "cannot upload", "--new-destination")
+	if text := p.text("#backup-view"); strings.Contains(text, "cannot upload") || strings.Contains(text, "--new-destination") {
+		t.Errorf("the page repeats the header: %s", text)
+	}
 	p.awaitTrue("$('axis-box').hidden && $('restore').hidden")
 	p.photograph("backup-failing")
 	Must(t, os.Rename(directory+".away", directory))

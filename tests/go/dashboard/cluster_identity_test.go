@@ -181,6 +181,7 @@ func TestAnAdvertisedURLLeadsElsewhere(t *testing.T) {
 			p.await("#editor-note", "was not sent", "another member")
 			p.photograph("not-sent")
 			p.press("Log out")
+			p.press("Discard and log out")
 			p.await("#login-reason", "You have logged out.")
 			p.logIn()
 			p.await("#login-failure", "was not sent")
@@ -235,6 +236,7 @@ func TestATwinTakesThePagesAddress(t *testing.T) {
 			p.await("#failure", "Reload")
 			p.photograph("replaced")
 			p.press("Log out")
+			p.press("Discard and log out")
 			p.await("#login-reason", "no member confirmed")
 			p.logIn()
 			p.await("#login-failure", "was not sent")
@@ -333,6 +335,8 @@ func TestALoadBalancerThatRotates(t *testing.T) {
 	p.await("#keys", "no keys")
 	put(t, Client(t, c.Leader()), "config", "ours")
 	p.awaitRows("#keys", "config")
+	p.press("Clients")
+	p.await("#limits", "must keep this browser on one member")
 }
 
 // TestURLsThatMeanNothing asks no loopback URL from behind a tunnel, and no http URL from an https page.

@@ -233,3 +233,27 @@ func TestTheEditor(t *testing.T) {
 		p.press("Cancel")
 	})
 }
+
+// TestNotations opens a key by another spelling of its name, and changes the form of values without typing.
+func TestNotations(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	client := Client(t, s)
+	put(t, client, "b\xfe", "one\r\n")
+	put(t, client, "path", `D:\xdata`)
+	put(t, client, "persian", "2\u200c\u0647\u0627")
+	p := open(t, s, "#keys?key=persian")
+	p.await("#value", "2\u200c\u0647\u0627")
+
+	for name, form := range map[string]string{`b\xFE`: "text", "path": "bytes"} {
+		p.visit("#keys?key=" + name)
+		p.await("#key-title", strings.ToLower(name))
+		p.press("Edit")
+		p.write("#editor-value-form", form)
+		p.press("Save")
+		p.await("#key-note", "The key was saved")
+		p.awaitTrue("$('editor').hidden")
+	}
+	if one, other := valueOf(t, client, "b\xfe"), valueOf(t, client, "path"); one != "one\r\n" || other != `D:\xdata` {
+		t.Errorf("the values became %q and %q", one, other)
+	}
+}

@@ -122,3 +122,19 @@ func TestPagesOfTheirOwn(t *testing.T) {
 	follower.Kill()
 	p.await("#state", "1 of 3 unreachable")
 }
+
+// TestAMemberWhoseClientURLFailsIsNotHealthy leaves the member's peer port alone.
+func TestAMemberWhoseClientURLFailsIsNotHealthy(t *testing.T) {
+	front := newDoor(t, httptest.NewServer)
+	c := StartClusterOf(t, Programs(t).Server, 2, func(s *Server) {
+		if s.Name == "m1" {
+			s.AddFlags("--advertise-client-urls=" + front.URL)
+		}
+	})
+	front.leadTo(&Server{ClientURL: "http://" + Address(t)})
+	p := open(t, c.Members[0], "")
+	p.await("#state.warn", "1 of 2 unreachable")
+	p.await("#warnings", "m1 is unreachable")
+	front.leadTo(c.Members[1])
+	p.await("#state", "healthy")
+}

@@ -42,12 +42,13 @@ func TestTheOnlyMemberRestarts(t *testing.T) {
 	p.photograph("stale")
 
 	// Opening the view again does not make its data newer.
-	age := p.text("#age")
+	lostAt := evaluate[int64](p, "Date.now()")
 	p.press("Leases")
 	p.await("#leases", "No member is responding")
 	p.press("Keys")
 	p.await("#value", "before")
-	p.await("#age", age)
+	p.await("#age", "shows the state of")
+	p.awaitTrue(fmt.Sprintf("freshness.dueAt < Infinity && VIEW_ACTIONS.keys.readAt < %d", lostAt))
 
 	// The page must not see the new process before its data has changed.
 	front.leadTo(&Server{ClientURL: "http://" + Address(t)})
@@ -141,7 +142,12 @@ func TestEveryPageDuringARollingRestart(t *testing.T) {
 	p.visit("#keys?key=config/shop/timeout")
 	p.press("Save")
 	p.await("#value", "a draft")
-	p.awaitTrue("$('changes').rows.length === 4 && $('age').hidden && $('warnings').hidden")
+	Eventually(t, callLimit, "a page without notes", func() error {
+		if !evaluate[bool](p, "$('changes').rows.length === 4 && $('age').hidden && $('warnings').hidden") {
+			return Wanted("%s", p.text("body"))
+		}
+		return nil
+	})
 	if errors := do(p, chromedp.Evaluate[[]string]("errors")); len(errors) > 0 {
 		t.Errorf("the script failed: %q", errors)
 	}
@@ -183,4 +189,68 @@ func TestAWatchLeavesAMemberThatIsCutOff(t *testing.T) {
 	})
 	p.await("#changes", "after")
 	p.awaitRows("#keys", "a", "b")
+	p.await("#state", "1 of 3 cannot write")
+	p.await("#warnings", "m0 is disconnected from the leader", "m0 served this page")
+}
+
+// TestAWatchLeavesAMemberThatHangsBehindALoadBalancer sends the first watch to one member, and all else to another.
+func TestAWatchLeavesAMemberThatHangsBehindALoadBalancer(t *testing.T) {
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, hanging := c.Leader(), c.Followers()[0]
+	first, others := newDoor(t, httptest.NewServer), newDoor(t, httptest.NewServer)
+	first.leadTo(hanging)
+	others.leadTo(leader)
+	balancer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v3/watch" && len(first.requests()) == 0 {
+			first.ServeHTTP(w, r)
+		} else {
+			others.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(balancer.Close)
+	p := openAt(t, balancer.URL+"/dashboard#keys?prefix=app/")
+	p.await("#state", "healthy")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+
+	hanging.Pause()
+	t.Cleanup(func() { hanging.Signal(syscall.SIGCONT) })
+	put(t, Client(t, leader), "app/a", "after")
+	put(t, Client(t, leader), "elsewhere", "v")
+	p.await("#changes", "after")
+
+	// The watch moves past other keys' revisions, or their compaction would look like a gap in the list.
+	p.awaitTrue("watch.next === '4' && $('changes').rows.length === 1")
+}
+
+func TestAnEarlierCopyOfTheDataIsPutBack(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	restart := func(command string) {
+		t.Helper()
+		s.Signal(syscall.SIGTERM)
+		s.AwaitExit(callLimit)
+		shell(t, s, "", fmt.Sprintf(command, s.DataDir))
+		s.Start("", "new")
+		s.AwaitReady()
+	}
+	restart("cp -a %[1]q %[1]q.copy")
+	p := open(t, s, "#keys?prefix=app/&key=app/a")
+	p.await("#state", "healthy")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
+	for _, name := range []string{"a", "b", "c"} {
+		put(t, Client(t, s), "app/"+name, "lost")
+	}
+	p.awaitRows("#keys", "a", "b", "c")
+	p.await("#value", "lost")
+	p.await("#changes", "app/c")
+
+	restart("rm -r %[1]q && mv %[1]q.copy %[1]q")
+	put(t, Client(t, s), "app/a", "kept")
+	p.awaitRows("#keys", "a")
+	p.await("#value", "kept")
+	p.await("#changes", "gone back")
+	put(t, Client(t, s), "app/d", "later")
+	p.await("#changes", "later")
+	p.awaitTrue("!/lost/.test($('keys-view').innerText)")
 }

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"net/http/httptest"
 	"syscall"
 	"testing"
 
@@ -41,12 +42,19 @@ func TestThePageFollowsTheLogin(t *testing.T) {
 	p.visit("#keys?prefix=secret/")
 	p.press("payroll")
 	p.press("Edit")
+	p.click("#watch-prefix")
+	p.await("#watch-note", "Watching")
 	p.write("#editor-value", "unsaved")
+	p.press("Log out")
+	p.click("#leave-no")
+	evaluate[bool](p, "$('editor-value').focus(), true")
 	endLogin()
-	p.awaitTrue(isSecretGone)
+	p.awaitTrue(isSecretGone + " && document.activeElement !== $('login-name')")
+	put(t, rootClient(t, s), "secret/other", "meanwhile")
 	p.logInAs("root")
 	p.await("#key-title", "secret/payroll")
 	p.awaitValue("#editor-value", "unsaved")
+	p.await("#changes", "meanwhile")
 
 	endLogin()
 	p.logInAs("anna")
@@ -68,9 +76,11 @@ func TestThePageFollowsTheLogin(t *testing.T) {
 	p.await("#key-note", "Permission denied")
 	p.await("#own-prefixes", "mine/")
 	p.awaitTrue("!/hidden/.test($('key').textContent)")
+	p.press("New key")
 	_, err = root.RoleGrantPermission(within(t), "anna", "more/", "more0", mayRead)
 	Must(t, err)
 	p.await("#own-prefixes", "mine/", "more/")
+	p.await("#key-title", "New key")
 
 	token := do(p, chromedp.Evaluate[string]("token"))
 	p.press("Log out")
@@ -98,7 +108,39 @@ func TestARestartedMemberRefusesTheLogin(t *testing.T) {
 	}
 	p.await("#login", "Your login has ended")
 	p.photograph("renewal")
+	first := evaluate[string](p, "token")
 	p.submit("#login-form", map[string]string{"#login-name": "root", "#login-password": "root-password"})
 	p.await("#state", "healthy")
 	p.awaitTrue("$('login').hidden && [...members.values()].every(seen => seen.status)")
+
+	// The member that did not restart still knows the first token.
+	p.press("Log out")
+	p.await("#login-reason", "You have logged out.")
+	if accepts(t, c.Members[0], first) {
+		t.Error("the first token is valid after the logout")
+	}
+}
+
+// TestALogoutEndsASessionThatCouldNotBeEndedEarlier replaces a token while no member can end it, and reloads the page.
+func TestALogoutEndsASessionThatCouldNotBeEndedEarlier(t *testing.T) {
+	s, front := Single(t, Programs(t).Server, "--bcrypt-cost=4"), newDoor(t, httptest.NewServer)
+	enableAuth(t, s)
+	front.leadTo(s)
+	front.withhold("/dashboard/logout")
+	p := openAt(t, front.URL+"/dashboard")
+	p.logInAs("root")
+	p.await("#state", "healthy")
+	first := evaluate[string](p, "token")
+	p.press("Log out")
+	p.await("#login-reason", "no member confirmed")
+
+	do(p, chromedp.Reload())
+	p.logInAs("root")
+	p.await("#state", "healthy")
+	front.withhold("")
+	p.press("Log out")
+	p.await("#login-reason", "You have logged out.")
+	if accepts(t, s, first) {
+		t.Error("the first token is valid after the logout")
+	}
 }

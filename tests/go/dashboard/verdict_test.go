@@ -139,7 +139,7 @@ func TestTheRemediesForABackupMakeItRunAgain(t *testing.T) {
 		if len(h.commands()) == 0 {
 			t.Fatalf("%+v", h)
 		}
-		p.await("#backup-command", h.commands()...)
+		p.await("main", h.commands()...)
 		shell(t, s, "", strings.Join(h.commands(), " && "))
 		awaitUploads()
 	}

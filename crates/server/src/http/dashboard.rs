@@ -157,9 +157,11 @@ pub(super) fn data<'a, B>(
         return None;
     }
     match path {
-        HEALTH_PATH => Some(
-            health::respond(server, Request::new(&server.api, origin, request.headers(), false)).boxed().right_future(),
-        ),
+        HEALTH_PATH => {
+            let query = request.uri().query().unwrap_or_default().to_owned();
+            let request = Request::new(&server.api, origin, request.headers(), false);
+            Some(health::respond(server, request, query).boxed().right_future())
+        }
         LOGOUT_PATH => {
             Some(logout::respond(Request::new(&server.api, origin, request.headers(), false)).boxed().right_future())
         }
