@@ -49,45 +49,23 @@ func TestATenantGetsItsNamespaceBackAndMovesOut(t *testing.T) {
 	good, err := store.Put(t.Context(), "/b/neighbor", "")
 	Must(t, err)
 
-	deleteShop := func() {
-		t.Helper()
-		Must(t, k.ask("DELETE", shop, nil, nil))
-		Eventually(t, startLimit, "the end of the namespace", func() error {
-			if err := k.ask("GET", shop, nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
-				return Wanted("%v", err)
-			}
-			return nil
-		})
-	}
-	rollBack := func(flags ...string) {
-		t.Helper()
-		rollback := exec.Command(Programs(t).Control, append([]string{"ctl", "--endpoints", shared.ClientURL, "rollback", "/a",
-			"--kubernetes-namespace=shop", fmt.Sprint("--to=", good.Header.Revision)}, flags...)...)
-		rollback.Args[0] = "quorate"
-		if said, err := rollback.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, said)
-		}
-		if after := fmt.Sprint(pods(4)); after != before {
-			t.Errorf("the pods are %s instead of %s", after, before)
-		}
-	}
-	// The limit forces several transactions.
-	deleteShop()
-	rollBack("--max-request-bytes=6500")
-
-	// A deployment tool has created the namespace again, with the same names and other UIDs.
-	deleteShop()
-	Must(t, k.ask("POST", "/api/v1/namespaces", object{"metadata": object{"name": "shop"}}, nil))
-	Must(t, k.ask("POST", deployments, deployment("web"), nil))
-	pods(4)
-	Eventually(t, startLimit, "the last write of the controllers", func() error {
-		var got struct{ Status struct{ Replicas int } }
-		if err := k.ask("GET", deployments+"/web", nil, &got); err != nil || got.Status.Replicas != 4 {
-			return Wanted("%v, %v", got, err)
+	Must(t, k.ask("DELETE", shop, nil, nil))
+	Eventually(t, startLimit, "the end of the namespace", func() error {
+		if err := k.ask("GET", shop, nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
+			return Wanted("%v", err)
 		}
 		return nil
 	})
-	rollBack()
+	// The limit forces several transactions.
+	rollback := exec.Command(Programs(t).Control, "ctl", "--endpoints", shared.ClientURL, "rollback", "/a", "--kubernetes-namespace=shop",
+		fmt.Sprint("--to=", good.Header.Revision), "--max-request-bytes=6500")
+	rollback.Args[0] = "quorate"
+	if said, err := rollback.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, said)
+	}
+	if after := fmt.Sprint(pods(4)); after != before {
+		t.Errorf("the pods are %s instead of %s", after, before)
+	}
 	restoredAt := func(prefix string) int64 {
 		t.Helper()
 		reply, err := store.Get(t.Context(), "/a/"+prefix, clientv3.WithFirstCreate()...)

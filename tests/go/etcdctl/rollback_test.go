@@ -138,7 +138,7 @@ func TestRollbackFailsIfRestoredObjectsVanish(t *testing.T) {
 	t.Parallel()
 	server := Single(t, Programs(t).Server)
 	client := Client(t, server)
-	const object = `{"metadata":{"uid":"1"}}`
+	const object = `{"apiVersion":"v1","kind":"K","metadata":{"uid":"1"}}`
 	var good int64
 	for _, key := range []string{"r/deleted", "r/ending", "r/kept", "r/replaced", "r/services/specs/shop/web", "r/updated"} {
 		reply, err := client.Put(t.Context(), key, object)
@@ -155,13 +155,48 @@ func TestRollbackFailsIfRestoredObjectsVanish(t *testing.T) {
 	Must(t, command.Start())
 	<-restored
 	Must(t, second(client.Txn(t.Context()).Then(clientv3.OpDelete("r/deleted"), clientv3.OpDelete("r/replaced"),
-		clientv3.OpPut("r/ending", `{"metadata":{"uid":"1","deletionTimestamp":"2027-01-01T00:00:00Z"}}`),
-		clientv3.OpPut("r/updated", `{"metadata":{"uid":"1"},"status":{}}`)).Commit()))
-	Must(t, second(client.Put(t.Context(), "r/replaced", `{"metadata":{"uid":"2"}}`)))
+		clientv3.OpPut("r/ending", `{"apiVersion":"v1","kind":"K","metadata":{"uid":"1","deletionTimestamp":"2027-01-01T00:00:00Z"}}`),
+		clientv3.OpPut("r/updated", `{"apiVersion":"v1","kind":"K","metadata":{"uid":"1"},"status":{}}`)).Commit()))
+	Must(t, second(client.Put(t.Context(), "r/replaced", `{"apiVersion":"v1","kind":"K","metadata":{"uid":"2"}}`)))
 
 	err = command.Wait()
 	if err == nil || !strings.HasSuffix(said.String(), `Missing: "r/deleted", "r/ending", "r/replaced"`+"\n") ||
-		!strings.Contains(said.String(), "node ports") {
+		!strings.Contains(said.String(), "node ports") || !strings.Contains(said.String(), "Restart kube-controller-manager") {
 		t.Errorf("%v: %s", err, &said)
+	}
+}
+
+// Kubernetes would answer even a short deletion of an owner by deleting its claims.
+func TestRollbackOverwritesAnObjectThatWasCreatedAgain(t *testing.T) {
+	t.Parallel()
+	server := Single(t, Programs(t).Server)
+	client := Client(t, server)
+	for prefix, kind := range map[string]string{"kubernetes/": `"apiVersion":"v1","kind":"K",`, "other/": ""} {
+		put := func(uid string) int64 {
+			reply, err := client.Txn(t.Context()).Then(
+				clientv3.OpPut(prefix+"set", fmt.Sprintf(`{%s"metadata":{"uid":%q}}`, kind, uid)),
+				clientv3.OpPut(prefix+"claim", fmt.Sprintf(`{%s"metadata":{"uid":"c","ownerReferences":[{"uid":%q}]}}`, kind, uid))).Commit()
+			Must(t, err)
+			return reply.Header.Revision
+		}
+		good, bad := put("old"), put("new")
+		command := exec.Command(Programs(t).Control, "ctl", "--endpoints", server.ClientURL, "rollback", prefix, fmt.Sprint("--to=", good))
+		command.Args[0] = "quorate"
+		said, err := command.CombinedOutput()
+		Must(t, err)
+		for _, note := range []string{"created again", "Restart kube-controller-manager"} {
+			if strings.Contains(string(said), note) != (kind != "") {
+				t.Errorf("%s, %q: %s", prefix, note, said)
+			}
+		}
+		reply, err := client.Get(t.Context(), prefix, clientv3.WithPrefix())
+		if Must(t, err); len(reply.Kvs) != 2 {
+			t.Fatal(reply.Kvs)
+		}
+		for _, kv := range reply.Kvs {
+			if kv.CreateRevision != good || kv.ModRevision != bad+1 {
+				t.Errorf("not overwritten in one transaction: %v", kv)
+			}
+		}
 	}
 }

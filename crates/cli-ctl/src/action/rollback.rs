@@ -9,7 +9,6 @@ mod order;
 mod selection;
 mod write;
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +38,10 @@ const CONTROLLER_PAUSE: Duration = Duration::from_secs(2);
 const RESTORE: &str = "restore";
 const VANISHED: &str = "restored, but deleted again. If a controller did that, repeat the command while \
                         kube-controller-manager is stopped. Missing";
+const REPLACED: &str = "These objects were created again, and get their old UIDs back. Kubernetes deletes any dependent that \
+                        still names a new UID as its owner, so the rollback must include their dependents";
+const RESTART: &str = "Restart kube-controller-manager now, unless none of the restored objects is an owner. Its garbage \
+                       collector remembers them as deleted, and may delete their dependents later.";
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
@@ -81,6 +84,11 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         );
     }
 
+    let replaced: Vec<String> = difference.replaced().map(|key| quote(key)).collect();
+    if !replaced.is_empty() {
+        eprintln!("{REPLACED}: {}", replaced.join(", "));
+    }
+
     let steps = if is_dry_run { Vec::new() } else { difference.steps() };
     let mut progress = WriteProgress::default();
     let mut written = write_steps(&mut client, &steps, &mut progress)
@@ -98,6 +106,9 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         let (keys, transactions) =
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
+    }
+    if difference.returning().any(|key| progress.keys.contains(key)) {
+        eprintln!("{RESTART}");
     }
     written.map_err(Failure::failed)?;
     let reasons = [
@@ -119,10 +130,7 @@ async fn write_steps(client: &mut Client, steps: &[Step], progress: &mut WritePr
         if position > 0 {
             tokio::time::sleep(CONTROLLER_PAUSE).await;
         }
-        // An object is not replaced if its deletion had a conflict.
-        let conflicts: HashSet<&Bytes> = progress.conflicts.iter().collect();
-        let changes: Step = step.iter().filter(|change| !conflicts.contains(&change.key)).cloned().collect();
-        progress.write(&changes, bytes_max, async |batch| commit(client, batch).await).await?;
+        progress.write(step, bytes_max, async |batch| commit(client, batch).await).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::kubernetes::{are_different_objects, is_being_deleted};
+use super::kubernetes::{are_different_objects, is_being_deleted, is_object};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
@@ -180,6 +180,17 @@ impl Difference {
         self.changes.values().map(|planned| &planned.change)
     }
 
+    /// Returns the keys that now hold another Kubernetes object of the same name.
+    pub(super) fn replaced(&self) -> impl Iterator<Item = &Bytes> {
+        self.changes.values().filter(|planned| planned.replaces).map(|planned| &planned.change.key)
+    }
+
+    /// Returns the keys of the Kubernetes objects whose UIDs come back. Each may have owned objects outside the selection.
+    pub(super) fn returning(&self) -> impl Iterator<Item = &Bytes> {
+        let is_missing = |change: &&Change| change.revision == 0 && change.wanted.as_deref().is_some_and(is_object);
+        self.changes().filter(is_missing).map(|change| &change.key).chain(self.replaced())
+    }
+
     pub(super) fn steps(&self) -> Vec<Step> {
         order::steps(self.changes.values().collect())
     }
@@ -243,11 +254,15 @@ mod tests {
 
     fn owned(uid: &str, owner: &str, created: i64) -> Option<KeyValue> {
         let owner = format!(r#"{{"kind":"Secret","name":"{owner}","uid":"{owner}"}}"#);
-        kv(&format!(r#"{{"metadata":{{"uid":"{uid}","ownerReferences":[{owner}]}}}}"#), 0, created)
+        kv(
+            &format!(r#"{{"apiVersion":"v1","kind":"K","metadata":{{"uid":"{uid}","ownerReferences":[{owner}]}}}}"#),
+            0,
+            created,
+        )
     }
 
     fn object(uid: &str, created: i64) -> Option<KeyValue> {
-        kv(&format!(r#"{{"metadata":{{"uid":"{uid}"}}}}"#), 0, created)
+        kv(&format!(r#"{{"apiVersion":"v1","kind":"K","metadata":{{"uid":"{uid}"}}}}"#), 0, created)
     }
 
     /// Shows the keys of each step, with a minus before those that are deleted.
@@ -296,13 +311,27 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_was_created_again_is_deleted_first() {
+    fn an_object_that_was_created_again_is_overwritten_with_its_dependents() {
         let difference = difference([
             ("r/namespaces/a", object("n1", 1), object("n2", 5)),
-            ("set", object("s1", 2), object("s2", 6)),
-            ("old", owned("p1", "s1", 3), None),
+            ("set", owned("s1", "elsewhere", 2), object("s2", 6)),
+            ("claim", owned("c", "s1", 3), owned("c", "s2", 3)),
+            ("old", owned("p1", "s1", 4), None),
             ("new", None, owned("p2", "s2", 7)),
         ]);
-        assert_eq!(steps(&difference), ["-r/namespaces/a", "-set -new", "set old", "r/namespaces/a"]);
+        assert_eq!(steps(&difference), ["r/namespaces/a set claim old -new"]);
+    }
+
+    #[test]
+    fn objects_that_exist_share_a_step_that_does_not_precede_their_owners() {
+        let difference = difference([
+            ("top", object("t1", 1), object("t2", 8)),
+            ("upper", owned("u", "t1", 2), None),
+            ("lower", owned("l", "u", 3), None),
+            ("claim", owned("c", "l", 4), owned("c", "t2", 4)),
+            ("set", owned("s", "elsewhere", 5), None),
+            ("pod", owned("p", "s", 6), None),
+        ]);
+        assert_eq!(steps(&difference), ["set", "pod", "top upper lower claim"]);
     }
 }

@@ -97,10 +97,20 @@ impl Owner {
     }
 }
 
-#[derive(Deserialize, Message)]
+#[derive(Message)]
 struct Object {
     #[prost(message, optional, tag = "1")]
     metadata: Option<Metadata>,
+}
+
+/// An object that is stored as JSON. Other programs' JSON may have a `metadata.uid`, too.
+#[derive(Deserialize)]
+struct JsonObject {
+    #[serde(rename = "apiVersion")]
+    _api_version: IgnoredAny,
+    #[serde(rename = "kind")]
+    _kind: IgnoredAny,
+    metadata: Metadata,
 }
 
 /// The wrapper around each object that is stored as protobuf.
@@ -113,11 +123,11 @@ struct Envelope {
 impl Metadata {
     /// Reads a built-in object (protobuf) or a custom resource (JSON). Returns `None` for any other value, or an encrypted one.
     pub(super) fn of(value: &[u8]) -> Option<Self> {
-        let object = match value.strip_prefix(b"k8s\0") {
-            Some(encoded) => Envelope::decode(encoded).ok()?.object?,
-            None => serde_json::from_slice::<Object>(value).ok()?,
+        let metadata = match value.strip_prefix(b"k8s\0") {
+            Some(encoded) => Envelope::decode(encoded).ok()?.object?.metadata?,
+            None => serde_json::from_slice::<JsonObject>(value).ok()?.metadata,
         };
-        object.metadata.filter(|metadata| !metadata.uid.is_empty())
+        (!metadata.uid.is_empty()).then_some(metadata)
     }
 }
 

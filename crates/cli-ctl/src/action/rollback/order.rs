@@ -24,38 +24,34 @@ pub(super) type Step = Vec<Change>;
 
 /// Returns the steps in an order that is safe if readers see only a first part of the changes.
 ///
-/// Keys come back in the order of their creation, since a key rarely refers to a later one. No key is deleted before that, unless
-/// an object is replaced: controllers do not notice a change of the UID, so they must see a deletion and a creation.
+/// Keys come back in the order of their creation, since a key rarely refers to a later one. An object that exists is overwritten
+/// in place even if it has another UID, because the garbage collector would answer its deletion by deleting its dependents.
 pub(super) fn steps(mut planned: Vec<&Planned>) -> Vec<Step> {
     planned.sort_by_key(|planned| planned.created);
-    let (mut closed, mut removed, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut existing_namespaces, mut objects, mut missing_namespaces) = (Vec::new(), Vec::new(), Vec::new());
-    for Planned { change, replaces, .. } in planned {
-        let (mut change, is_namespace) = (change.clone(), is_namespace(&change.key));
-        if *replaces {
-            let removals = if is_namespace { &mut closed } else { &mut removed };
-            removals.push(Change { wanted: None, ..change.clone() });
-            change.revision = 0;
-        }
-        match (&change.wanted, is_namespace) {
+    let (mut existing_namespaces, mut missing_namespaces) = (Vec::new(), Vec::new());
+    let (mut objects, mut deleted) = (Vec::new(), Vec::new());
+    for change in planned.into_iter().map(|planned| planned.change.clone()) {
+        match (&change.wanted, is_namespace(&change.key)) {
             (None, _) => deleted.push(change),
             (Some(_), false) => objects.push(change),
-            (Some(_), true) if change.revision == 0 => missing_namespaces.push(change),
+            (Some(_), true) if is_absent(&change) => missing_namespaces.push(change),
             (Some(_), true) => existing_namespaces.push(change),
         }
     }
-    if !removed.is_empty() {
-        // The garbage collector would otherwise get to the dependents of the removed objects first, which is a conflict.
-        removed.append(&mut deleted);
-    }
 
     let has_dependents = objects.iter().filter_map(|change| change.wanted.as_deref()).any(may_have_owner);
-    let (mut steps, mut levels) = (vec![closed, removed], by_level(&objects).into_iter());
     // Kubernetes deletes whatever appears in a namespace that is still terminating.
-    let mut last = existing_namespaces;
-    last.extend(levels.next().unwrap_or_default());
-    for level in levels {
-        steps.push(mem::replace(&mut last, level));
+    let (mut steps, mut last) = (Vec::new(), existing_namespaces);
+    for level in by_level(&objects) {
+        if last.iter().any(is_absent) {
+            steps.push(mem::take(&mut last));
+        }
+        let overwrites = !level.iter().all(is_absent);
+        last.extend(level);
+        if overwrites {
+            // The keys to delete may be dependents of the overwritten objects.
+            last.append(&mut deleted);
+        }
     }
     last.append(&mut deleted);
 
@@ -69,10 +65,15 @@ pub(super) fn steps(mut planned: Vec<&Planned>) -> Vec<Step> {
     steps
 }
 
+fn is_absent(change: &Change) -> bool {
+    change.revision == 0
+}
+
 /// Divides objects into levels, and puts each owner before its dependents, which may be older if it has adopted them.
 ///
 /// The garbage collector remembers the UIDs of deleted owners. If it sees a dependent before its owner, it examines that owner,
-/// and deletes it if it remembers the owner's own owner. So the dependents of an object that has an owner belong to a later level.
+/// and deletes it if it remembers the owner's own owner. So the dependents of an absent object that has an owner belong to a
+/// later level. All objects that exist share one level, so that none of them names an owner that has been overwritten.
 fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
     let value = |position: usize| objects[position].wanted.as_deref().unwrap_or_default();
     let metadata: Vec<Option<Metadata>> = (0..objects.len()).map(|position| Metadata::of(value(position))).collect();
@@ -94,6 +95,7 @@ fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
     // This is a depth-first search. An owner that has been entered but not placed is part of a cycle.
     let (mut ordered, mut is_entered, mut is_placed) =
         (Vec::new(), vec![false; objects.len()], vec![false; objects.len()]);
+    let mut references: Vec<(usize, usize)> = Vec::new();
     let mut pending: Vec<usize> = (0..objects.len()).rev().collect();
     while let Some(&position) = pending.last() {
         is_entered[position] = true;
@@ -103,14 +105,28 @@ fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
             continue;
         }
         if !is_placed[position] {
-            for owner in owners.filter(|&owner| is_placed[owner]) {
-                levels[position] = levels[position].max(levels[owner] + u64::from(may_have_owner(value(owner))));
-            }
             is_placed[position] = true;
             ordered.push(position);
+            references.extend(owners.filter(|&owner| is_placed[owner]).map(|owner| (owner, position)));
         }
         pending.pop();
     }
+
+    let follow_owners = |levels: &mut [u64]| {
+        for &(owner, dependent) in &references {
+            let needs_pause = is_absent(&objects[owner]) && may_have_owner(value(owner));
+            levels[dependent] = levels[dependent].max(levels[owner] + u64::from(needs_pause));
+        }
+    };
+    let existing = || (0..objects.len()).filter(|&position| !is_absent(&objects[position]));
+    let last_existing = |levels: &[u64]| existing().map(|position| levels[position]).max().unwrap_or_default();
+    follow_owners(&mut levels);
+    let shared = last_existing(&levels);
+    existing().for_each(|position| levels[position] = shared);
+    follow_owners(&mut levels);
+    // An absent object between two that exist has separated them again, so it gets no pause.
+    let merged = shared..=last_existing(&levels);
+    levels.iter_mut().filter(|level| merged.contains(&**level)).for_each(|level| *level = shared);
 
     ordered.sort_by_key(|&position| levels[position]);
     let changes = |level: &[usize]| level.iter().map(|&position| objects[position].clone()).collect();
