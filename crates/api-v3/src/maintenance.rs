@@ -111,8 +111,9 @@ pub(super) async fn status(call: &Authorized, question: StatusQuery, _: StatusRe
     if release {
         let release = version::QUORATE.to_owned();
         let warnings = call.api().warnings();
-        let timeline = reader.cluster().timeline().id;
-        return Ok(framed(&StatusQueryReply { release, warnings, timeline, ..StatusQueryReply::default() }));
+        // The revision is that of the data which the timeline began with. It tells a restore from a cluster that began empty.
+        let (timeline, revision) = (reader.cluster().timeline().id, reader.cluster().timeline().parted_revision);
+        return Ok(framed(&StatusQueryReply { release, warnings, timeline, revision, ..StatusQueryReply::default() }));
     }
 
     let stats = reader.stats();

@@ -83,12 +83,50 @@ func TestNoCommandTakesLostKeysForDeleted(t *testing.T) {
 	s.holds("out/later", "1", "out/web/old", `{"Addr":"10.0.0.1:80"}`)
 
 	s.returnWith(backup)
-	s.awaitFile("out/a", "1")
+	s.awaitFile("out/later", absent)
 	s.awaitFile("file", "1 1")
-	s.holds("out/later", "1")
-	_, err := s.client.Delete(t.Context(), "app/b")
-	Must(t, err)
-	s.awaitFile("out/b", absent)
+}
+
+func TestRenderFollowsARestore(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "1")
+	s.run(0, "", "snapshot", "save", "saved.db")
+	s.put("app/bad", "1")
+	s.putInstance("app/web/dead")
+	once := []string{"render", "app", "--to-folder=once", "--once"}
+	s.run(0, "wrote", once...)
+	s.start("render", "app", "--to-folder=out", "--wait=0")
+	s.awaitFile("out/bad", "1")
+
+	restore := s.prepare()
+	restore.Args = []string{"quorate", "utl", "snapshot", "restore", "saved.db", "--data-dir=restored", "--name", s.server.Name,
+		"--initial-cluster", s.server.Name + "=" + s.server.PeerURL, "--initial-advertise-peer-urls", s.server.PeerURL}
+	restore.launch().endsWith(0, "")
+	s.returnWith(s.path("restored"))
+	s.awaitFile("out/bad", absent)
+	s.awaitFile("out/web/dead", absent)
+	s.run(0, "", once...)
+	s.holds("once/a", "1", "once/bad", absent, "once/web/dead", absent)
+}
+
+func TestALostKeyEndsWithItsDeletionOrANewInstance(t *testing.T) {
+	s := newScene(t)
+	words := []string{"render", "app", "--to-folder=out", "--once"}
+	s.put("app/a", "1")
+	s.putInstance("app/web/old")
+	s.run(0, "wrote", words...)
+
+	s.returnWith("")
+	s.run(1, `2 in all, such as "app/a"`, words...)
+	s.put("app/a", "1")
+	s.delete("app/a")
+	s.run(1, `1 in all, such as "app/web/old"`, words...)
+	s.holds("out/web/old", `{"Addr":"10.0.0.1:80"}`)
+
+	s.putInstance("app/web/new")
+	s.start(words[:3]...)
+	s.awaitFile("out/web/new", `{"Addr":"10.0.0.1:80"}`)
+	s.awaitFile("out/a", absent)
 }
 
 func TestRenderRemembersItsKeysUntilTheLossIsAccepted(t *testing.T) {

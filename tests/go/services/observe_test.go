@@ -37,6 +37,6 @@ func TestObserveFindsAClusterThatWentBackAndHasPassedItsRevision(t *testing.T) {
 		s.put("other", "")
 	}
 	observer.Process.Signal(syscall.SIGCONT)
-	observer.says(lossWarning, 1)
+	observer.says("DELETE\napp/gone", 1)
 	observer.says("new", 1)
 }

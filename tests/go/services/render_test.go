@@ -176,7 +176,7 @@ func TestRenderAndObserveFollowAClusterThatWentBack(t *testing.T) {
 	s.returnWith(older)
 	s.put("app/a", "new")
 	s.awaitFile("out/a", "new")
-	s.holds("out/gone", "old")
+	s.holds("out/gone", absent)
 	observer.says("new", 1)
 }
 

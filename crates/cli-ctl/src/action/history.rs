@@ -104,7 +104,9 @@ async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Fa
     let newest = client.call(range.clone(), deadline).await?.header.unwrap_or_default();
     let mut events = Vec::new();
     let mut start_revision = 1;
-    while let Err(compact_revision) = read(&client, &range, start_revision, newest.revision, &mut events).await? {
+    while let Err(compact_revision) =
+        read(&client, &range, start_revision, newest.revision, |event| events.push(event)).await?
+    {
         // The server still has the value of that revision, if the key existed.
         events.clear();
         let then = pb::RangeRequest { revision: compact_revision, ..range.clone() };
@@ -126,17 +128,22 @@ async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Fa
     })
 }
 
-/// Reads the events of a key between two revisions. The inner error is the compaction revision, if the start is
+/// Reads the events of a range between two revisions. The inner error is the compaction revision, if the start is
 /// compacted.
-async fn read(
+pub(super) async fn read(
     client: &Client,
     range: &pb::RangeRequest,
     start_revision: i64,
     end_revision: i64,
-    events: &mut Vec<Event>,
+    mut take: impl FnMut(Event),
 ) -> Result<Result<(), i64>, Failure> {
     let (request_progress, progress_requests) = broadcast::channel(1);
-    let create = pb::WatchCreateRequest { key: range.key.clone(), start_revision, ..Default::default() };
+    let create = pb::WatchCreateRequest {
+        key: range.key.clone(),
+        range_end: range.range_end.clone(),
+        start_revision,
+        ..Default::default()
+    };
     let mut watch = Watch::new(client.clone(), create).with_progress_requests(progress_requests);
     loop {
         let reply = tokio::select! {
@@ -158,7 +165,7 @@ async fn read(
             return Ok(Ok(()));
         }
         let is_in_range = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= end_revision);
-        events.extend(reply.events.into_iter().filter(is_in_range));
+        reply.events.into_iter().filter(is_in_range).for_each(&mut take);
     }
 }
 

@@ -6,7 +6,7 @@
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::quoratepb::StatusQuery;
+use quorate_proto::quoratepb::{StatusQuery, StatusQueryReply};
 
 use crate::client::{Client, Deadline};
 
@@ -17,18 +17,18 @@ pub(crate) const ONLY_CLUSTER: Flag =
 
 /// Returns the ID that names the client's cluster.
 async fn cluster_name(client: &mut Client) -> Result<u64, CallError> {
-    match timeline(client, client.command_deadline()).await? {
+    match about(client, client.command_deadline()).await?.timeline {
         0 => cluster_id(client).await,
         timeline => Ok(timeline),
     }
 }
 
-/// Returns the ID of the cluster's timeline, or 0 if it reports none.
-pub(super) async fn timeline(client: &mut Client, deadline: Deadline) -> Result<u64, CallError> {
+/// Returns what a member says about its release and its timeline. The answer of etcd is empty.
+pub(super) async fn about(client: &mut Client, deadline: Deadline) -> Result<StatusQueryReply, CallError> {
     match client.call(StatusQuery { release: true, ..StatusQuery::default() }, deadline).await {
         // etcd shows its status only to root.
-        Err(error) if super::server_error::is_permission_denied(&error) => Ok(0),
-        answer => Ok(answer?.timeline),
+        Err(error) if super::server_error::is_permission_denied(&error) => Ok(StatusQueryReply::default()),
+        answer => answer,
     }
 }
 

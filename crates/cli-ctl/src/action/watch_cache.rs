@@ -3,22 +3,23 @@
 //! Invariant: the local copy equals the store at the revision of the last received change. If a compaction removes
 //! unread events, the keys are read again, and the difference is reported, including deletions.
 //!
-//! A key is dropped only if its deletion was seen, or if the cluster's history is proven to continue. Other keys that the cluster
-//! lacks, as after a wipe or a restore, count as *lost*: they keep their last values until the cluster has them again.
+//! A cluster that was bootstrapped empty lacks keys that no client has deleted. They count as *lost*, and keep their last values until
+//! the cluster has them again, or for [`LEASE_GRACE_S`] if they had a lease. A restore, a recovery, an import or a forced cluster is
+//! an operator's order, so its data is followed.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::StatusQueryReply;
 use ring::digest::{SHA256, digest};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::only_cluster::timeline;
+use super::only_cluster::about;
 use super::pages::range_of;
 use super::server_error::is_future_revision;
 use crate::client::{Client, Deadline, Watch};
@@ -29,6 +30,8 @@ use quorate_go_compat::{counted, word};
 
 /// The pause between two looks at the cluster behind a watch.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// For how long a lost key with a lease waits for its owner to write it again, s. Its TTL was lost with the lease.
+const LEASE_GRACE_S: u64 = 60;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -39,6 +42,7 @@ pub(crate) struct WatchCache {
     cached: Keys,
     /// The [`identity`] of each lost key. They are also in `cached`, unless only an earlier process has seen them.
     lost: Keys,
+    loss: Loss,
     /// Whether lost keys are kept. Otherwise they count as deleted.
     keeps_lost: bool,
     origin: Origin,
@@ -54,32 +58,42 @@ pub(crate) struct WatchCache {
     probe: Option<BoxFuture<'static, ()>>,
 }
 
+/// The circumstances under which keys were lost.
+#[derive(Clone, Copy, Default)]
+struct Loss {
+    /// The timeline that had the keys. If it returns, an operator has put a copy of its files back.
+    timeline: u64,
+    /// When the lost keys with leases end, s since 1970. It is a time of day, because it must hold for a later process too.
+    leases_end_s: u64,
+}
+
 /// The cluster that keys came from.
 #[derive(Clone, Copy)]
 struct Origin {
     cluster_id: u64,
     /// It is 0 if the cluster reports none.
     timeline: u64,
+    /// Whether the timeline began with the data of an earlier one.
+    has_inherited: bool,
 }
 
 impl Origin {
     /// Asks for the origin of a read. A linearizable read has made the member learn its timeline.
     async fn of(read: &pb::RangeResponse, client: &mut Client, deadline: Deadline) -> Result<Self, CallError> {
-        Ok(Self { cluster_id: read.header.unwrap_or_default().cluster_id, timeline: timeline(client, deadline).await? })
+        let StatusQueryReply { timeline, revision, .. } = about(client, deadline).await?;
+        Ok(Self { cluster_id: read.header.unwrap_or_default().cluster_id, timeline, has_inherited: revision > 0 })
     }
 
-    /// A cluster that bootstraps again with the same flags repeats its ID, but etcd offers nothing better.
-    fn is_same(self, other: Self) -> bool {
-        if self.timeline == 0 || other.timeline == 0 {
-            return self.cluster_id == other.cluster_id;
-        }
-        self.timeline == other.timeline
+    /// Returns whether an operator has given the cluster its data, which ends a loss.
+    fn is_restored(self, loss: Loss) -> bool {
+        self.has_inherited || self.timeline != 0 && self.timeline == loss.timeline
     }
 }
 
 /// What was last seen of a cluster.
 struct Known {
     origin: Origin,
+    loss: Loss,
     revision: i64,
     /// The [`identity`] of each key that it had at that revision.
     keys: Vec<KeyValue>,
@@ -97,9 +111,9 @@ struct Survey {
 enum History {
     /// The cluster has the known keys at the known revision, and every change since.
     Complete,
-    /// The history continues, but the keys must be taken as they are now.
+    /// The history continues, or an operator has replaced it. The keys must be taken as they are now.
     Continued,
-    /// Nothing proves that the history continues.
+    /// The cluster has begun again without the data.
     Unknown,
 }
 
@@ -145,6 +159,7 @@ impl WatchCache {
             range,
             cached: by_key(&read),
             lost: Keys::new(),
+            loss: Loss::default(),
             keeps_lost: false,
             origin,
             watch,
@@ -172,14 +187,15 @@ impl WatchCache {
         self.cached.iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
     }
 
-    /// Returns whether the cluster has lost keys.
-    pub(crate) fn has_lost_keys(&self) -> bool {
-        !self.lost.is_empty()
+    /// Returns the keys that the cluster has lost.
+    pub(crate) fn lost_keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.lost.keys()
     }
 
-    /// Returns whether [`Self::keys`] has the last value of every lost key.
+    /// Returns whether [`Self::keys`] has the last value of every lost key. A lost instance never holds back one that is alive.
     pub(crate) fn is_complete(&self) -> bool {
-        self.lost.keys().all(|key| self.cached.contains_key(key))
+        let mut unknown = self.lost.values().filter(|kv| !self.cached.contains_key(&kv.key)).peekable();
+        unknown.peek().is_none() || unknown.all(|kv| kv.lease != 0) && self.present().any(|kv| kv.lease != 0)
     }
 
     /// Treats the lost keys as deleted.
@@ -190,38 +206,68 @@ impl WatchCache {
 
     /// Returns the origin and the [`identity`] of each key, for [`Self::recall`] in a later process. A lost key has the version 0.
     pub(crate) fn listing(&self) -> Vec<u8> {
-        let Origin { cluster_id, timeline } = self.origin;
+        let Origin { cluster_id, timeline, .. } = self.origin;
         let header = pb::ResponseHeader { cluster_id, revision: self.revision, ..Default::default() };
         let kvs = self.present().map(identity).chain(self.lost.values().cloned()).collect();
         let keys = pb::RangeResponse { header: Some(header), kvs, ..Default::default() };
-
-        // The two messages have no field number in common, so each can be decoded from the whole.
-        [keys.encode_to_vec(), StatusQueryReply { timeline, ..Default::default() }.encode_to_vec()].concat()
+        let numbers = [timeline, self.loss.timeline, self.loss.leases_end_s].map(u64::to_be_bytes);
+        [numbers.as_flattened(), &keys.encode_to_vec()[..]].concat()
     }
 
     /// Finds the keys of an earlier process's [`Self::listing`] that the cluster has lost. Call it before [`Self::next`].
     ///
     /// # Errors
     /// A read fails.
-    pub(crate) async fn recall(&mut self, listing: &[u8]) -> Result<(), Failure> {
+    pub(crate) async fn recall(&mut self, mut listing: &[u8]) -> Result<(), Failure> {
+        let [timeline, lost_timeline, leases_end_s] = [(); 3].map(|()| listing.try_get_u64().unwrap_or(0));
+        let loss = Loss { timeline: lost_timeline, leases_end_s };
         let pb::RangeResponse { header, mut kvs, .. } = Message::decode(listing).unwrap_or_default();
-        let StatusQueryReply { timeline, .. } = Message::decode(listing).unwrap_or_default();
         let pb::ResponseHeader { cluster_id, revision, .. } = header.unwrap_or_default();
 
         // The earlier process may have had another prefix.
         let pb::RangeRequest { key: start, range_end: end, .. } = &self.range;
         kvs.retain(|kv| kv.key >= start && (kv.key < end || end[..] == [0]));
-        if kvs.iter().all(|kv| self.cached.contains_key(&kv.key)) {
+        if self.origin.is_restored(loss) || kvs.iter().all(|kv| self.cached.contains_key(&kv.key)) {
             return Ok(());
         }
 
-        let (mut lost, keys): (Vec<_>, _) = kvs.into_iter().partition(|kv| kv.version == 0);
-        let known = Known { origin: Origin { cluster_id, timeline }, revision, keys };
-        if known.history(&mut self.client, &self.range, self.origin).await? == History::Unknown {
-            lost.extend(known.keys);
+        let (lost, keys): (Vec<_>, _) = kvs.into_iter().partition(|kv| kv.version == 0);
+        let known = Known { origin: Origin { cluster_id, timeline, has_inherited: false }, loss, revision, keys };
+        let history = known.history(&mut self.client, &self.range, self.origin).await?;
+        (self.lost, self.loss) = (lost_among(lost.into_iter(), &self.cached), loss);
+        if history == History::Unknown {
+            self.lose(lost_among(known.keys.into_iter(), &self.cached), timeline);
+        } else if !self.lost.is_empty() && revision < self.revision {
+            // A key that was written since is no longer lost, even if it is deleted by now. Where the events cannot be read, it stays lost.
+            let forget = |event: Event| drop(event.kv.and_then(|kv| self.lost.remove(&kv.key)));
+            let replay = super::history::read(&self.client, &self.range, revision + 1, self.revision, forget);
+            let _ = timeout(PROBE_INTERVAL, replay).await;
         }
-        self.lost = lost_among(lost.into_iter(), &self.cached);
+        if self.loss.leases_end_s <= unix_s() {
+            self.end_lost_leases();
+        }
         Ok(())
+    }
+
+    /// Adds keys that were last seen on `timeline` to the lost ones.
+    fn lose(&mut self, mut keys: Keys, timeline: u64) {
+        if keys.is_empty() {
+            return;
+        }
+        if self.lost.is_empty() {
+            self.loss.timeline = timeline;
+        }
+        self.loss.leases_end_s = unix_s() + LEASE_GRACE_S;
+        self.lost.append(&mut keys);
+    }
+
+    /// Drops the lost keys that had leases, and returns the deletions to report.
+    fn end_lost_leases(&mut self) -> WatchReply {
+        let ended = self.lost.extract_if(.., |_, kv| kv.lease != 0).filter_map(|(key, _)| self.cached.remove(&key));
+        let events = ended.filter(self.filter).map(|kv| deletion(&kv.key, self.revision)).collect();
+        let Origin { cluster_id, .. } = self.origin;
+        let header = pb::ResponseHeader { cluster_id, revision: self.revision, ..Default::default() };
+        WatchReply { header: Some(header), events, ..WatchReply::default() }
     }
 
     /// Returns the keys that the cluster has.
@@ -246,20 +292,19 @@ impl WatchCache {
 
             let probe = self.probe.get_or_insert_with(|| {
                 let (client, key) = (self.client.clone().already_reported(), self.range.key.clone());
-                let replaced = await_replacement(client, key, self.origin, self.revision);
-                // A watch may outlive its login. Only the end of the watch ends the command.
-                Box::pin(async {
-                    if replaced.await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                })
+                Box::pin(await_replacement(client, key, self.origin, self.revision))
             });
+            let grace = Duration::from_secs(self.loss.leases_end_s.saturating_sub(unix_s()));
             let reply = tokio::select! {
                 reply = self.watch.next() => reply,
                 () = probe, if self.keeps_lost => {
                     self.begin_survey(false);
                     continue;
                 }
+                () = sleep(grace), if self.lost.values().any(|kv| kv.lease != 0) => match self.end_lost_leases() {
+                    ended if ended.events.is_empty() => continue,
+                    ended => return Ok(ended),
+                },
             };
 
             if reply.compact_revision > 0 {
@@ -293,8 +338,12 @@ impl WatchCache {
 
     /// Begins to compare the keys with the cluster. The watch can only go on if it `has_resumed` just now.
     fn begin_survey(&mut self, has_resumed: bool) {
-        let known =
-            Known { origin: self.origin, revision: self.revision, keys: self.present().map(identity).collect() };
+        let known = Known {
+            origin: self.origin,
+            loss: self.loss,
+            revision: self.revision,
+            keys: self.present().map(identity).collect(),
+        };
         let (mut client, range) = (self.watch.client(), self.range.clone());
         let mut endpoints_left = if self.keeps_lost { client.endpoint_count() } else { 1 };
         let mut can_go_on = has_resumed;
@@ -323,30 +372,32 @@ impl WatchCache {
 
     /// Unless the watch can go on, takes the keys of a survey, restarts the watch there, and returns the difference as events.
     fn adopt(&mut self, Survey { client, mut origin, read, history }: Survey) -> WatchReply {
+        let is_restored = origin.is_restored(self.loss);
         // During a rolling upgrade, only some members report the timeline.
         if origin.timeline == 0 && history != History::Unknown {
             origin.timeline = self.origin.timeline;
         }
-        (self.client, self.origin) = (client, origin);
-        if history == History::Complete {
+        let earlier = std::mem::replace(&mut self.origin, origin);
+        self.client = client;
+        if history == History::Complete && self.lost.is_empty() {
             return WatchReply::default();
         }
 
         let mut newer = by_key(&read);
         let doubted = self.present().filter(|_| self.keeps_lost && history == History::Unknown);
-        let lost = lost_among(doubted.map(identity).chain(self.lost.values().cloned()), &newer);
-        if history == History::Unknown && !lost.is_empty() {
-            let count = counted(lost.len() as u64, "key");
-            notice::warn(format!(
-                "the cluster came back without its data, or with older data; keeping the last values of {count}"
-            ));
+        let missing = lost_among(doubted.map(identity), &newer);
+        self.lost.retain(|key, _| !is_restored && !newer.contains_key(key));
+        self.lose(missing, earlier.timeline);
+        if history == History::Unknown && !self.lost.is_empty() {
+            let count = counted(self.lost.len() as u64, "key");
+            notice::warn(format!("the cluster came back without its data; keeping the last values of {count}"));
         }
-        newer.extend(lost.keys().filter_map(|key| Some((key.clone(), self.cached.get(key)?.clone()))));
+        newer.extend(self.lost.keys().filter_map(|key| Some((key.clone(), self.cached.get(key)?.clone()))));
 
         let revision = read.header.unwrap_or_default().revision;
         let events = difference(&self.cached, &newer, revision);
         self.watch = watch_after(&self.client, &self.range, &read);
-        (self.cached, self.lost, self.revision) = (newer, lost, revision);
+        (self.cached, self.revision) = (newer, revision);
         WatchReply { header: read.header, events, ..WatchReply::default() }
     }
 }
@@ -360,18 +411,26 @@ impl Known {
         range: &pb::RangeRequest,
         origin: Origin,
     ) -> Result<History, CallError> {
+        // A timeline only goes back if an operator puts a copy of its files back.
+        let is_ordered =
+            origin.is_restored(self.loss) || origin.timeline != 0 && origin.timeline == self.origin.timeline;
+        let broken = if is_ordered { History::Continued } else { History::Unknown };
+        // Without both timelines, nothing tells a compaction from a wipe, which repeats the cluster ID.
+        let may_be_same =
+            origin.timeline == 0 || self.origin.timeline == 0 && self.origin.cluster_id == origin.cluster_id;
+
         match client.call(pb::RangeRequest { revision: self.revision, ..range.clone() }, None).await {
             Ok(past) => {
                 let past: Keys = past.kvs.iter().map(|kv| (kv.key.clone(), identity(kv))).collect();
                 Ok(match self.keys.iter().all(|kv| past.get(&kv.key) == Some(kv)) {
                     true if past.len() == self.keys.len() => History::Complete,
                     true => History::Continued,
-                    false => History::Unknown,
+                    false => broken,
                 })
             }
             // etcd's proxy passes these errors on without their code.
-            Err(error) if error.is_compacted() && self.origin.is_same(origin) => Ok(History::Continued),
-            Err(error) if error.is_compacted() || is_future_revision(&error) => Ok(History::Unknown),
+            Err(error) if error.is_compacted() && may_be_same => Ok(History::Continued),
+            Err(error) if error.is_compacted() || is_future_revision(&error) => Ok(broken),
             Err(error) => Err(error),
         }
     }
@@ -379,18 +438,23 @@ impl Known {
 
 /// Returns when the cluster has another timeline, or its revision has gone back. A proxy keeps a watch open through that, and lets
 /// it wait for a revision of the old history.
-async fn await_replacement(mut client: Client, key: Bytes, known: Origin, mut revision: i64) -> Result<(), CallError> {
+async fn await_replacement(mut client: Client, key: Bytes, known: Origin, mut revision: i64) {
+    let count = pb::RangeRequest { key, count_only: true, ..Default::default() };
     loop {
         sleep(PROBE_INTERVAL).await;
-        let read =
-            client.call(pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() }, None).await?;
-        let Origin { timeline, .. } = Origin::of(&read, &mut client, None).await?;
+        // A watch may outlive its login or its permission. Only the end of the watch ends the command.
+        let Ok(read) = client.call(count.clone(), None).await else { continue };
+        let Ok(Origin { timeline, .. }) = Origin::of(&read, &mut client, None).await else { continue };
 
         let earlier = std::mem::replace(&mut revision, read.header.unwrap_or_default().revision);
         if revision < earlier || timeline != 0 && timeline != known.timeline {
-            return Ok(());
+            return;
         }
     }
+}
+
+fn unix_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Returns those of the `doubted` identities whose keys are not `found`.

@@ -187,9 +187,11 @@ impl Job {
         target.staging().write_state_file(LISTING, &cache.listing())?;
         *has_listing = true;
 
-        let loss = cache.has_lost_keys().then(|| {
+        let loss = cache.lost_keys().next().map(|first| {
             format!(
-                "the cluster has lost keys below {prefix:?}. Restore them or write them again. To treat them as deleted, remove {}",
+                "the cluster has lost keys below {prefix:?}: {} in all, such as {:?}. Restore them or write them again. To treat them as deleted, remove {}",
+                cache.lost_keys().len(),
+                String::from_utf8_lossy(first),
                 target.staging().state_file(LISTING).display()
             )
         });
