@@ -5,6 +5,8 @@
 
 use crate::call_error::CallError;
 use crate::handle::MemberHandle;
+use crate::peer::{PeerHealth, Transport, peer_health};
+use futures::future::join_all;
 use quorate_net::ticker;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
@@ -12,35 +14,32 @@ use quorate_store::auth::cluster_caller;
 use quorate_store::meta::quota::{QUOTA_ALARM, Quota};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often the store's size is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The same while the store is more than half full and takes writes.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// An alarm that outlasts this is not merely left over from before a compaction, or from before the quota was raised.
-const STALE_ALARM_MAX: Duration = Duration::from_millis(1_500);
+/// The time in which another member must report its quota.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The alarm of another member, which may have a smaller quota than this leader.
+/// A compaction that is due.
 #[derive(Clone, Copy)]
-struct OtherAlarm {
-    /// When the alarm was first seen, or last confirmed.
-    since: Instant,
-    /// The smallest size of the store at which the alarm was seen to stay. It stands in for the other member's quota.
-    bytes: u64,
-    /// Whether the alarm has outlasted `STALE_ALARM_MAX`.
-    is_confirmed: bool,
+struct Due {
+    /// The member whose quota the history fills.
+    member_id: u64,
+    quota: Quota,
+    kept_bytes: u64,
 }
 
 /// Compacts early for as long as the member runs.
-pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
+pub(crate) async fn run(handle: MemberHandle, peers: Transport, metrics: Arc<Metrics>) {
     let (reader, limits) = (handle.reader(), handle.limits());
-    let (mut interval, mut seen_revision, mut searched_revision) = (POLL_INTERVAL, 0, 0);
-    let mut alarmed: Option<OtherAlarm> = None;
+    let (mut interval, mut seen_revision, mut searched) = (POLL_INTERVAL, 0, None);
     loop {
         ticker::tick(interval).await;
         if !handle.is_leader() || reader.health().is_quarantined() {
-            (interval, alarmed) = (POLL_INTERVAL, None);
+            interval = POLL_INTERVAL;
             continue;
         }
 
@@ -48,23 +47,19 @@ pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
         let is_busy = revision != seen_revision && limits.quota.bytes != 0 && live_bytes > limits.quota.bytes / 2;
         (interval, seen_revision) = (if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL }, revision);
 
-        let first = OtherAlarm { since: Instant::now(), bytes: live_bytes, is_confirmed: false };
-        alarmed = is_another_member_full(&handle).then(|| alarmed.unwrap_or(first));
-        // The store may have grown far beyond the other quota before the alarm came, so one compaction may not be enough.
-        if let Some(alarm) = alarmed.as_mut().filter(|alarm| alarm.since.elapsed() > STALE_ALARM_MAX) {
-            *alarm = OtherAlarm { bytes: alarm.bytes.min(live_bytes), is_confirmed: true, ..first };
-            searched_revision = 0;
-        }
-        let smaller = alarmed.filter(|alarm| alarm.is_confirmed).map(|alarm| Quota { bytes: alarm.bytes });
-        let kept = smaller.and_then(|quota| quota.history_to_keep(space, 0));
-        let Some(kept) = kept.into_iter().chain(limits.history_to_keep(space)).min() else { continue };
-        if revision == searched_revision {
-            continue;
-        }
+        let due = match limits.history_to_keep(space) {
+            Some(kept_bytes) => Some(Due { member_id: handle.identity().member_id, quota: limits.quota, kept_bytes }),
+            None if space.has_alarm => {
+                interval = POLL_INTERVAL;
+                due_for_another_member(&handle, &peers).await
+            }
+            None => None,
+        };
+        let Some(due) = due.filter(|due| searched != Some((revision, due.kept_bytes))) else { continue };
 
-        match compact(&handle, &metrics, kept).await {
+        match compact(&handle, &metrics, due).await {
             Ok(true) => {}
-            Ok(false) => (interval, searched_revision) = (POLL_INTERVAL, revision),
+            Ok(false) => (interval, searched) = (POLL_INTERVAL, Some((revision, due.kept_bytes))),
             Err(error) => {
                 tracing::warn!(error = error.to_string(), "failed to compact early");
                 interval = POLL_INTERVAL;
@@ -73,21 +68,42 @@ pub(crate) async fn run(handle: MemberHandle, metrics: Arc<Metrics>) {
     }
 }
 
-fn is_another_member_full(handle: &MemberHandle) -> bool {
+/// Asks the other members that have raised the alarm for their quotas, which may be smaller than this leader's. History is
+/// discarded only for a reported quota, and only if that ends the alarm.
+async fn due_for_another_member(handle: &MemberHandle, peers: &Transport) -> Option<Due> {
     let alarms = handle.reader().health().automatic_alarms();
-    alarms.iter().any(|alarm| alarm.alarm == QUOTA_ALARM && alarm.member_id != handle.identity().member_id)
+    let mut full = handle.reader().cluster().members();
+    full.retain(|member| {
+        member.id != handle.identity().member_id
+            && alarms.iter().any(|alarm| alarm.alarm == QUOTA_ALARM && alarm.member_id == member.id)
+    });
+
+    let answers = join_all(full.iter().map(|member| peer_health(peers, member, REPORT_TIMEOUT))).await;
+    let quotas = full.iter().zip(answers).filter_map(|(member, answer)| Some((member.id, reported_quota(answer)?)));
+    let (member_id, quota) = quotas.min_by_key(|(_, quota)| quota.bytes)?;
+
+    let space = handle.reader().space().parts();
+    let kept_bytes = quota.history_to_keep(space, 0)?;
+    (handle.is_leader() && quota.has_headroom(space.current_bytes)).then_some(Due { member_id, quota, kept_bytes })
 }
 
-/// Compacts all but the newest `kept_bytes` of history, and waits until the space is free. Returns false if no compaction
+/// A member answers with its state and its report. The figure is negative if it has no quota.
+fn reported_quota(answer: PeerHealth) -> Option<Quota> {
+    let PeerHealth::Full(reply) = answer else { return None };
+    let reply: serde_json::Value = serde_json::from_slice(&reply).ok()?;
+    Some(Quota { bytes: reply.pointer("/1/quota_bytes")?.as_u64()? })
+}
+
+/// Compacts all but the newest `due.kept_bytes` of history, and waits until the space is free. Returns false if no compaction
 /// was needed for that.
-async fn compact(handle: &MemberHandle, metrics: &Metrics, kept_bytes: u64) -> Result<bool, CallError> {
+async fn compact(handle: &MemberHandle, metrics: &Metrics, due: Due) -> Result<bool, CallError> {
     let reader = handle.reader().clone();
     if reader.pruned_revision() < reader.compact_revision() {
         return handle.wait_compacted(reader.compact_revision()).await.map(|()| true);
     }
 
     let (live_bytes, history_bytes) = (reader.space().live_bytes(), reader.space().parts().history_bytes);
-    let search = tokio::task::spawn_blocking(move || reader.space().revision_keeping(kept_bytes));
+    let search = tokio::task::spawn_blocking(move || reader.space().revision_keeping(due.kept_bytes));
     let Ok(Some(revision)) = search.await else { return Ok(false) };
 
     let request = CompactionRequest { revision, physical: false };
@@ -102,7 +118,8 @@ async fn compact(handle: &MemberHandle, metrics: &Metrics, kept_bytes: u64) -> R
         revision,
         "current-db-size-in-use-bytes" = live_bytes,
         "history-bytes" = history_bytes,
-        "quota-size-bytes" = handle.limits().quota.reported_bytes(),
+        "quota-size-bytes" = due.quota.reported_bytes(),
+        "quota-member-id" = format!("{:x}", due.member_id),
         "compacted early, because the history was filling the quota; to keep the whole retention, raise --quota-backend-bytes"
     );
     handle.wait_compacted(revision).await.map(|()| true)

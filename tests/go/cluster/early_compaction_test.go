@@ -139,6 +139,23 @@ func TestALeaderFarAboveAnotherMembersQuotaCompactsUntilTheAlarmEnds(t *testing.
 	})
 }
 
+func TestALeaderKeepsTheHistoryIfTheCurrentDataFillsAnotherMembersQuota(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const retention = "--auto-compaction-retention=1h"
+	c := startUnequal(t, []string{retention}, []string{"--quota-backend-bytes=50000", retention})
+	leader := Client(t, c.Members[0])
+	Must(t, rewrite(t, leader, "busy"))
+	c.Equal()
+
+	// The follower raises the alarm, and waits some seconds for a compaction before it refuses the write.
+	if _, err := Client(t, c.Members[1]).Put(within(t), "new", strings.Repeat("n", 500)); !errors.Is(err, rpctypes.ErrNoSpace) {
+		t.Errorf("the put ends with %v", err)
+	}
+	_, err := leader.Get(within(t), "busy", clientv3.WithRev(1))
+	Must(t, err)
+}
+
 // The container image passes this flag, to new volumes and to those of earlier releases alike.
 func TestOnlyNewDataGetsTheRetentionForNewData(t *testing.T) {
 	t.Parallel()
