@@ -43,18 +43,34 @@ fn compaction(cluster: &Cluster) -> String {
     bound_command("compaction --physical $(quorate ctl revision)", cluster.id)
 }
 
+/// If this is true, a manual compaction would only discard the history that the leader still keeps. Any member may become the leader.
+fn compacts_early(cluster: &Cluster) -> bool {
+    let compacts =
+        |report: &Report| report.settings.get("auto-compaction-retention").is_some_and(|kept| kept != "none");
+    cluster.reports().all(|(_, report)| !report.is_etcd && compacts(report))
+}
+
 fn no_space(cluster: &Cluster) -> Option<Finding> {
     let subject = alarmed(cluster, "NOSPACE")?;
     let is_etcd = cluster.reports().any(|(_, report)| report.is_etcd);
     let mut sticky = cluster.reports().filter_map(|(_, report)| report.settings.get("quorate-sticky-nospace"));
     let must_disarm = is_etcd || sticky.any(|value| value == "true");
 
-    let text = format!(
-        "{subject} a NOSPACE alarm: the storage quota is full, and the cluster refuses writes. Old versions and deleted keys \
-         take space until a compaction discards the history, so compact as shown below. If the alarm stays, {MORE_SPACE}"
-    );
+    let must_compact = must_disarm || !compacts_early(cluster);
+    let remedy = if must_compact {
+        format!(
+            "Old versions and deleted keys take space until a compaction discards the history, so compact as shown below. If the \
+             alarm stays, {MORE_SPACE}"
+        )
+    } else {
+        "The leader compacts by itself if that helps. Delete keys that you do not need (`quorate ctl du` lists the largest \
+         prefixes), or raise --quota-backend-bytes"
+            .to_owned()
+    };
+    let text =
+        format!("{subject} a NOSPACE alarm: the storage quota is full, and the cluster refuses writes. {remedy}");
     let commands = [
-        Some(compaction(cluster)),
+        must_compact.then(|| compaction(cluster)),
         is_etcd.then(|| "quorate ctl defrag --cluster".to_owned()),
         must_disarm.then(|| "quorate ctl alarm disarm".to_owned()),
     ];
@@ -73,10 +89,7 @@ fn nearly_full(cluster: &Cluster) -> Option<Finding> {
     });
     let (share, name) = shares.max()?;
 
-    // A manual compaction would discard the history that the leader still keeps. Any member may become the leader.
-    let compacts =
-        |report: &Report| report.settings.get("auto-compaction-retention").is_some_and(|kept| kept != "none");
-    if cluster.reports().all(|(_, report)| compacts(report)) {
+    if compacts_early(cluster) {
         return Some(Finding::warning(&format!(
             "member {name} is using {share}% of its storage quota. The leader compacts early before the history fills it. If the \
              current data grows (see `quorate ctl du`), or to keep the whole retention, raise --quota-backend-bytes"
@@ -121,11 +134,14 @@ mod tests {
     fn only_a_cluster_without_a_retention_is_told_to_discard_its_history() {
         for (retention, is_told) in [("none", true), ("1h0m0s", false)] {
             let settings = [("auto-compaction-retention".to_owned(), retention.to_owned())].into();
-            let report = Some(Report { used_bytes: 83, quota_bytes: 100, settings, ..Report::default() });
+            let errors = vec!["memberID:1 alarm:NOSPACE".to_owned()];
+            let report = Some(Report { used_bytes: 83, quota_bytes: 100, settings, errors, ..Report::default() });
             let (name, label) = (String::new(), String::new());
             let members = vec![Member { id: 1, name, label, role: Role::Voter, state: State::Serving, report }];
-            let finding = nearly_full(&Cluster { members, ..Cluster::default() }).unwrap();
-            assert_eq!(finding.lines().contains("compaction --physical"), is_told);
+            let cluster = Cluster { members, ..Cluster::default() };
+            for finding in [nearly_full(&cluster), no_space(&cluster)] {
+                assert_eq!(finding.unwrap().lines().contains("compaction --physical"), is_told);
+            }
         }
     }
 }
