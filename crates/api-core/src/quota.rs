@@ -83,8 +83,7 @@ impl QuotaReservations {
             }
             match *ceiling {
                 Ceiling::Quota => Err(Admission::Never),
-                Ceiling::Reserve => self.reserve_within(member, limits.quota.with_reserve(), bytes),
-                Ceiling::Unlimited => self.reserve_within(member, Quota { bytes: 0 }, bytes),
+                ceiling => self.reserve_within(member, ceiling.above(limits.quota), bytes),
             }
         };
 

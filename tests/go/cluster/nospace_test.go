@@ -179,6 +179,27 @@ func TestKubernetesCanCompactWhenTheReserveIsFull(t *testing.T) {
 	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
 }
 
+func TestKubernetesCanMarkObjectsWhenTheReserveIsFull(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	client := Client(t, StartCluster(t, Programs(t).Server, 1, "--quota-backend-bytes=65536").Members[0])
+	write := func(key, metadata string) error {
+		_, err := client.Put(within(t), key, `{"apiVersion":"x/v1","metadata":{`+metadata+`},"spec":"`+strings.Repeat("s", 2000)+`"}`)
+		return err
+	}
+	for _, key := range []string{"/registry/x/things/app/thing", "/registry/leases/kube-system/leader"} {
+		Must(t, write(key, ""))
+		var err error
+		for err == nil {
+			err = write(key, "")
+		}
+		if !errors.Is(err, rpctypes.ErrNoSpace) {
+			t.Fatal(err)
+		}
+	}
+	Must(t, write("/registry/x/things/app/thing", `"deletionTimestamp":"2027-01-01T00:00:00Z"`))
+}
+
 func TestAFullReplicaStopsNoWritesAtTheVoters(t *testing.T) {
 	a := newAutomatic(t, 1)
 	a.found()

@@ -7,14 +7,12 @@
 
 use crate::apply::txn::Step;
 use crate::error::Error;
-use crate::kv::kubernetes::{is_being_deleted, is_control_plane_key, is_kubernetes_object, is_lease_object};
 use crate::kv::range::KeyRange;
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::limits::{Purpose, Tracked};
-use crate::meta::quota::is_maintenance_put;
+use crate::meta::limits::Tracked;
+use crate::meta::purpose::Purpose;
 use crate::mvcc::state::{State, visible};
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::PutRequest;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -24,11 +22,6 @@ use std::ops::ControlFlow;
 /// The bound protects the apply loop. A refused transaction deletes nothing, so a client could send it again and again,
 /// and make `check` visit the same keys each time.
 const VISITS_MAX: usize = 10_000;
-
-/// A renewal changes a timestamp, and so makes a value at most this many bytes longer.
-const RENEWAL_BYTES_MAX: u64 = 64;
-/// An encrypted object hides its deletion mark, so any write that adds at most this many bytes may belong to a deletion.
-const HIDDEN_MARK_BYTES_MAX: u64 = 512;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
 /// counter of each limit that the write would exceed.
@@ -49,8 +42,7 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
         // that the write deletes, and could refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         let visits_left = if is_dry_run { &mut dry_visits_left } else { &mut visits_left };
-        let implied = (state.feature_level >= FeatureLevel::V0_8).then(|| state.limits.implied_by(tracked)).flatten();
-        if std::iter::once(tracked).chain(&implied).any(|tracked| exceeds(state, tracked, steps, visits_left)) {
+        if exceeds(state, tracked, steps, visits_left) {
             state.limits.0[position].hits += 1;
             outcome = if is_dry_run { outcome } else { Err(Error::OverLimit) };
         }
@@ -80,7 +72,7 @@ fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &m
     if added <= freed.saturating_add(tracked.limit.amount.saturating_sub(tracked.used)) {
         return false;
     }
-    let purposes = puts.map(|(put, before)| purpose(put, before));
+    let purposes = puts.map(|(put, before)| Purpose::of(put, before));
     let purpose = purposes.min().filter(|_| state.feature_level >= FeatureLevel::V0_8).unwrap_or(Purpose::Growth);
     let capacity = tracked.ceiling(purpose).saturating_sub(tracked.used);
     let fits = |freed: u64| added <= freed.saturating_add(capacity);
@@ -99,24 +91,4 @@ fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &m
         });
     }
     !fits(freed)
-}
-
-/// `old_bytes` is the size of the key with its value, or `None` for a new key.
-fn purpose(put: &PutRequest, old_bytes: Option<u64>) -> Purpose {
-    let adds_at_most = |bytes| old_bytes.is_some_and(|old| (put.key.len() + put.value.len()) as u64 <= old + bytes);
-    if is_kubernetes_object(&put.value) {
-        if is_control_plane_key(&put.key) || (is_lease_object(&put.key) && old_bytes.is_some()) {
-            return Purpose::ControlPlane;
-        }
-        if old_bytes.is_some() && is_being_deleted(&put.value).unwrap_or(adds_at_most(HIDDEN_MARK_BYTES_MAX)) {
-            return Purpose::Deletion;
-        }
-    }
-
-    match old_bytes {
-        _ if !is_maintenance_put(put, old_bytes) => Purpose::Growth,
-        None => Purpose::SmallKey,
-        Some(_) if adds_at_most(RENEWAL_BYTES_MAX) => Purpose::Renewal,
-        Some(_) => Purpose::Update,
-    }
 }

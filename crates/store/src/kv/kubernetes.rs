@@ -23,12 +23,13 @@ pub(crate) fn is_kubernetes_event(key: &[u8]) -> bool {
     key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"events")
 }
 
-/// Whether a key is one that an API server writes at its start, or a Lease of the control plane or of a node.
+/// Whether a key is one that an API server or a controller manager writes at its start, or a Lease of theirs or of a node.
 pub(crate) fn is_control_plane_key(key: &[u8]) -> bool {
     let mut parts = key.rsplit(|&byte| byte == b'/');
     let [name, parent, grandparent] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     match (grandparent, parent) {
         (b"roles" | b"rolebindings" | b"leases", b"kube-system" | b"kube-public" | b"kube-node-lease") => true,
+        (b"serviceaccounts", b"kube-system") => true,
         (b"specs" | b"endpoints" | b"endpointslices", b"default") => name == b"kubernetes",
         (b"configmaps", b"kube-system") => name == b"extension-apiserver-authentication",
         (_, b"namespaces") => matches!(name, b"default" | b"kube-system" | b"kube-public" | b"kube-node-lease"),
@@ -54,6 +55,15 @@ pub(crate) fn is_being_deleted(object: &[u8]) -> Option<bool> {
         None if object.starts_with(b"k8s:enc:") => None,
         None => Some(memchr::memmem::find(object, br#""deletionTimestamp":""#).is_some()),
     }
+}
+
+/// Whether a put writes a pod with the condition `DisruptionTarget`. An eviction, a preemption and the cleanup after a lost node
+/// all set that before they delete the pod.
+pub(crate) fn is_being_evicted(put: &PutRequest) -> bool {
+    let conditions: [&[u8]; 2] =
+        [b"\x0a\x10DisruptionTarget\x12\x04True", br#""type":"DisruptionTarget","status":"True""#];
+    put.key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"pods")
+        && conditions.iter().any(|condition| memchr::memmem::find(&put.value, condition).is_some())
 }
 
 /// Returns a nested message. A derived decoder would recurse without a limit into the groups of a client's value.

@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
+use crate::meta::purpose::Purpose;
 use crate::meta::quota::Quota;
 use quorate_proto::quoratepb::limit::Kind;
 use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
@@ -17,10 +18,6 @@ const RESERVE_BYTES_MIN: u64 = 4 << 10;
 /// The least room above all other writes for a control plane's own keys, under a quota on bytes and under one on keys.
 const CONTROL_PLANE_BYTES_MIN: u64 = 64 << 10;
 const CONTROL_PLANE_KEYS_MIN: u64 = 256;
-/// About what the store needs for a record apart from its key and value.
-const RECORD_BYTES: u64 = 64;
-/// A quota on bytes allows at least this many keys.
-const IMPLIED_KEYS_MIN: u64 = 4_096;
 /// The `base` of a limit that has seen no write.
 const NO_BASE: u64 = u64::MAX;
 
@@ -65,30 +62,11 @@ fn has_same_target(one: &Limit, other: &Limit) -> bool {
     one.scope == other.scope && one.name == other.name
 }
 
-/// What a put is for, which decides how far it may fill a prefix. Each purpose has room that those before it cannot use up.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
-    /// The put is no maintenance write.
-    Growth,
-    /// A maintenance write creates a key.
-    SmallKey,
-    /// A maintenance write makes a value longer.
-    Update,
-    /// A maintenance write makes a value only a few bytes longer.
-    Renewal,
-    /// Kubernetes marks an object for deletion, or writes to a marked object before it deletes that.
-    Deletion,
-    /// Kubernetes needs the put to start or to keep running.
-    ControlPlane,
-}
-
 /// A limit with its figures.
 pub(crate) struct Tracked {
     pub(crate) limit: Limit,
     /// The keys or bytes that the prefix holds; 0 for other kinds of limits.
     pub(crate) used: u64,
-    /// The keys that the prefix holds, if the limit bounds its storage.
-    pub(crate) keys: u64,
     /// What the prefix holds apart from its use of the reserve. That is more than the quota if an operator has set the quota
     /// below the use. The reserve then begins here, and follows the use down, but never up.
     base: u64,
@@ -99,7 +77,7 @@ pub(crate) struct Tracked {
 impl Tracked {
     fn new(limit: &Limit) -> Self {
         // The name may be a slice of a whole log entry, which must not stay in memory.
-        Self { limit: Limit { name: limit.name.to_vec().into(), ..*limit }, used: 0, keys: 0, base: NO_BASE, hits: 0 }
+        Self { limit: Limit { name: limit.name.to_vec().into(), ..*limit }, used: 0, base: NO_BASE, hits: 0 }
     }
 
     /// Brings `base` up to date. It must run between commands, because a transaction may free space that it then fills again.
@@ -112,11 +90,13 @@ impl Tracked {
         let base = self.base.max(self.limit.amount);
         let reserve = (Quota { bytes: base }.with_reserve().bytes - base).max(RESERVE_BYTES_MIN);
         // A deletion mark makes the smallest object about a fifth longer, and a namespace's objects all get theirs at once.
-        let with_marks = reserve + (base / 4).max(RESERVE_BYTES_MIN);
+        let marks = (base / 4).max(RESERVE_BYTES_MIN);
+        let with_marks = reserve + marks;
         base.saturating_add(match (self.limit.kind(), purpose) {
             (Kind::Bytes, Purpose::SmallKey) => reserve / 4 * 2,
             (Kind::Bytes, Purpose::Update) => reserve / 4 * 3,
             (Kind::Bytes, Purpose::Renewal) => reserve / 4 * 4,
+            (Kind::Bytes, Purpose::PossibleDeletion) => reserve + marks / 2,
             (Kind::Bytes, Purpose::Deletion) => with_marks,
             (Kind::Bytes, Purpose::ControlPlane) => with_marks + (base / 16).max(CONTROL_PLANE_BYTES_MIN),
             (_, Purpose::ControlPlane) => (base / 16).max(CONTROL_PLANE_KEYS_MIN),
@@ -154,20 +134,6 @@ impl Limits {
     pub(crate) fn record_bases(&self) -> Vec<u64> {
         let count = self.0.iter().rposition(|tracked| tracked.base != NO_BASE).map_or(0, |last| last + 1);
         self.0[..count].iter().map(|tracked| tracked.base).collect()
-    }
-
-    /// Returns the quota on keys that a quota on bytes implies, unless the operator has set one. Without it, tiny keys would
-    /// take several times their prefix's quota in the store.
-    pub(crate) fn implied_by(&self, tracked: &Tracked) -> Option<Tracked> {
-        let bounds_keys = |Tracked { limit, .. }: &Tracked| {
-            limit.kind() == Kind::Keys && !limit.dry_run && has_same_target(limit, &tracked.limit)
-        };
-        (tracked.limit.kind() == Kind::Bytes && !self.0.iter().any(bounds_keys)).then(|| {
-            let amount = (tracked.base.max(tracked.limit.amount) / RECORD_BYTES).max(IMPLIED_KEYS_MIN);
-            let limit = Limit { kind: Kind::Keys as i32, amount, ..tracked.limit.clone() };
-            // The quota on bytes bounds the control plane's keys, so their room may follow the use.
-            Tracked { limit, used: tracked.keys, base: tracked.keys, ..*tracked }
-        })
     }
 
     pub(crate) fn record(&self) -> Vec<Limit> {
@@ -228,9 +194,6 @@ impl Limits {
     pub(crate) fn note(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
         for tracked in &mut self.0 {
             tracked.used = tracked.used + tracked.weight(key, after) - tracked.weight(key, before);
-            if before.is_some() != after.is_some() && tracked.bounds_storage() && key.starts_with(&tracked.limit.name) {
-                tracked.keys = tracked.keys + u64::from(after.is_some()) - u64::from(before.is_some());
-            }
         }
     }
 }

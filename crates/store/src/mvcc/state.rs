@@ -352,7 +352,6 @@ impl State {
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
-                tracked.keys += 1;
                 tracked.used += tracked.weight(key, versions.last().map(|version| version.stored_bytes(key)));
                 ControlFlow::Continue(())
             });

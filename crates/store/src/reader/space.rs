@@ -4,7 +4,8 @@
 //! apply loop does not know the store's quota.
 
 use crate::kv::range::KeyRange;
-use crate::meta::quota::{self, QUOTA_ALARM, Space};
+use crate::meta::purpose::Purpose;
+use crate::meta::quota::{self, QUOTA_ALARM, Quota, Space};
 use crate::mvcc::state::{Core, TURN_WORK, key_work};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -32,9 +33,29 @@ pub enum Ceiling {
     Quota,
     /// The write is a maintenance write.
     Reserve,
+    /// Kubernetes' control plane needs the write, or it may belong to a deletion.
+    ControlPlane,
+    /// The write belongs to a deletion. Unlike in a prefix, it ranks above the control plane, whose renewals would fill any room
+    /// with their history.
+    Deletion,
     /// The write leads to a compaction. Other maintenance writes and deletions can fill any reserve, and only a compaction
     /// frees it.
     Unlimited,
+}
+
+impl Ceiling {
+    /// Returns the size up to which the write may fill a store with this quota.
+    pub fn above(self, quota: Quota) -> Quota {
+        let reserve = quota.with_reserve().bytes - quota.bytes;
+        let room = match self {
+            Self::Quota => 0,
+            Self::Reserve => reserve,
+            Self::ControlPlane => reserve + reserve / 2,
+            Self::Deletion => reserve * 2,
+            Self::Unlimited => return Quota { bytes: 0 },
+        };
+        Quota { bytes: quota.bytes.saturating_add(room) }
+    }
 }
 
 /// Reads the space that the store uses, and that a write may use. Each call sees the newest applied state.
@@ -113,10 +134,10 @@ impl SpaceReader<'_> {
         }
     }
 
-    fn is_maintenance_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
+    fn purpose(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Purpose {
         let newest = self.core.state.read().index.get(&request.key).last();
         let newest = newest.filter(|newest| newest.version > 0 && may_read(&request.key));
-        quota::is_maintenance_put(request, newest.map(|newest| u64::from(newest.location.length)))
+        Purpose::of(request, newest.map(|newest| u64::from(newest.location.length)))
     }
 
     fn ceiling_of_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
@@ -128,7 +149,12 @@ impl SpaceReader<'_> {
         if precedes_compaction {
             return Ceiling::Unlimited;
         }
-        if self.is_maintenance_put(request, may_read) { Ceiling::Reserve } else { Ceiling::Quota }
+        match self.purpose(request, may_read) {
+            Purpose::Growth => Ceiling::Quota,
+            Purpose::SmallKey | Purpose::Update | Purpose::Renewal => Ceiling::Reserve,
+            Purpose::PossibleDeletion | Purpose::ControlPlane => Ceiling::ControlPlane,
+            Purpose::Deletion => Ceiling::Deletion,
+        }
     }
 
     fn ceiling_of_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
@@ -187,9 +213,10 @@ mod tests {
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
 
         let reader = store.reader();
-        let is_maintenance = |key, bytes, lease| reader.space().is_maintenance_put(&put(key, bytes, lease), &|_| true);
+        let is_maintenance =
+            |key, bytes, lease| reader.space().purpose(&put(key, bytes, lease), &|_| true) != Purpose::Growth;
         assert!(
-            !reader.space().is_maintenance_put(&put("lease/node-1", 600, 0), &|_| false),
+            reader.space().purpose(&put("lease/node-1", 600, 0), &|_| false) == Purpose::Growth,
             "the writer may not learn its size"
         );
         assert!(

@@ -194,22 +194,36 @@ fn growth_leaves_room_for_deletions_and_those_for_the_control_plane() {
 }
 
 #[test]
-fn a_quota_on_bytes_bounds_tiny_keys() {
+fn a_quota_on_bytes_does_not_limit_the_number_of_keys() {
     let mut member = Member::new();
     member.limit(vec![limit("a/", Kind::Bytes, 5_000 * 64)]).unwrap();
     let puts = (0..5_001).map(|name| RequestOp { request: Some(Request::RequestPut(put(&format!("a/{name}"), 0))) });
     member.apply(Operation::Txn(TxnRequest { success: puts.collect(), ..TxnRequest::default() })).unwrap();
 
     member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 6, timeline: 0 })).unwrap();
-    assert_eq!([write(&mut member, "a/x", 0), write(&mut member, "a/0", 9)], [Err(Error::OverLimit), Ok(())]);
-    member = member.restarted();
-    for key in ["a/0", "a/1"] {
-        member.apply(Operation::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })).unwrap();
-    }
-    assert_eq!([write(&mut member, "a/x", 0), write(&mut member, "a/y", 0)], [Ok(()), Err(Error::OverLimit)]);
+    assert_eq!(write(&mut member, "a/x", 0), Ok(()));
+}
 
-    member.limit(vec![limit("a/", Kind::Keys, 6_000)]).unwrap();
-    assert_eq!(write(&mut member, "a/y", 0), Ok(()));
+#[test]
+fn a_full_prefix_admits_evictions_and_the_accounts_of_controllers() {
+    let mut member = far_above_its_quota(6);
+    write_object(&mut member, "a/pods/app/p", OBJECT, 30).unwrap();
+    grow(&mut member, 50);
+
+    let condition = |status: &[u8]| [OBJECT, b"\x0a\x10DisruptionTarget\x12", status].concat();
+    assert_eq!(write_object(&mut member, "a/pods/app/p", &condition(b"\x05False"), 300), Err(Error::OverLimit));
+    assert_eq!(write_object(&mut member, "a/pods/app/p", &condition(b"\x04True"), 300), Ok(()));
+    assert_eq!(write_object(&mut member, "a/serviceaccounts/app/mine", OBJECT, 300), Err(Error::OverLimit));
+    assert_eq!(write_object(&mut member, "a/serviceaccounts/kube-system/ttl-controller", OBJECT, 300), Ok(()));
+}
+
+#[test]
+fn encrypted_updates_leave_room_for_deletion_marks() {
+    let mut member = far_above_its_quota(6);
+    assert!((4..1_000).any(|step| write_object(&mut member, "a/grows", b"k8s:enc:", step * 200).is_err()));
+    for mark in 1..100 {
+        assert_eq!(write_object(&mut member, "a/pod", b"k8s:enc:", 600 + mark * 80), Ok(()), "{mark}");
+    }
 }
 
 #[test]
