@@ -40,8 +40,10 @@ const VANISHED: &str = "restored, but deleted again. If a controller did that, r
                         kube-controller-manager is stopped. Missing";
 const REPLACED: &str = "These objects were created again, and get their old UIDs back. Kubernetes deletes any dependent that \
                         still names a new UID as its owner, so the rollback must include their dependents";
-const RESTART: &str = "Restart kube-controller-manager now, unless none of the restored objects is an owner. Its garbage \
+const RESTART: &str = "Restart kube-controller-manager, unless none of the restored objects is an owner. Its garbage \
                        collector remembers them as deleted, and may delete their dependents later.";
+const BEFORE_RESTART: &str = " But first roll back any remaining dependents of the objects that were created again, \
+                              or the restart deletes them.";
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
@@ -108,7 +110,8 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
     if difference.returning().any(|key| progress.keys.contains(key)) {
-        eprintln!("{RESTART}");
+        let caution = if replaced.is_empty() { "" } else { BEFORE_RESTART };
+        eprintln!("{RESTART}{caution}");
     }
     written.map_err(Failure::failed)?;
     let reasons = [
