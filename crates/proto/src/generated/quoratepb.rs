@@ -1032,6 +1032,7 @@ pub struct StatusQuery {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusQueryReply {
     /// 0: the time is before the oldest time mark, or the marks around it were thinned out.
+    /// With `release`: the revision that the timeline began with; 0: it began empty.
     #[prost(int64, tag = "1000")]
     pub revision: i64,
     /// The oldest time with a known revision; 0: there is none.
