@@ -3,15 +3,19 @@ package cluster
 // At the gRPC proxy, short calls wait for a stream or a member, and nobody waits for another client.
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	. "quorate/tests/harness"
 )
@@ -68,6 +72,18 @@ func TestACallAtAProxyWaitsForAMember(t *testing.T) {
 	})
 	member.Start("", "new")
 	Must(t, <-result)
+}
+
+// A client that has a second proxy tries that one only after an error.
+func TestACallAtAProxyStopsWaitingInALongOutage(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{NewServer(t, Programs(t).Server, "absent")})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer time.AfterFunc(ReadyLimit, cancel).Stop()
+	if _, err := pb.NewKVClient(proxy.Conn()).Put(ctx, &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
+		t.Errorf("a call without a deadline ends with %v", err)
+	}
 }
 
 func TestLoggedInLeaseHoldersLeaveNginxItsConnections(t *testing.T) {

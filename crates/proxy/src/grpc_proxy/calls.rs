@@ -37,6 +37,8 @@ use tokio::time::{Instant, sleep};
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A larger request is not cached, since the cache keeps it.
 const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
+/// Calls wait through the restart of a member. In a longer outage they fail at once, so that clients move to another proxy.
+const OUTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The first and the longest pause of a call that waits for a member to become reachable.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -116,18 +118,27 @@ fn forwarded_headers(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-/// Repeats a call that has reached no member, until the caller's deadline, as etcd's proxy waits for a connection. A health check
-/// fails at once.
+/// Repeats a call that has reached no member, as etcd's proxy waits for a connection. That ends at the caller's deadline, or once the
+/// outage has lasted for [`OUTAGE_WAIT_MAX`]. A health check fails at once.
 async fn when_reachable(call: ProxiedCall<'_>, limit: Option<Duration>, stopping: Stopping) -> Result<Reply, Status> {
     let (started, mut pause) = (Instant::now(), PAUSE_MIN);
     loop {
-        match unary(call.clone()).await {
-            Err(status)
-                if status.message.starts_with(NO_ENDPOINT_REACHED)
-                    && call.method.service() != Method::HealthCheck.service()
-                    && limit.is_none_or(|limit| started.elapsed() + pause < limit)
-                    && !*stopping.borrow() => {}
-            outcome => return outcome,
+        let outcome = unary(call.clone()).await;
+        if !outcome.as_ref().is_err_and(|status| status.message.starts_with(NO_ENDPOINT_REACHED)) {
+            // These two may have been answered without a member.
+            if !matches!(call.method, Method::Range | Method::MemberList) {
+                *call.proxy.outage_start.lock() = None;
+            }
+            return outcome;
+        }
+
+        let outage = call.proxy.outage_start.lock().get_or_insert_with(Instant::now).elapsed();
+        if outage > OUTAGE_WAIT_MAX
+            || call.method.service() == Method::HealthCheck.service()
+            || limit.is_some_and(|limit| started.elapsed() + pause >= limit)
+            || *stopping.borrow()
+        {
+            return outcome;
         }
         sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
