@@ -90,6 +90,7 @@ func TestCopyTheDataDirectory(t *testing.T) {
 		stopFirst(s, func() { s.copyAtOnce(m) }, m)
 		copied := maps.Clone(s.written)
 		s.start(m)
+		m.AwaitReady()
 
 		clone := s.machine(m.Name)
 		clone.DataDir = filepath.Join(home(m), "new")
