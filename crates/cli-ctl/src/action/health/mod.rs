@@ -30,10 +30,15 @@ pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
     let mut file = SupportFile::create(&invocation.values)?;
     let follows_members = invocation.values.is_set("cluster") || file.is_some();
 
-    // A member gives its own list without a quorum. Each round then asks for the current one.
+    // An endpoint with a quorum has the current list. If there is none, a member gives its own.
+    let quiet = Arc::new(settings.quiet());
     let mut listed = Vec::new();
     if follows_members {
-        match (member_list(&settings, false).await, &mut file) {
+        let first_list = match member_list(&quiet, true).await {
+            Err(_) => member_list(&settings, false).await,
+            confirmed => confirmed,
+        };
+        match (first_list, &mut file) {
             (Ok(members), _) => listed = members,
             (Err(failure), Some(file)) => file.note_missing("the member list", &failure.message),
             (Err(failure), None) => return Err(failure),
@@ -42,7 +47,6 @@ pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
 
     let printer = printer(&settings);
     let mut interrupt = Interrupt::listen()?;
-    let quiet = Arc::new(settings.quiet());
     let mut shown: Option<Vec<(String, bool)>> = None;
     let mut verdict = Verdict::Unhealthy;
     loop {
