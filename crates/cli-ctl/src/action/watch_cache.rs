@@ -263,7 +263,9 @@ impl WatchCache {
 
     /// Drops the lost keys that had leases, and returns the deletions to report.
     fn end_lost_leases(&mut self) -> WatchReply {
-        let ended = self.lost.extract_if(.., |_, kv| kv.lease != 0).filter_map(|(key, _)| self.cached.remove(&key));
+        let leased: Keys;
+        (leased, self.lost) = std::mem::take(&mut self.lost).into_iter().partition(|(_, kv)| kv.lease != 0);
+        let ended = leased.keys().filter_map(|key| self.cached.remove(key));
         let events = ended.filter(self.filter).map(|kv| deletion(&kv.key, self.revision)).collect();
         let Origin { cluster_id, .. } = self.origin;
         let header = pb::ResponseHeader { cluster_id, revision: self.revision, ..Default::default() };
