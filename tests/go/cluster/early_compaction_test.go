@@ -177,6 +177,8 @@ func TestAMemberThatJoinsFollowsItsClustersRetentionForNewData(t *testing.T) {
 		t.Run(retention, func(t *testing.T) {
 			a := newAutomatic(t, 3, flags...)
 			a.found()
+			// A first member that is late joins as a learner, and the quorum needs its vote next.
+			a.awaitVoters(a.Members[0], "m0", "m1", "m2")
 			a.wipe(a.Members[2])
 			a.Members[2].AddFlags(flag)
 			a.start(a.Members[2])
