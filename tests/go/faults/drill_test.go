@@ -214,7 +214,8 @@ func (a *applications) recoverAt(own *Server, flags ...string) (said string) {
 		peers = append(peers, member.Name+"="+member.PeerURL)
 	}
 	line := slices.Concat([]string{"recover", "--yes", fmt.Sprintf("--lock-pause=%ds", sessionSeconds), "--name", own.Name, "--initial-cluster-token=tests",
-		"--initial-advertise-peer-urls", own.PeerURL, "--initial-cluster", strings.Join(peers, ",")}, a.memberFlags(own), flags)
+		"--listen-peer-urls", own.PeerURL, "--initial-advertise-peer-urls", own.PeerURL, "--initial-cluster", strings.Join(peers, ",")},
+		a.memberFlags(own), flags)
 
 	// It changes nothing while a member is still starting, or has not noticed the loss.
 	a.await("the recovery", func() (err error) {
