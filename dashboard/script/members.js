@@ -155,7 +155,7 @@ function takeStatuses(statuses) {
 
 /**
  * Reads the list of members, looks at each of them, and updates the page's record of its connection.
- * @param {number} waitMs A member that takes longer keeps its last state for now.
+ * @param {number} waitMs A member that takes longer keeps its last state meanwhile.
  */
 async function lookAtAll(waitMs) {
   pollRefusal = "";

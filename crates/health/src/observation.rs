@@ -1,4 +1,4 @@
-//! What an observer has found out about a cluster.
+//! An observer's facts about a cluster.
 //!
 //! Members send each other [`State`] and [`Report`] as JSON, so a new field needs a default.
 
@@ -81,7 +81,7 @@ pub enum State {
     Foreign,
 }
 
-/// What a client has found at a member's advertised client URLs.
+/// The result of a client's check of a member's advertised client URLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sighting {
     /// Its status names a leader, and has no errors.
@@ -91,7 +91,7 @@ pub enum Sighting {
     Unreachable,
 }
 
-/// What a member says about itself.
+/// A member's report on itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {

@@ -90,7 +90,7 @@ impl Origin {
     }
 }
 
-/// What was last seen of a cluster.
+/// The last known state of a cluster.
 struct Known {
     origin: Origin,
     loss: Loss,
@@ -99,7 +99,7 @@ struct Known {
     keys: Vec<KeyValue>,
 }
 
-/// What a cluster has now, and how that relates to what is [`Known`].
+/// The current state of a cluster, and its relation to the [`Known`] one.
 struct Survey {
     client: Client,
     origin: Origin,

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::Member;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// What a member has answered.
+/// A member's answer to a health check.
 pub enum PeerHealth {
     Disconnected,
     /// It is connected, but has not answered in time.

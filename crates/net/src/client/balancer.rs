@@ -82,7 +82,7 @@ pub enum Resend {
     Harmless(Bytes),
 }
 
-/// What decides the connection of a call.
+/// The properties of a call that decide its connection.
 #[derive(Clone, Copy)]
 struct Route {
     method: Method,

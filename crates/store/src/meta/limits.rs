@@ -67,7 +67,7 @@ pub(crate) struct Tracked {
     pub(crate) limit: Limit,
     /// The keys or bytes that the prefix holds; 0 for other kinds of limits.
     pub(crate) used: u64,
-    /// What the prefix holds apart from its use of the reserve. That is more than the quota if an operator has set the quota
+    /// The prefix's usage without its use of the reserve. That is more than the quota if an operator has set the quota
     /// below the use. The reserve then begins here, and follows the use down, but never up.
     base: u64,
     /// The number of writes that exceeded the limit since this store was opened. It is not part of the replicated state.

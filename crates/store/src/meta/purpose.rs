@@ -13,7 +13,7 @@ const HIDDEN_MARK_BYTES_MAX: u64 = 128;
 /// The same for a mark that comes with a condition, as for an eviction or a CustomResourceDefinition.
 const HIDDEN_CONDITION_BYTES_MAX: u64 = 512;
 
-/// What a put is for, which decides how far it may exceed a quota. In a prefix, each purpose has room that those before it cannot
+/// The purpose of a put decides how far it may exceed a quota. In a prefix, each purpose has room that those before it cannot
 /// use up.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {

@@ -119,7 +119,7 @@ pub enum Admission {
     Never,
 }
 
-/// What fills a store.
+/// The parts of a store's live data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// The live bytes that no compaction frees.

@@ -23,7 +23,7 @@ use crate::settings::Settings;
 
 pub(super) const SETTINGS_PAGE: &str = "/quorate/settings";
 
-/// What one endpoint has answered. A part that it did not give is empty.
+/// The answers of one endpoint. A part that it did not give is empty.
 #[derive(Default)]
 struct Answer {
     member_id: u64,

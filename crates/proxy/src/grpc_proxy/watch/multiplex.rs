@@ -358,7 +358,7 @@ impl State {
     }
 }
 
-/// What a stream's task shares with the subscriptions.
+/// The state that a stream's task shares with the subscriptions.
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
