@@ -13,11 +13,6 @@ use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
 /// The most limits in a cluster. While there are any, each call is compared with all of them.
 pub const LIMITS_MAX: usize = 256;
 
-/// The smallest reserve of a prefix, so that one maintenance write fits above any quota.
-const RESERVE_BYTES_MIN: u64 = 4 << 10;
-/// The least room above all other writes for a control plane's own keys, under a quota on bytes and under one on keys.
-const CONTROL_PLANE_BYTES_MIN: u64 = 64 << 10;
-const CONTROL_PLANE_KEYS_MIN: u64 = 256;
 /// The `base` of a limit that has seen no write.
 const NO_BASE: u64 = u64::MAX;
 
@@ -88,20 +83,9 @@ impl Tracked {
     /// Returns how many keys or bytes the prefix may hold after a write with this purpose.
     pub(crate) fn ceiling(&self, purpose: Purpose) -> u64 {
         let base = self.base.max(self.limit.amount);
-        let reserve = (Quota { bytes: base }.with_reserve().bytes - base).max(RESERVE_BYTES_MIN);
-        // A deletion mark makes the smallest object about a fifth longer, and a namespace's objects all get theirs at once.
-        let marks = (base / 4).max(RESERVE_BYTES_MIN);
-        let with_marks = reserve + marks;
-        base.saturating_add(match (self.limit.kind(), purpose) {
-            (Kind::Bytes, Purpose::SmallKey) => reserve / 4 * 2,
-            (Kind::Bytes, Purpose::Update) => reserve / 4 * 3,
-            (Kind::Bytes, Purpose::Renewal) => reserve / 4 * 4,
-            (Kind::Bytes, Purpose::PossibleDeletion) => reserve + marks / 2,
-            (Kind::Bytes, Purpose::Deletion) => with_marks,
-            (Kind::Bytes, Purpose::ControlPlane) => with_marks + (base / 16).max(CONTROL_PLANE_BYTES_MIN),
-            (_, Purpose::ControlPlane) => (base / 16).max(CONTROL_PLANE_KEYS_MIN),
-            _ => return self.limit.amount,
-        })
+        let room =
+            if self.limit.kind() == Kind::Bytes { purpose.prefix_bytes(base) } else { purpose.prefix_keys(base) };
+        if room == 0 { self.limit.amount } else { base.saturating_add(room) }
     }
 
     /// Returns whether the limit bounds what its prefix stores.

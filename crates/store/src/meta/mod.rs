@@ -11,7 +11,7 @@ pub(crate) mod integrity;
 pub mod lease;
 pub mod limits;
 pub mod members;
-pub(crate) mod purpose;
+pub mod purpose;
 pub mod quota;
 pub mod retention;
 pub mod timeline;

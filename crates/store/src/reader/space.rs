@@ -4,8 +4,8 @@
 //! apply loop does not know the store's quota.
 
 use crate::kv::range::KeyRange;
-use crate::meta::purpose::Purpose;
-use crate::meta::quota::{self, QUOTA_ALARM, Quota, Space};
+use crate::meta::purpose::{Ceiling, Purpose};
+use crate::meta::quota::{self, QUOTA_ALARM, Space};
 use crate::mvcc::state::{Core, TURN_WORK, key_work};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -25,38 +25,6 @@ const AGE_BITS: u32 = 5;
 const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
 /// The most versions of that key that are admitted beyond the reserve. The API server leaves two after each compaction.
 const COMPACTOR_VERSIONS_MAX: usize = 1_024;
-
-/// How far a write may fill the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ceiling {
-    /// The write adds data.
-    Quota,
-    /// The write is a maintenance write.
-    Reserve,
-    /// Kubernetes' control plane needs the write, or it may belong to a deletion.
-    ControlPlane,
-    /// The write belongs to a deletion. Unlike in a prefix, it ranks above the control plane, whose renewals would fill any room
-    /// with their history.
-    Deletion,
-    /// The write leads to a compaction. Other maintenance writes and deletions can fill any reserve, and only a compaction
-    /// frees it.
-    Unlimited,
-}
-
-impl Ceiling {
-    /// Returns the size up to which the write may fill a store with this quota.
-    pub fn above(self, quota: Quota) -> Quota {
-        let reserve = quota.with_reserve().bytes - quota.bytes;
-        let room = match self {
-            Self::Quota => 0,
-            Self::Reserve => reserve,
-            Self::ControlPlane => reserve + reserve / 2,
-            Self::Deletion => reserve * 2,
-            Self::Unlimited => return Quota { bytes: 0 },
-        };
-        Quota { bytes: quota.bytes.saturating_add(room) }
-    }
-}
 
 /// Reads the space that the store uses, and that a write may use. Each call sees the newest applied state.
 #[derive(Clone, Copy)]
@@ -149,12 +117,7 @@ impl SpaceReader<'_> {
         if precedes_compaction {
             return Ceiling::Unlimited;
         }
-        match self.purpose(request, may_read) {
-            Purpose::Growth => Ceiling::Quota,
-            Purpose::SmallKey | Purpose::Update | Purpose::Renewal => Ceiling::Reserve,
-            Purpose::PossibleDeletion | Purpose::ControlPlane => Ceiling::ControlPlane,
-            Purpose::Deletion => Ceiling::Deletion,
-        }
+        self.purpose(request, may_read).store_ceiling()
     }
 
     fn ceiling_of_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
