@@ -85,3 +85,19 @@ func TestAMemberThatMovedIsFoundAgain(t *testing.T) {
 		t.Errorf("another one leads: %v, %v", now, err)
 	}
 }
+
+func TestAMemberOnPortZeroAdvertisesThePortThatItGot(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const anyPort = "http://127.0.0.1:0"
+	s := NewServer(t, Programs(t).Server, "m0", "--listen-client-urls="+anyPort, "--advertise-client-urls="+anyPort)
+	s.Start("", "new")
+	s.AwaitLog("serving client traffic insecurely; this is strongly discouraged!")
+	s.ClientURL = "http://" + regexp.MustCompile(`serving client traffic.*(127\.0\.0\.1:\d+)`).FindStringSubmatch(s.LogText())[1]
+
+	list, err := Client(t, s).MemberList(within(t))
+	Must(t, err)
+	if got := list.Members[0].ClientURLs; !slices.Equal(got, []string{s.ClientURL}) {
+		t.Errorf("the member list has %v, and not %s", got, s.ClientURL)
+	}
+}

@@ -6,6 +6,7 @@ use quorate_member::peer::Transport;
 use quorate_member::{MemberHandle, is_level_settled, until_level_settled};
 use quorate_net::connection::Traffic;
 use quorate_net::listen::Listener;
+use quorate_net::socket::ListenAddr;
 use quorate_net::tls::Security;
 use quorate_proto::quoratepb::MemberPublish;
 use quorate_proto::quoratepb::command::Operation;
@@ -31,7 +32,7 @@ pub enum Greeting {
 
 /// An address of clients, as the log and the greeting name it.
 pub(super) struct Served {
-    address: String,
+    address: ListenAddr,
     traffic: Traffic,
     insecurely: bool,
     securely: bool,
@@ -40,10 +41,20 @@ pub(super) struct Served {
 impl Served {
     pub(super) fn new(listener: &Listener, traffic: Traffic) -> Self {
         Self {
-            address: listener.address.to_string(),
+            address: listener.address.clone(),
             traffic,
             insecurely: !matches!(listener.security, Security::Tls(_)),
             securely: !matches!(listener.security, Security::Plain),
+        }
+    }
+}
+
+/// Replaces port 0 by the port that the first listener got, because clients take their endpoints from the member list.
+fn fill_in_port(urls: &mut [String], served: &[Served]) {
+    let Some(Served { address: ListenAddr::Ip(bound), .. }) = served.first() else { return };
+    for url in urls {
+        if let Some(host) = url.strip_suffix(":0").filter(|host| host.starts_with("http")) {
+            *url = format!("{host}:{}", bound.port());
         }
     }
 }
@@ -122,13 +133,14 @@ async fn until_leaderless(handle: &MemberHandle, election: Duration) {
 /// `permissions_are_certain`: no client may read what a quorum has forbidden.
 pub(super) async fn become_ready(
     gate: AuthGate,
-    config: Config,
+    mut config: Config,
     served: Vec<Served>,
     greeting: Greeting,
     ready: watch::Sender<bool>,
     peers: Transport,
     permissions_are_certain: bool,
 ) {
+    fill_in_port(&mut config.clients.advertise_urls, &served);
     let handle = gate.handle.clone();
     let publish = MemberPublish {
         member_id: handle.identity().member_id,
@@ -174,6 +186,7 @@ pub(super) async fn become_ready(
     tracing::info!("ready to serve client requests");
     notify_ready();
     for Served { address, traffic, insecurely, securely, .. } in &served {
+        let address = address.to_string();
         if *insecurely {
             tracing::info!(
                 traffic = traffic.name(),
