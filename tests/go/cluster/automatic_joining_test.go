@@ -37,6 +37,13 @@ func (a *automatic) start(members ...*Server) {
 func (a *automatic) found() {
 	a.start(a.Members...)
 	a.AwaitReady()
+
+	// A first member that is late joins as a learner, and the quorum may need its vote next.
+	var names []string
+	for _, s := range a.Members {
+		names = append(names, s.Name)
+	}
+	a.awaitVoters(a.Members[0], names...)
 }
 
 // wipe kills members and takes their folders.
