@@ -89,6 +89,8 @@ pub enum Plan {
         data: InitialData,
         /// The id of a cluster with another token that still runs at the same addresses.
         beside: Option<u64>,
+        /// Whether the default retention of new data may apply. A member that is late follows its cluster.
+        has_new_data: bool,
     },
     /// It starts as a member that a running cluster has added.
     Join { cluster_id: u64, member_id: u64, members: Vec<Member>, has_new_data: bool },

@@ -177,8 +177,6 @@ func TestAMemberThatJoinsFollowsItsClustersRetentionForNewData(t *testing.T) {
 		t.Run(retention, func(t *testing.T) {
 			a := newAutomatic(t, 3, flags...)
 			a.found()
-			// A first member that is late joins as a learner, and the quorum needs its vote next.
-			a.awaitVoters(a.Members[0], "m0", "m1", "m2")
 			a.wipe(a.Members[2])
 			a.Members[2].AddFlags(flag)
 			a.start(a.Members[2])
@@ -187,6 +185,35 @@ func TestAMemberThatJoinsFollowsItsClustersRetentionForNewData(t *testing.T) {
 				if _, page := Page(t, s.ClientURL+"/quorate/settings"); !strings.Contains(page, `"auto-compaction-retention":"`+retention) {
 					t.Errorf("%s lacks the retention %s: %s", s.Name, retention, page)
 				}
+			}
+		})
+	}
+}
+
+func TestALateInitialMemberFollowsItsClustersRetentionForNewData(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const flag = "--quorate-new-data-retention=24h"
+	for retention, flags := range map[string][]string{"24h": {flag}, "none": nil} {
+		t.Run(retention, func(t *testing.T) {
+			var members []*Server
+			var initial []string
+			for _, name := range []string{"m0", "m1", "m2"} {
+				s := NewServer(t, Programs(t).Server, name)
+				members, initial = append(members, s), append(initial, name+"="+s.PeerURL)
+			}
+			for _, s := range members[:2] {
+				s.AddFlags(flags...)
+				s.Start(strings.Join(initial, ","), "new")
+			}
+			ClusterOf(t, members[:2]...).AwaitReady()
+
+			late := members[2]
+			late.AddFlags(flag)
+			late.Start(strings.Join(initial, ","), "new")
+			late.AwaitReady()
+			if _, page := Page(t, late.ClientURL+"/quorate/settings"); !strings.Contains(page, `"auto-compaction-retention":"`+retention) {
+				t.Errorf("the late member lacks the retention %s: %s", retention, page)
 			}
 		})
 	}

@@ -50,9 +50,9 @@ pub(super) fn plan(facts: &Facts) -> Plan {
     if !facts.is_initial() || !are_all_empty || facts.peers.len() >= PEERS_MAX {
         Plan::Wait
     } else if statuses().any(|status| matches!(status, PeerStatus::Unelected { has_initial_data: true })) {
-        Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None }
+        Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None, has_new_data: false }
     } else if facts.objection().is_none() {
-        Plan::Bootstrap { data: InitialData::Empty, beside: None }
+        Plan::Bootstrap { data: InitialData::Empty, beside: None, has_new_data: true }
     } else {
         Plan::Wait
     }

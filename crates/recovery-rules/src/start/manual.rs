@@ -169,10 +169,11 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
 
         // The cluster has its data already, and this member is only late.
         if cluster.has_initial_data {
-            return Ok(Plan::Bootstrap { data: InitialData::FromSnapshot, beside });
+            return Ok(Plan::Bootstrap { data: InitialData::FromSnapshot, beside, has_new_data: false });
         }
         if cluster.members.iter().any(|member| !member.client_urls.is_empty()) {
-            return Ok(Plan::Bootstrap { data: InitialData::Empty, beside });
+            let has_new_data = facts.has_new_data(cluster.id);
+            return Ok(Plan::Bootstrap { data: InitialData::Empty, beside, has_new_data });
         }
     }
 
@@ -180,7 +181,7 @@ fn bootstrap(facts: &Facts, clusters: &[Cluster]) -> Result<Plan, StartRefusal> 
         return Err(StartRefusal::Takeover(peer.member.peer_urls.join(",")));
     }
     let may_begin = has_no_obstacle(facts) && has_quorum(facts);
-    Ok(if may_begin { Plan::Bootstrap { data: InitialData::Empty, beside } } else { Plan::Wait })
+    Ok(if may_begin { Plan::Bootstrap { data: InitialData::Empty, beside, has_new_data: true } } else { Plan::Wait })
 }
 
 fn has_no_obstacle(facts: &Facts) -> bool {

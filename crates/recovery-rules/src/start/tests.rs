@@ -13,7 +13,7 @@ use quorate_proto::quoratepb::{JoinReply, RunningCluster};
 
 const CLUSTER: u64 = 7;
 const VERSION: MinorVersion = MinorVersion { major: 3, minor: 7 };
-const BOOTSTRAPS: Plan = Plan::Bootstrap { data: InitialData::Empty, beside: None };
+const BOOTSTRAPS: Plan = Plan::Bootstrap { data: InitialData::Empty, beside: None, has_new_data: true };
 
 fn member(id: u64) -> Member {
     Member { id, name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:2380")], ..Member::default() }

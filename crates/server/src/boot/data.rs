@@ -188,7 +188,7 @@ fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: &dy
 
     let token = &config.cluster.initial_cluster_token;
     match runtime.block_on(join::plan_without_data(&found, token, local, ports, dialer))? {
-        Plan::Bootstrap { data, beside } => {
+        Plan::Bootstrap { data, beside, has_new_data } => {
             if let Some(id) = beside {
                 tracing::warn!(
                     "cluster-id" = format!("{id:x}"),
@@ -197,7 +197,7 @@ fn find_start(config: &Config, runtime: &Runtime, dialer: &TlsDialer, ports: &dy
                 );
             }
             let (identity, bootstrap) = as_initial_member(&found, data);
-            Ok(Start { identity, bootstrap, has_new_data: data == InitialData::Empty })
+            Ok(Start { identity, bootstrap, has_new_data })
         }
         Plan::Join { cluster_id, member_id, members, has_new_data } => {
             let (identity, bootstrap) = as_added(cluster_id, member_id, members);

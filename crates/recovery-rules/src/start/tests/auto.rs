@@ -84,7 +84,7 @@ fn empty_members_do_not_outvote_one_that_has_data() {
     one.receive_reply(1, true, running(3, |cluster| cluster.is_unelected = true));
     assert_eq!(plan(&one), BOOTSTRAPS);
     one.receive_reply(1, true, running(3, |cluster| (cluster.is_unelected, cluster.has_initial_data) = (true, true)));
-    assert_eq!(plan(&one), Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None });
+    assert_eq!(plan(&one), Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None, has_new_data: false });
 }
 
 #[test]

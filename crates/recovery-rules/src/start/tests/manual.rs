@@ -4,6 +4,8 @@ use super::*;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::TimelineId;
 
+const IS_LATE: Plan = Plan::Bootstrap { data: InitialData::Empty, beside: None, has_new_data: false };
+
 /// The facts of m3, whose peers are m1 and m2.
 fn third(state: InitialClusterState, presences: [Presence; 2]) -> Facts {
     finding(empty(settings(3, state)), presences)
@@ -76,11 +78,11 @@ fn the_backup_stops_a_bootstrap_but_not_a_member_that_is_late() {
     assert_eq!(with_backup(New, [page(|_| {}), refused()]), Plan::Wait);
     assert_eq!(with_backup(Existing, [refused(), refused()]), Plan::Wait);
 
-    assert_eq!(with_backup(New, [page(|cluster| publish(cluster, 1)), hung()]), BOOTSTRAPS);
+    assert_eq!(with_backup(New, [page(|cluster| publish(cluster, 1)), hung()]), IS_LATE);
     let restored = page(|cluster| cluster.has_initial_data = true);
     assert_eq!(
         with_backup(New, [restored, refused()]),
-        Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None }
+        Plan::Bootstrap { data: InitialData::FromSnapshot, beside: None, has_new_data: false }
     );
 }
 
@@ -161,7 +163,7 @@ fn only_a_cluster_with_another_token_is_replaced_at_its_addresses() {
         })
     };
     let mut facts = third(New, [other(11), refused()]);
-    assert_eq!(plan(&facts), Plan::Bootstrap { data: InitialData::Empty, beside: Some(8) });
+    assert_eq!(plan(&facts), Plan::Bootstrap { data: InitialData::Empty, beside: Some(8), has_new_data: true });
 
     facts.receive_reply(0, false, running(11, |cluster| (cluster.cluster_id, cluster.shares_token) = (8, true)));
     assert!(refusal(&facts).contains("it has grown or was restored"));
