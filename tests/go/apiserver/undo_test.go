@@ -3,6 +3,7 @@ package apiserver
 import (
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -96,5 +97,78 @@ func TestATenantGetsItsNamespaceBackAndMovesOut(t *testing.T) {
 	pods(8)
 	if again := k.lists(t, "deployments"); again != listed {
 		t.Errorf("the API server had to list them again: %s, before %s", again, listed)
+	}
+}
+
+// No controller runs until the end. A new garbage collector then examines every object, as it does after a restart.
+func TestARollbackOverANamespaceThatWasCreatedAgain(t *testing.T) {
+	server := Single(t, Programs(t).Server)
+	store := Client(t, server)
+	k := start(t, []*Server{server}, "--etcd-compaction-interval=0", "--enable-priority-and-fairness=false")
+
+	const shop, volume = "/api/v1/namespaces/shop", "/api/v1/persistentvolumes/new"
+	type identity struct{ Metadata struct{ UID string } }
+	create := func(path string, metadata, spec object) (made identity) {
+		t.Helper()
+		Must(t, k.ask("POST", path, object{"metadata": metadata, "spec": spec}, &made))
+		return made
+	}
+	ownedBy := func(name, uid string) object {
+		return object{"name": name, "ownerReferences": []object{{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid}}}
+	}
+	modes, size := []string{"ReadWriteOnce"}, object{"storage": "1Gi"}
+	install := func() (claim identity) {
+		create("/api/v1/namespaces", object{"name": "shop"}, nil)
+		owner := create(shop+"/configmaps", object{"name": "owner"}, nil)
+		return create(shop+"/persistentvolumeclaims", ownedBy("data", owner.Metadata.UID),
+			object{"accessModes": modes, "resources": object{"requests": size}})
+	}
+	service := object{"type": "NodePort", "clusterIP": "10.0.0.50", "ports": []object{{"port": 80, "nodePort": 30080}}}
+
+	old := install()
+	create(shop+"/services", object{"name": "web"}, service)
+	good, err := store.Put(t.Context(), "mark", "")
+	Must(t, err)
+	Must(t, k.ask("DELETE", shop+"/services/web", nil, nil))
+	for _, key := range []string{"namespaces/shop", "configmaps/shop/owner", "persistentvolumeclaims/shop/data"} {
+		_, err := store.Delete(t.Context(), "/registry/"+key)
+		Must(t, err)
+	}
+	create("/api/v1/persistentvolumes", object{"name": "new"}, object{"accessModes": modes, "capacity": size, "hostPath": object{"path": "/tmp/none"},
+		"persistentVolumeReclaimPolicy": "Delete", "claimRef": object{"namespace": "shop", "name": "data", "uid": install().Metadata.UID}})
+	create("/api/v1/namespaces/default/services", object{"name": "rival"}, service)
+
+	rollBack := func(words string, complaints ...string) {
+		t.Helper()
+		line := fmt.Sprint("ctl --endpoints ", server.ClientURL, " rollback --to=", good.Header.Revision, " ", words)
+		command := exec.Command(Programs(t).Control, strings.Fields(line)...)
+		command.Args[0] = "quorate"
+		said, err := command.CombinedOutput()
+		isMissing := func(complaint string) bool { return !strings.Contains(string(said), complaint) }
+		if (err != nil) != (len(complaints) > 0) || slices.ContainsFunc(complaints, isMissing) {
+			t.Fatalf("%s: %v: %s", words, err, said)
+		}
+	}
+	const namespace = "/registry --kubernetes-namespace=shop"
+	rollBack(namespace, "--controllers-stopped", "has node port 30080", `has cluster IP "10.0.0.50"`, `persistentvolumes/new" belongs to`)
+	rollBack("/registry/configmaps/shop/owner --controllers-stopped", `shop/data" belongs to the present`)
+	Must(t, k.ask("DELETE", "/api/v1/namespaces/default/services/rival", nil, nil))
+	Must(t, k.ask("PATCH", volume, object{"spec": object{"persistentVolumeReclaimPolicy": "Retain"}}, nil))
+	rollBack(namespace + " --controllers-stopped")
+
+	create(shop+"/configmaps", ownedBy("garbage", "none"), nil)
+	withControllers(t, k, "garbagecollector")
+	Eventually(t, startLimit, "the garbage collector", func() error {
+		if err := k.ask("GET", shop+"/configmaps/garbage", nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
+			return Wanted("%v", err)
+		}
+		return nil
+	})
+	var claim struct {
+		Metadata struct{ UID, DeletionTimestamp string }
+	}
+	Must(t, k.ask("GET", shop+"/persistentvolumeclaims/data", nil, &claim))
+	if claim.Metadata.UID != old.Metadata.UID || claim.Metadata.DeletionTimestamp != "" {
+		t.Errorf("the claim is %v instead of %v", claim, old)
 	}
 }

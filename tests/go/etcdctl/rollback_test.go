@@ -165,38 +165,3 @@ func TestRollbackFailsIfRestoredObjectsVanish(t *testing.T) {
 		t.Errorf("%v: %s", err, &said)
 	}
 }
-
-// Kubernetes would answer even a short deletion of an owner by deleting its claims.
-func TestRollbackOverwritesAnObjectThatWasCreatedAgain(t *testing.T) {
-	t.Parallel()
-	server := Single(t, Programs(t).Server)
-	client := Client(t, server)
-	for prefix, kind := range map[string]string{"kubernetes/": `"apiVersion":"v1","kind":"K",`, "other/": ""} {
-		put := func(uid string) int64 {
-			reply, err := client.Txn(t.Context()).Then(
-				clientv3.OpPut(prefix+"set", fmt.Sprintf(`{%s"metadata":{"uid":%q}}`, kind, uid)),
-				clientv3.OpPut(prefix+"claim", fmt.Sprintf(`{%s"metadata":{"uid":"c","ownerReferences":[{"uid":%q}]}}`, kind, uid))).Commit()
-			Must(t, err)
-			return reply.Header.Revision
-		}
-		good, bad := put("old"), put("new")
-		command := exec.Command(Programs(t).Control, "ctl", "--endpoints", server.ClientURL, "rollback", prefix, fmt.Sprint("--to=", good))
-		command.Args[0] = "quorate"
-		said, err := command.CombinedOutput()
-		Must(t, err)
-		for _, note := range []string{"created again", "Restart kube-controller-manager"} {
-			if strings.Contains(string(said), note) != (kind != "") {
-				t.Errorf("%s, %q: %s", prefix, note, said)
-			}
-		}
-		reply, err := client.Get(t.Context(), prefix, clientv3.WithPrefix())
-		if Must(t, err); len(reply.Kvs) != 2 {
-			t.Fatal(reply.Kvs)
-		}
-		for _, kv := range reply.Kvs {
-			if kv.CreateRevision != good || kv.ModRevision != bad+1 {
-				t.Errorf("not overwritten in one transaction: %v", kv)
-			}
-		}
-	}
-}

@@ -1,11 +1,16 @@
 //! `rollback`: does a point-in-time restore of some keys, by writing their earlier values.
 //!
 //! A key that another client changes after the comparison is not written. A key that is or was on a lease is left
-//! alone, because it reflects the life of a running program. Nothing is written if the name leaves open which keys are meant.
+//! alone, because it reflects the life of a running program. Nothing is written if the name leaves open which keys are meant,
+//! or if Kubernetes would answer by deleting objects.
 
+mod comparison;
 mod difference;
+mod hazards;
 mod kubernetes;
 mod order;
+mod quota;
+mod refusal;
 mod selection;
 mod write;
 
@@ -15,9 +20,11 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use self::difference::{Difference, State, vanished};
+use self::comparison::State;
+use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
 use self::order::Step;
+use self::refusal::{CONTROLLERS_STOPPED, Refusal};
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
@@ -36,14 +43,14 @@ use quorate_go_compat::{counted, escape, quote};
 const CONTROLLER_PAUSE: Duration = Duration::from_secs(2);
 /// The verb for a key that does not exist.
 const RESTORE: &str = "restore";
-const VANISHED: &str = "restored, but deleted again. If a controller did that, repeat the command while \
-                        kube-controller-manager is stopped. Missing";
-const REPLACED: &str = "These objects were created again, and get their old UIDs back. Kubernetes deletes any dependent that \
-                        still names a new UID as its owner, so the rollback must include their dependents";
+const VANISHED: &str = "restored, but deleted again. If a controller did that, stop kube-controller-manager, and repeat the \
+                        command with --controllers-stopped. Missing";
 const RESTART: &str = "Restart kube-controller-manager, unless none of the restored objects is an owner. Its garbage \
                        collector remembers them as deleted, and may delete their dependents later.";
-const BEFORE_RESTART: &str = " But first roll back any remaining dependents of the objects that were created again, \
-                              or the restart deletes them.";
+const SERVICES: &str = "Kubernetes reserves the node ports and cluster IPs of restored Services only within 3 minutes, or when \
+                        an API server starts. Create no Service until then.";
+const KEEP_STOPPED: &str =
+    "Keep the controllers stopped until the command has succeeded. They may delete objects that were left out.";
 
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
@@ -69,29 +76,27 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     for selection in &selections {
         difference.read(&mut client, selection, &mut earlier, &mut newest).await?;
     }
+    // A key that has changed since `until` keeps its present value, so the hazards depend on that.
+    let mut present = if until == 0 { newest } else { State::Cluster { revision: 0 } };
+    let mut refusal = Refusal::new(&invocation.values);
+    hazards::find(&mut client, &difference, (&mut earlier, &mut present), &mut refusal).await?;
     drop(earlier);
+
+    let are_controllers_stopped = invocation.values.is_set(CONTROLLERS_STOPPED);
+    let mut steps = if are_controllers_stopped { vec![difference.steps().concat()] } else { difference.steps() };
+    quota::check(&mut client, &difference, &steps, &mut refusal).await;
+    let verdict = refusal.into_result();
+    let writes = !is_dry_run && verdict.is_ok();
+    steps.retain(|step| writes && !step.is_empty());
 
     let (is_json, shows_values) = (printer.format == Format::Json, shows_values(&invocation.values));
     if !is_json {
-        write_out(plan_text(&difference, revision, is_dry_run, shows_values).as_bytes())?;
-    } else if !is_dry_run {
+        write_out(plan_text(&difference, revision, !writes, shows_values).as_bytes())?;
+    } else if writes {
         // The JSON comes only after the writes, and an interrupted command must have said what it was writing.
         eprint!("{}", plan_text(&difference, revision, is_dry_run, false));
     }
 
-    if difference.changes().any(|change| change.wanted.is_some() && is_service(&change.key)) {
-        eprintln!(
-            "Kubernetes reserves the node ports and cluster IPs of restored Services only within 3 minutes, or when an API server \
-             starts. Create no Service until then, and check that no other Service has taken them: kubectl get services -A"
-        );
-    }
-
-    let replaced: Vec<String> = difference.replaced().map(|key| quote(key)).collect();
-    if !replaced.is_empty() {
-        eprintln!("{REPLACED}: {}", replaced.join(", "));
-    }
-
-    let steps = if is_dry_run { Vec::new() } else { difference.steps() };
     let mut progress = WriteProgress::default();
     let mut written = write_steps(&mut client, &steps, &mut progress)
         .await
@@ -109,11 +114,24 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if difference.returning().any(|key| progress.keys.contains(key)) {
-        let caution = if replaced.is_empty() { "" } else { BEFORE_RESTART };
-        eprintln!("{RESTART}{caution}");
+    if difference
+        .changes()
+        .any(|change| change.wanted.is_some() && is_service(&change.key) && progress.keys.contains(&change.key))
+    {
+        eprintln!("{SERVICES}");
     }
-    written.map_err(Failure::failed)?;
+    if !are_controllers_stopped && difference.returning().any(|key| progress.keys.contains(key)) {
+        eprintln!("{RESTART}");
+    }
+    verdict?;
+    let outcome = written.map_err(Failure::failed).and_then(|()| ensure_complete(&progress));
+    if are_controllers_stopped && outcome.is_err() {
+        eprintln!("{KEEP_STOPPED}");
+    }
+    outcome
+}
+
+fn ensure_complete(progress: &WriteProgress) -> Result<(), Failure> {
     let reasons = [
         ("another client changed in the meantime, so not written", &progress.conflicts),
         ("above the members' --max-request-bytes, so not written", &progress.refused),

@@ -1,91 +1,17 @@
-//! Compares the selected keys at two points in time.
-//!
-//! The comparison lists keys without their values, and reads a few values at a time. Only values that will be written are kept.
+//! Finds the selected keys that differ between two points in time. Only values that will be written are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 
 use bytes::Bytes;
-use quorate_proto::code::Code;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::kubernetes::{are_different_objects, is_being_deleted, is_object};
+use super::comparison::{Comparison, Pair, State, VALUES_MAX};
+use super::kubernetes::{Identity, is_being_deleted, is_replaced};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
-use crate::action::pages::Pages;
-use crate::action::server_error;
 use crate::client::Client;
 use quorate_cli_common::failure::{CallError, Failure};
-use quorate_cli_common::restored::Restored;
-
-/// The most values that are read at once. With the default limit of a request, they take at most 24 MiB.
-const VALUES_MAX: usize = 16;
-
-/// All keys at one point in time.
-pub(super) enum State {
-    /// The cluster's history. If the revision is 0, the first read fixes it.
-    Cluster { revision: i64 },
-    /// A store that was restored from a backup.
-    Backup(Box<Restored>),
-}
-
-impl State {
-    /// Reads the next key without its value. A page may take any time, but a cluster that does not serve is an error.
-    async fn next_key(&mut self, pages: &mut Pages, client: &mut Client) -> Result<Option<KeyValue>, Failure> {
-        let fetch = async |range| self.range(client, pb::RangeRequest { keys_only: true, ..range }).await;
-        pages.next_with(fetch).await.map_err(explain)
-    }
-
-    async fn range(&mut self, client: &mut Client, range: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
-        match self {
-            Self::Cluster { revision } => {
-                let reply = client.call_without_deadline(pb::RangeRequest { revision: *revision, ..range }).await?;
-                if *revision == 0 {
-                    *revision = reply.header.unwrap_or_default().revision;
-                }
-                Ok(reply)
-            }
-            Self::Backup(restored) => {
-                restored.range(&range).map_err(|error| CallError { code: Code::DataLoss, message: error.to_string() })
-            }
-        }
-    }
-
-    /// Reads keys with their values. The result has one entry for each key.
-    async fn values(&mut self, client: &mut Client, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, CallError> {
-        let get = |key: &Bytes, revision| pb::RangeRequest { key: key.clone(), revision, ..Default::default() };
-        if let Self::Cluster { revision } = *self {
-            let read = |key| pb::RequestOp { request: Some(Request::RequestRange(get(key, revision))) };
-            let value = |reply: pb::ResponseOp| match reply.response {
-                Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
-                _ => None,
-            };
-            let request = pb::TxnRequest { success: keys.iter().map(read).collect(), ..Default::default() };
-            match client.call_idempotent(request, None).await {
-                Ok(reply) => return Ok(reply.responses.into_iter().map(value).collect()),
-                // A server with lower limits still answers single reads.
-                Err(error) if server_error::is_request_too_large(&error) => {}
-                Err(error) => return Err(error),
-            }
-        }
-
-        let mut values = Vec::new();
-        for key in keys {
-            values.push(self.range(client, get(key, 0)).await?.kvs.pop());
-        }
-        Ok(values)
-    }
-}
-
-fn explain(error: CallError) -> Failure {
-    match error.is_compacted() {
-        true => Failure::failed(format!("{error}: only a backup still has these keys (--backup=URL)")),
-        false => error.into(),
-    }
-}
 
 /// The changes of the selected keys since a point in time.
 #[derive(Default)]
@@ -104,41 +30,20 @@ impl Difference {
         earlier: &mut State,
         newest: &mut State,
     ) -> Result<(), Failure> {
-        let (mut earlier_pages, mut newest_pages) =
-            (Pages::of_range(selection.range(), 0), Pages::of_range(selection.range(), 0));
-        let mut then = earlier.next_key(&mut earlier_pages, client).await?;
-        let mut now = newest.next_key(&mut newest_pages, client).await?;
+        let mut comparison = Comparison::start(client, selection.range(), earlier, newest).await?;
         // Such a key sorts before all others that begin with the name.
-        let is_name_a_key = then.iter().chain(&now).any(|kv| kv.key == selection.name);
-        // A backup may be that of another timeline, in which the same revision wrote another value.
-        let is_same_timeline = matches!(earlier, State::Cluster { .. });
+        let is_name_a_key = comparison.peek().is_some_and(|key| key == selection.name);
 
-        let (mut candidates, mut is_any_selected) = (Vec::new(), false);
-        while let Some(key) = then.iter().chain(&now).map(|kv| kv.key.clone()).min() {
-            let (mut before, mut after) = (None, None);
-            if then.as_ref().is_some_and(|kv| kv.key == key) {
-                before = mem::replace(&mut then, earlier.next_key(&mut earlier_pages, client).await?);
-            }
-            if now.as_ref().is_some_and(|kv| kv.key == key) {
-                after = mem::replace(&mut now, newest.next_key(&mut newest_pages, client).await?);
-            }
-
-            let is_unchanged = is_same_timeline && before.map(|kv| kv.mod_revision) == after.map(|kv| kv.mod_revision);
-            let is_selected = selection.includes(&key, is_name_a_key);
+        let mut is_any_selected = false;
+        let mut is_wanted = |key: &[u8], may_differ| {
+            let is_selected = selection.includes(key, is_name_a_key);
             is_any_selected |= is_selected;
-            if !is_unchanged && (is_selected || selection.may_be_ambiguous()) {
-                // A slice would keep its whole response in memory.
-                candidates.push(Bytes::copy_from_slice(&key));
-            }
-
-            let is_last = then.is_none() && now.is_none();
-            if candidates.len() == VALUES_MAX || is_last && !candidates.is_empty() {
-                let old = earlier.values(client, &candidates).await.map_err(explain)?;
-                let new = newest.values(client, &candidates).await.map_err(explain)?;
-                for (key, (old, new)) in candidates.drain(..).zip(old.into_iter().zip(new)) {
-                    let is_selected = selection.includes(&key, is_name_a_key);
-                    self.add(key, old, new, is_selected).map_err(|key| selection.ambiguity(&key))?;
-                }
+            may_differ && (is_selected || selection.may_be_ambiguous())
+        };
+        while let Some(pairs) = comparison.next(client, &mut is_wanted).await? {
+            for Pair { key, then, now } in pairs {
+                let is_selected = selection.includes(&key, is_name_a_key);
+                self.add(key, then, now, is_selected).map_err(|key| selection.ambiguity(&key))?;
             }
         }
 
@@ -168,10 +73,12 @@ impl Difference {
         }
 
         let created = then.as_ref().or(now.as_ref()).map_or(0, |kv| kv.create_revision);
-        let replaces =
-            then.as_ref().zip(now.as_ref()).is_some_and(|(then, now)| are_different_objects(&then.value, &now.value));
-        let wanted = then.map(|kv| Bytes::copy_from_slice(&kv.value));
-        self.changes.insert(key.clone(), Planned { change: Change::new(key, wanted, now.as_ref()), created, replaces });
+        let replaces = then.as_ref().zip(now.as_ref()).is_some_and(|(then, now)| is_replaced(then, now));
+        let wanted = then.as_ref().map(|kv| Bytes::copy_from_slice(&kv.value));
+        let change = Change::new(key.clone(), wanted, now.as_ref());
+        let present_bytes = now.as_ref().map_or(0, |kv| key.len() + kv.value.len());
+        let [then, now] = [then, now].map(|kv| Identity::of(&key, &kv?.value));
+        self.changes.insert(key, Planned { change, created, present_bytes, then, now, replaces });
         Ok(())
     }
 
@@ -180,15 +87,18 @@ impl Difference {
         self.changes.values().map(|planned| &planned.change)
     }
 
-    /// Returns the keys that now hold another Kubernetes object of the same name.
-    pub(super) fn replaced(&self) -> impl Iterator<Item = &Bytes> {
-        self.changes.values().filter(|planned| planned.replaces).map(|planned| &planned.change.key)
+    pub(super) fn planned(&self) -> impl Iterator<Item = &Planned> {
+        self.changes.values()
     }
 
-    /// Returns the keys of the Kubernetes objects whose UIDs come back. Each may have owned objects outside the selection.
+    pub(super) fn present_bytes(&self, key: &[u8]) -> usize {
+        self.changes.get(key).map_or(0, |planned| planned.present_bytes)
+    }
+
+    /// Returns the keys of the missing Kubernetes objects that come back. Each may have owned objects outside the selection.
     pub(super) fn returning(&self) -> impl Iterator<Item = &Bytes> {
-        let is_missing = |change: &&Change| change.revision == 0 && change.wanted.as_deref().is_some_and(is_object);
-        self.changes().filter(is_missing).map(|change| &change.key).chain(self.replaced())
+        let is_missing = |planned: &&Planned| planned.change.revision == 0 && planned.then.is_some();
+        self.planned().filter(is_missing).map(|planned| &planned.change.key)
     }
 
     pub(super) fn steps(&self) -> Vec<Step> {

@@ -1,8 +1,13 @@
-//! What `rollback` knows of Kubernetes: where the objects of a namespace lie, and which objects own others.
+//! What `rollback` knows of Kubernetes: where objects lie, which objects own others, and which addresses Services have.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use prost::Message;
+use quorate_go_compat::quote;
+use quorate_proto::mvccpb::KeyValue;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 /// Returns the namespace that an object belongs to, or that it is. `path` follows the API server's prefix.
 ///
@@ -31,6 +36,10 @@ pub(super) fn is_service(key: &[u8]) -> bool {
     segment(key, 3) == b"services" && segment(key, 2) == b"specs"
 }
 
+pub(super) fn is_volume(key: &[u8]) -> bool {
+    segment(key, 1) == b"persistentvolumes"
+}
+
 pub(super) fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(b"k8s:enc:")
 }
@@ -49,9 +58,94 @@ pub(super) fn is_being_deleted(value: &[u8]) -> bool {
     Metadata::of(value).is_some_and(|metadata| metadata.deletion_timestamp.is_some())
 }
 
-/// Returns whether two values are different objects, rather than versions of one.
-pub(super) fn are_different_objects(one: &[u8], other: &[u8]) -> bool {
-    Metadata::of(one).zip(Metadata::of(other)).is_some_and(|(one, other)| one.uid != other.uid)
+/// Returns whether two values of a key are different objects, rather than versions of one. An encrypted object counts as
+/// another one if its key was created again.
+pub(super) fn is_replaced(then: &KeyValue, now: &KeyValue) -> bool {
+    match Metadata::of(&then.value).zip(Metadata::of(&now.value)) {
+        Some((then, now)) => then.uid != now.uid,
+        None => then.create_revision != now.create_revision && is_object(&then.value) && is_object(&now.value),
+    }
+}
+
+/// An object's UID, and the objects without which Kubernetes deletes it. Both are unknown if it is encrypted.
+#[derive(Default)]
+pub(super) struct Identity {
+    pub(super) uid: Option<String>,
+    pub(super) owners: Vec<Owner>,
+}
+
+impl Identity {
+    /// Returns `None` if the value is no object.
+    pub(super) fn of(key: &[u8], value: &[u8]) -> Option<Self> {
+        let Some(Metadata { uid, owner_references: mut owners, .. }) = Metadata::of(value) else {
+            return is_encrypted(value).then(Self::default);
+        };
+        // A volume is erased when its claim is gone, so that counts as an owner.
+        let volume = is_volume(key).then(|| spec_of::<VolumeSpec>(value)).flatten();
+        let claim =
+            volume.filter(|spec| spec.persistent_volume_reclaim_policy != "Retain").and_then(|spec| spec.claim_ref);
+        owners.extend(claim.filter(|claim| !claim.uid.is_empty()));
+        Some(Self { uid: Some(uid), owners })
+    }
+}
+
+/// Describes the node ports and cluster IPs of a Service. Returns `None` if they cannot be read.
+pub(super) fn addresses_of(value: &[u8]) -> Option<BTreeSet<String>> {
+    let spec: ServiceSpec = spec_of(value)?;
+    let ports = spec.ports.iter().map(|port| port.node_port).chain([spec.health_check_node_port]);
+    let ips = spec.cluster_ips.iter().chain([&spec.cluster_ip]).filter(|ip| !matches!(ip.as_str(), "" | "None"));
+    let ports = ports.filter(|&port| port != 0).map(|port| format!("node port {port}"));
+    Some(ports.chain(ips.map(|ip| format!("cluster IP {}", quote(ip.as_bytes())))).collect())
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default, rename_all = "camelCase")]
+struct ServiceSpec {
+    #[prost(message, repeated, tag = "1")]
+    ports: Vec<ServicePort>,
+    #[prost(string, tag = "3")]
+    #[serde(rename = "clusterIP")]
+    cluster_ip: String,
+    #[prost(int32, tag = "12")]
+    health_check_node_port: i32,
+    #[prost(string, repeated, tag = "18")]
+    #[serde(rename = "clusterIPs")]
+    cluster_ips: Vec<String>,
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default, rename_all = "camelCase")]
+struct ServicePort {
+    #[prost(int32, tag = "5")]
+    node_port: i32,
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default, rename_all = "camelCase")]
+struct VolumeSpec {
+    /// This kind of reference has the same fields as one to an owner.
+    #[prost(message, optional, tag = "4")]
+    claim_ref: Option<Owner>,
+    #[prost(string, tag = "5")]
+    persistent_volume_reclaim_policy: String,
+}
+
+fn spec_of<Spec: Message + Default + DeserializeOwned>(value: &[u8]) -> Option<Spec> {
+    #[derive(Deserialize)]
+    struct Json<Spec> {
+        spec: Option<Spec>,
+    }
+    let Some(encoded) = value.strip_prefix(b"k8s\0") else {
+        return Some(serde_json::from_slice::<Json<Spec>>(value).ok()?.spec.unwrap_or_default());
+    };
+    // The envelope has the object in its second field, and the object has its spec there.
+    Spec::decode(SecondField::decode(SecondField::decode(encoded).ok()?.bytes).ok()?.bytes).ok()
+}
+
+#[derive(Message)]
+struct SecondField {
+    #[prost(bytes = "bytes", tag = "2")]
+    bytes: Bytes,
 }
 
 /// The identity of an object, and that of its owners.
@@ -89,11 +183,12 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// Returns whether a key in a namespace is of the owner's kind. A plural may change the last letter, as in `policies`.
+    /// Returns whether a key is of the owner's kind. A plural may change the last letter, as in `policies`.
     pub(super) fn has_kind_of(&self, key: &[u8]) -> bool {
         let mut stem = self.kind.to_ascii_lowercase();
         stem.pop();
-        if is_service(key) { self.kind == "Service" } else { segment(key, 2).starts_with(stem.as_bytes()) }
+        let is_resource = |back| segment(key, back).starts_with(stem.as_bytes());
+        if is_service(key) { self.kind == "Service" } else { is_resource(2) || is_resource(1) }
     }
 }
 

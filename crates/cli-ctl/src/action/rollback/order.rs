@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::mem;
 
-use super::kubernetes::{Metadata, Owner, is_encrypted, is_namespace, may_have_owner, segment};
+use super::kubernetes::{Identity, Metadata, Owner, is_encrypted, is_namespace, may_have_owner, segment};
 use crate::action::change::Change;
 
 /// The owners of an encrypted object are unknown, so its level is above that of any chain of readable objects.
@@ -15,6 +15,11 @@ pub(super) struct Planned {
     pub(super) change: Change,
     /// The revision that created the key.
     pub(super) created: i64,
+    /// The size of the key with its present value, or 0 if it does not exist.
+    pub(super) present_bytes: usize,
+    /// The Kubernetes objects that the key held then, and holds now.
+    pub(super) then: Option<Identity>,
+    pub(super) now: Option<Identity>,
     /// Whether the key now holds another Kubernetes object of the same name.
     pub(super) replaces: bool,
 }
