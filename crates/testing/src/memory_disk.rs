@@ -66,6 +66,7 @@ struct State {
     random: SeededRandom,
     operations: u64,
     bytes_read: u64,
+    bytes_written: u64,
     fault: Fault,
     /// The number of reads that succeed before the injected read failure.
     reads_left: Option<u64>,
@@ -97,6 +98,7 @@ impl Default for State {
             random: SeededRandom::new(0),
             operations: 0,
             bytes_read: 0,
+            bytes_written: 0,
             fault: Fault::None,
             reads_left: None,
             is_read_failure_transient: false,
@@ -304,6 +306,11 @@ impl MemoryDisk {
     /// How many bytes were read from all files.
     pub fn bytes_read(&self) -> u64 {
         self.state.lock().bytes_read
+    }
+
+    /// Returns the number of bytes that were passed to writes.
+    pub fn bytes_written(&self) -> u64 {
+        self.state.lock().bytes_written
     }
 
     /// Lets `count` more operations succeed, and makes the next one fail without effect. Later operations succeed again.
@@ -790,6 +797,7 @@ impl DiskFile for MemoryFile {
         self.with(|state| {
             let permit = state.permit()?;
             let offset = usize::try_from(offset).map_err(io::Error::other)?;
+            state.bytes_written += data.len() as u64;
             let grows = offset + data.len() > state.inodes[&self.inode].bytes.len();
             if grows && state.meets(Busy::SilentlyFull, &self.path) {
                 return Ok(());

@@ -100,9 +100,10 @@ impl Store {
     /// Returns whether enough has changed to pay for another checkpoint.
     ///
     /// A checkpoint holds all v2 keys, leases, users and roles. If it waits until the changes are about as large as the last one,
-    /// the bytes written stay proportional to the changes, and a restart applies no more bytes than it loads.
+    /// the bytes written stay proportional to the changes, and a restart applies no more bytes than it loads. The files that
+    /// a checkpoint frees pay for it as well, so they never take more space than it does.
     pub fn is_checkpoint_worthwhile(&self) -> bool {
-        let paid_bytes = self.bytes_since_checkpoint + SMALL_CHECKPOINT_BYTES;
+        let paid_bytes = self.bytes_since_checkpoint.max(self.log.retired_bytes()) + SMALL_CHECKPOINT_BYTES;
         if paid_bytes >= self.checkpoint_bytes {
             return true;
         }

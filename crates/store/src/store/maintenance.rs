@@ -62,12 +62,17 @@ impl Store {
     }
 
     /// Returns whether any background work must wait for the next checkpoint. Such work is deleting obsolete files,
-    /// putting a newly saved key index file into use, or compressing new segments. Compression alone does not
-    /// justify a large checkpoint.
+    /// putting a newly saved key index file into use, or compressing new segments. It does not count while the checkpoint
+    /// would cost more than the changes have paid for, unless the files must go.
     pub fn awaits_checkpoint(&self) -> bool {
-        self.log.retired_bytes() > 0
-            || self.saving.written.is_some()
-            || (self.may_compress() && self.log.has_unsynced_segments() && self.is_checkpoint_worthwhile())
+        let has_other_work = self.saving.written.is_some() || (self.may_compress() && self.log.has_unsynced_segments());
+        self.should_release_above(0) || (has_other_work && self.is_checkpoint_worthwhile())
+    }
+
+    /// Returns whether more than `bytes` of replaced files wait for a checkpoint, and justify one.
+    fn should_release_above(&self, bytes: u64) -> bool {
+        self.log.retired_bytes() > bytes
+            && (self.is_checkpoint_worthwhile() || self.log.is_release_urgent(self.checkpoint_bytes))
     }
 
     /// Returns the bytes of memory that compacted versions still occupy. [`Self::free_garbage`] or the next sweep frees it.
@@ -109,7 +114,7 @@ impl Store {
     /// Returns whether a checkpoint should not wait for the end of all background work, which may never come. Replaced
     /// files can be deleted only after a checkpoint, and one checkpoint serves all files of a sweep.
     pub fn has_files_to_release(&self) -> bool {
-        self.log.retired_bytes() > if self.compaction.is_freeing() { RETIRED_BYTES_MAX } else { 0 }
+        self.should_release_above(if self.compaction.is_freeing() { RETIRED_BYTES_MAX } else { 0 })
     }
 
     /// Updates the counters that readers load without the state's lock: the store's sizes, the number of pending

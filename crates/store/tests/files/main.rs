@@ -1,6 +1,7 @@
 //! Compressed segments and the index file change no answer, whatever crashes and whatever is damaged.
 
 mod bytes_read;
+mod bytes_written;
 mod compaction;
 mod compression;
 mod corruption;

@@ -98,8 +98,8 @@ impl Member {
         self.store.install(sink.finish().unwrap()).unwrap();
     }
 
-    /// Asks one member twice for the broken records, and moves them to new files.
-    pub(crate) fn repair_from(&mut self, lender: &Self) {
+    /// Asks one member twice for the broken records.
+    pub(crate) fn borrow_records(&self, lender: &Self) {
         let reader = self.store.reader();
         for _ in 0..2 {
             reader.repair().examine();
@@ -107,6 +107,11 @@ impl Member {
                 lender.store.reader().repair().serve_records(&RecordsRequest { records: reader.repair().wanted() }),
             );
         }
+    }
+
+    /// Borrows the broken records, and moves them to new files.
+    pub(crate) fn repair_from(&mut self, lender: &Self) {
+        self.borrow_records(lender);
         self.store.rewrite_damaged_segments();
         self.maintain().unwrap();
     }

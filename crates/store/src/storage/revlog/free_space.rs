@@ -36,7 +36,19 @@ impl RevLog {
 
     /// Returns the free space, if it is so little that rewrites must be chosen by their size.
     pub(super) fn scarce_free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes().filter(|&free| free < AMPLE_SEGMENTS * u64::from(self.config.segment_bytes))
+        self.disk.free_bytes().filter(|&free| free < self.ample_bytes())
+    }
+
+    fn ample_bytes(&self) -> u64 {
+        AMPLE_SEGMENTS * u64::from(self.config.segment_bytes)
+    }
+
+    /// Returns whether the replaced files must go even if that takes a large checkpoint: a defragmentation waits for it, a
+    /// restart would meet damage that is already repaired, or the disk may soon lack the room for that checkpoint.
+    pub(crate) fn is_release_urgent(&self, checkpoint_bytes: u64) -> bool {
+        self.is_defragmenting()
+            || self.retired.iter().any(|retired| retired.segment.condition().needs_rewrite())
+            || !has_free_space(&*self.disk, self.ample_bytes() + 2 * checkpoint_bytes)
     }
 
     /// Returns whether a segment may be rewritten while only `free` bytes are left. Its output must leave the margin
