@@ -1,6 +1,6 @@
 //! A request reads, and so decompresses, only what it needs. The tests count the bytes that the disk delivers.
 
-use crate::member::{Member, RAISE, compact, noise, put, text};
+use crate::member::{Member, RAISE, compact, history, noise, put, text};
 use prost::Message;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::RecordsRequest;
@@ -150,16 +150,31 @@ fn a_watcher_from_the_past_needs_no_footer() {
     assert_eq!(watched_keys(&member, "key/12"), keys(120..130));
 }
 
+/// Returns a restarted copy whose compressed files lack their checksums, like those of release 0.7.0.
+fn without_checksums(member: &Member) -> Member {
+    let copy = member.copy().unwrap();
+    for path in copy.compressed() {
+        let mut contents = copy.disk.contents(&path).unwrap();
+        let start = contents.windows(5).position(|bytes| bytes == b"QSEG\x01").unwrap();
+        let checksum = crc32c::crc32c(&contents[start..start + 12]);
+        contents[start + 12..start + 16].copy_from_slice(&checksum.to_le_bytes());
+        copy.disk.overwrite(&path, &contents);
+    }
+    copy
+}
+
 #[test]
-fn a_hash_decompresses_a_file_only_until_it_has_been_verified() {
+fn a_hash_decompresses_only_files_without_a_checksum_and_those_once() {
     let member = compressed();
-    let (restarted, files) = (member.copy().unwrap(), compressed_bytes(&member));
+    let (restarted, older, files) = (member.copy().unwrap(), without_checksums(&member), compressed_bytes(&member));
     let hash = |member: &Member| bytes_read(member, || member.store.reader().hash_kv(0).unwrap());
 
     // A file is read once for its checksum, and once more if it is decompressed.
-    let [(hash, known), (first_hash, first), (second_hash, second)] = [&member, &restarted, &restarted].map(hash);
-    assert_eq!([first_hash, second_hash], [hash; 2]);
+    let [(hash, known), (restarted_hash, after_start), (first_hash, first), (second_hash, second)] =
+        [&member, &restarted, &older, &older].map(hash);
+    assert_eq!([restarted_hash, first_hash, second_hash], [hash; 3]);
     assert!(known > files && known == second, "{known} and {second} bytes for files of {files}");
+    assert!(after_start < known + files / 10, "{after_start} bytes after a start, and {known} before it");
     assert!((files * 9 / 10..files * 11 / 10).contains(&(first - second)), "{first} bytes, then {second}");
 }
 
@@ -179,6 +194,23 @@ fn a_hash_finds_damage_in_a_file_that_was_verified() {
 }
 
 #[test]
+fn the_first_hash_after_a_start_finds_every_changed_byte_that_a_scrub_finds() {
+    let mut sound = Member::with(&history(3, 40, 1_500), 16 << 10);
+    sound.compress().unwrap();
+    let (path, hash) = (&sound.compressed()[0], sound.store.reader().hash_kv(0));
+
+    let mut found = 0;
+    for byte in (0..sound.disk.contents(path).unwrap().len()).step_by(3) {
+        let member = sound.copy().unwrap();
+        member.disk.flip_bit(path, byte, byte as u8 % 8);
+        let own = member.store.reader().hash_kv(0);
+        assert_eq!(own, if member.scrub() { hash.clone() } else { Err(Error::Corrupt) }, "byte {byte}");
+        found += usize::from(own.is_err());
+    }
+    assert!(found > 500, "{found}");
+}
+
+#[test]
 fn a_snapshot_of_verified_files_decompresses_none() {
     let member = compressed();
     let send = |member: &Member| {
@@ -186,7 +218,7 @@ fn a_snapshot_of_verified_files_decompresses_none() {
         bytes_read(member, || while source.next().unwrap().is_some() {}).1
     };
 
-    let (known, unknown) = (send(&member), send(&member.copy().unwrap()));
+    let (known, unknown) = (send(&member.copy().unwrap()), send(&without_checksums(&member)));
     assert!(unknown > known + compressed_bytes(&member) * 9 / 10, "{known} and {unknown} bytes");
 }
 

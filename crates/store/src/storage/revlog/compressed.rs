@@ -8,6 +8,9 @@
 //! other. The directory is needed for every record, so the file has it at both ends. It has an entry for each value, so
 //! a start leaves it unread until the first read of the file.
 //!
+//! No reader needs the plain segment's header, so its last four bytes hold a checksum of the following stored bytes and
+//! of the list after them. While that checksum is right, the records are as intact as their writer found them.
+//!
 //! ```text
 //! header | directory | stored bytes | crc32c u32 of each payload | crc32c u32 of these | directory | its length u32
 //! ```
@@ -44,7 +47,7 @@ pub(super) struct CompressedFile {
     directory: OnceLock<Directory>,
     /// Whether the latest attempt to read the directory found both copies corrupt. Reads then fail at once.
     is_lost: AtomicBool,
-    /// The CRC-32C that the file had when this process found all of its records intact.
+    /// The stored checksum at which this process found all records intact, for files that have none written into them.
     intact_checksum: Mutex<Option<u32>>,
 }
 
@@ -109,16 +112,29 @@ impl CompressedFile {
         read_exact_at(&*self.file, offset, length)
     }
 
-    /// Reads the whole file without decompressing it, and returns its CRC-32C.
+    /// Reads the records, the footer and the list of checksums as they are stored, and returns their CRC-32C.
     pub(super) fn read_stored_checksum(&self) -> io::Result<u32> {
-        (0..self.file_bytes).step_by(CHUNK_BYTES).try_fold(0, |checksum, offset| {
-            let length = (self.file_bytes - offset).min(CHUNK_BYTES as u64) as usize;
+        let directory = self.directory()?;
+        let (start, end) = (directory.position(HEADER_BYTES), directory.checksums_place().end);
+        (start..end).step_by(CHUNK_BYTES).try_fold(0, |checksum, offset| {
+            let length = (end - offset).min(CHUNK_BYTES as u64) as usize;
             Ok(crc32c::crc32c_append(checksum, &self.read_stored(offset, length)?))
         })
     }
 
-    pub(super) fn intact_checksum(&self) -> Option<u32> {
-        *self.intact_checksum.lock()
+    /// Writes the stored checksum into a new file, which may be used only after its records have been verified.
+    pub(super) fn write_stored_checksum(&self) -> io::Result<()> {
+        self.file.write_at(&self.read_stored_checksum()?.to_le_bytes(), self.stored_checksum_position()?)
+    }
+
+    fn stored_checksum_position(&self) -> io::Result<u64> {
+        Ok(self.directory()?.position(HEADER_BYTES - 4))
+    }
+
+    /// Returns whether the file's writer or this process found all records intact while the file had this stored checksum.
+    pub(super) fn was_intact_with(&self, checksum: u32) -> bool {
+        let written = self.stored_checksum_position().and_then(|position| self.read_stored(position, 4));
+        written.is_ok_and(|written| u32_at(&written, 0) == checksum) || *self.intact_checksum.lock() == Some(checksum)
     }
 
     pub(super) fn set_intact_checksum(&self, checksum: u32) {

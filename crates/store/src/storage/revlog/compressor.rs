@@ -81,6 +81,8 @@ impl Compression {
         let mut checksums = Vec::new();
         let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, footer.records_end.into());
         writer.store(&segment.read(0, HEADER_BYTES as usize)?);
+        // The stored checksum will replace a part of the header, so the comparison begins after it.
+        writer.checksum = 0;
         while let Some(record) = blocks.next() {
             let record = record?;
             let (head, payload) = record.bytes.split_at(record.parts.payload.start);
@@ -103,13 +105,12 @@ impl Compression {
             return Ok(None);
         }
         copy.write_checksums(&checksums).map_err(io)?;
+        copy.write_stored_checksum().map_err(io)?;
         copy.write_ends(segment.id()).map_err(io)?;
 
-        let stored_checksum = copy.read_stored_checksum().map_err(io)?;
         if !self.reads_back(&copy, writer.checksum).map_err(io)? {
             return Err(io(io::Error::other("the compressed copy does not read back as it was written")));
         }
-        copy.set_intact_checksum(stored_checksum);
         Ok(Some(copy))
     }
 
@@ -150,9 +151,9 @@ impl Compression {
         Ok((saved_bytes * SAVED_PART as u64 >= self.segment.length()).then_some(dictionary))
     }
 
-    /// Returns whether the copy has both directories, and reads as the bytes whose CRC-32C is `checksum`.
+    /// Returns whether the copy has both directories, and after its header reads as the bytes whose CRC-32C is `checksum`.
     fn reads_back(&self, copy: &CompressedFile, checksum: u32) -> io::Result<bool> {
-        let (mut chunk, mut offset, mut found) = (vec![0; CHUNK_BYTES + VALUE_BYTES_MAX], 0, 0);
+        let (mut chunk, mut offset, mut found) = (vec![0; CHUNK_BYTES + VALUE_BYTES_MAX], HEADER_BYTES.into(), 0);
         while offset < copy.segment_bytes() {
             let end = copy.end_of_frame_around(offset + CHUNK_BYTES as u64);
             let length = copy.read_at(&mut chunk[..(end - offset) as usize], offset)?;
@@ -216,7 +217,7 @@ struct Writer {
     /// Stored bytes that are not written yet. They follow the first `written` ones.
     buffer: Vec<u8>,
     written: u32,
-    /// The number of the segment's bytes so far, and their CRC-32C.
+    /// The number of the segment's bytes so far, and the CRC-32C of those after the header.
     taken: u32,
     checksum: u32,
 }

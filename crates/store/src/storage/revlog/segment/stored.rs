@@ -33,7 +33,7 @@ pub(crate) struct StoredChecksum {
 impl StoredChecksum {
     pub(crate) fn proves_intact(&self) -> bool {
         let StoredFile { segment, file } = &self.stored;
-        file.intact_checksum() == Some(self.checksum) && !segment.condition.is_foreign()
+        file.was_intact_with(self.checksum) && !segment.condition.is_foreign()
     }
 
     /// Notes that the caller has verified all records since the checksum was read. A patch may have hidden damage from it.
@@ -46,7 +46,7 @@ impl StoredChecksum {
 }
 
 impl Segment {
-    /// Reads the whole file. Returns `None` if it is not compressed, or cannot be read.
+    /// Reads all records without decompressing them. Returns `None` if the file is not compressed, or cannot be read.
     pub(crate) fn read_stored_checksum(self: &Arc<Self>) -> Option<StoredChecksum> {
         let file = self.compressed()?;
         let checksum = file.read_stored_checksum().ok()?;
