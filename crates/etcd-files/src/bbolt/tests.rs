@@ -97,6 +97,15 @@ fn trees_of_several_levels_come_back() {
 }
 
 #[test]
+fn values_of_any_size_leave_little_of_a_file_unused() {
+    for value_bytes in [300, 1_400, 2_100, 4_100, 10_000, 70_000] {
+        let pairs_bytes = 1_000 * (value_bytes as u64 + 20);
+        let file_bytes = measured(&Model::from([counted("a", 1_000, value_bytes)])).bytes();
+        assert!(file_bytes < pairs_bytes * 6 / 5, "{file_bytes} bytes for values of {value_bytes}");
+    }
+}
+
+#[test]
 fn either_meta_page_is_enough() {
     let model = Model::from([counted("a", 50, 100)]);
     for broken in [20, PAGE_BYTES + 20] {

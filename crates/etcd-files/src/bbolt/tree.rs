@@ -1,7 +1,8 @@
 //! Builds one tree of pages from pairs in key order, from left to right, page by page.
 //!
-//! A leaf is complete when the next pair does not fit. Its page number then goes into the branch above, and so on
-//! upwards. So only one page per level is in memory, and pages are emitted in file order.
+//! A leaf is complete when the next pair does not fit and little space is left. Otherwise it grows by overflow pages,
+//! because a leaf for each value of a few KiB would leave up to half of the file empty. The number of a complete leaf goes
+//! into the branch above, and so on upwards. So only one page per level is in memory, and pages are emitted in file order.
 //!
 //! The same code runs twice: to count pages from the lengths of values, and to write them. A tree's shape depends only
 //! on the keys and those lengths, so both runs give the same page numbers.
@@ -13,6 +14,8 @@ use bytes::{Buf, BufMut};
 
 /// A bucket whose pairs fit this lies in its parent's value, as bbolt does it; bytes.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
+/// A page may end once at most one in this many of its bytes is unused. That is always so from this many places on.
+const UNUSED_PART: usize = 8;
 
 /// Allocates page numbers, and collects the written pages.
 pub(super) struct Pages {
@@ -149,7 +152,10 @@ impl Tree {
 
     fn push_at(&mut self, level: usize, key: &[u8], value: Value<'_>, pages: &mut Pages) {
         let page = &self.levels[level];
-        let is_full = page.bytes() + ELEMENT_BYTES + key.len() + value.len() > PAGE_BYTES;
+        let placed_bytes = page.bytes().next_multiple_of(PAGE_BYTES);
+        let unused_bytes = placed_bytes - page.bytes();
+        let is_full =
+            ELEMENT_BYTES + key.len() + value.len() > unused_bytes && unused_bytes <= placed_bytes / UNUSED_PART;
         // Two children at the least: else a tree of long keys would never become narrower upwards.
         let elements_min = if level == 0 { 1 } else { 2 };
         if is_full && page.elements.len() >= elements_min {
