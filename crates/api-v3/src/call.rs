@@ -1,6 +1,7 @@
 //! Runs a v3 call from its headers to its outcome. Calls over gRPC, JSON and WebSocket all pass through this module.
 
 use super::dispatch::{self, decode_and_authorize};
+use super::watch_logins::Logins;
 use super::{kv, lease, watch};
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName};
@@ -48,7 +49,7 @@ where
     let deadline = head.timeout.map(|timeout| Instant::now() + timeout.min(CALL_TIMEOUT_MAX));
     let reader = request.origin().messages(body, api.message_bytes_max(), head.encoding);
     let stream = match method {
-        Method::Watch => watch::watch(request.clone(), reader),
+        Method::Watch => watch::watch(request.clone(), Logins::if_requested(api, metadata), reader),
         Method::LeaseKeepAlive => lease::keep_alive(request.clone(), reader),
         _ => {
             if let Some((deadline, timeout)) = deadline.zip(head.timeout) {

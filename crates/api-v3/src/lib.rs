@@ -34,6 +34,7 @@ mod snapshot;
 mod stalled_reply;
 mod validate;
 mod watch;
+mod watch_logins;
 mod watch_response;
 
 pub use call::{CallStart, UnaryCall, call, open};

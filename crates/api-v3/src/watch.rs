@@ -9,6 +9,7 @@
 use crate::eager_progress::{EagerProgress, Recipients};
 use crate::errors::decode_streamed;
 use crate::large_events::{self, Batch};
+use crate::watch_logins::{Login, Logins};
 use crate::watch_response::{Fields, put_response};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,6 +22,7 @@ use quorate_net::fair::CALL_WORK;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::grpc::watch_login::NEEDS_OWN_STREAM;
 use quorate_net::memory::{MemoryPermit, Resource};
 use quorate_net::scheduler::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -86,6 +88,8 @@ struct Wakeup {
 /// The state of one Watch call. It implements `Stream`, and yields the call's responses.
 struct WatchCall<B> {
     request: Arc<Request>,
+    /// It is set if each watcher brings its own token.
+    logins: Option<Logins>,
     reader: MessageReader<B>,
     /// Whether the client has closed its side of the stream. Its watchers continue to get events.
     half_closed: bool,
@@ -146,6 +150,7 @@ enum Stage {
 /// The user and the key range of a watcher, which are kept to authorize it again.
 struct Watcher {
     call: Authorized,
+    login: Option<Arc<Login>>,
     key: Bytes,
     range_end: Bytes,
     /// The auth revision (the version of users and roles) at which `reauthorize` last checked this watcher, or 0 before
@@ -154,12 +159,13 @@ struct Watcher {
 }
 
 /// Starts a Watch call, and returns the stream of its responses.
-pub(super) fn watch<B>(request: Arc<Request>, reader: MessageReader<B>) -> Reply
+pub(super) fn watch<B>(request: Arc<Request>, logins: Option<Logins>, reader: MessageReader<B>) -> Reply
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     request.keep_identity();
     Reply::Stream(Box::pin(WatchCall {
+        logins,
         reader,
         half_closed: false,
         stream: None,
@@ -367,15 +373,21 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
 
         match request.request_union {
-            // As in etcd, a negative start revision is refused before the request is authorized.
-            Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
-                self.refuse(&create, &refusal_text(WatchRefused::Compacted), chunk);
+            Some(RequestUnion::CreateRequest(create)) => {
+                let login =
+                    self.logins.as_ref().map(|logins| logins.read(self.request.origin(), &bytes)).transpose()?;
+                let caller = login.as_ref().map_or(&self.request, |login| &login.request).clone();
+                // As in etcd, a negative start revision is refused before the request is authorized.
+                if create.start_revision < 0 {
+                    refuse(&caller, &create, &refusal_text(WatchRefused::Compacted), chunk);
+                } else {
+                    match self.authorize(&caller, &create, bytes, stage) {
+                        Some(Ok(call)) => self.create(call, login, &create, chunk),
+                        Some(Err(status)) => refuse(&caller, &create, &status.go_text(), chunk),
+                        None => return Ok(()),
+                    }
+                }
             }
-            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes, stage) {
-                Some(Ok(call)) => self.create(call, &create, chunk),
-                Some(Err(status)) => self.refuse(&create, &status.go_text(), chunk),
-                None => return Ok(()),
-            },
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, "", chunk),
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.eager.note_request(started);
@@ -401,14 +413,15 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// `deferred`, and authorized again after the wait.
     fn authorize(
         &mut self,
+        caller: &Arc<Request>,
         create: &WatchCreateRequest,
         bytes: Bytes,
         stage: Stage,
     ) -> Option<Result<Authorized, Status>> {
         let action = AuthAction::Watch { key: &create.key, range_end: &create.range_end };
         let outcome = match stage {
-            Stage::New => self.request.authorize_unless_behind(action),
-            Stage::CaughtUp | Stage::Admitted => Some(self.request.authorize_applied(action)),
+            Stage::New => caller.authorize_unless_behind(action),
+            Stage::CaughtUp | Stage::Admitted => Some(caller.authorize_applied(action)),
         };
 
         let (wait, stage) = match &outcome {
@@ -419,6 +432,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 (async move { request.catch_up().await.or(Ok(())) }.boxed(), Stage::CaughtUp)
             }
             Some(Ok(call)) if stage != Stage::Admitted => match call.admit(action) {
+                // One user's limit must not delay the others.
+                Some(_) if self.logins.is_some() => return Some(Err(NEEDS_OWN_STREAM)),
                 Some(wait) => (wait, Stage::Admitted),
                 None => return outcome,
             },
@@ -430,10 +445,16 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Registers a watcher with the store's watch hub. Appends a response to `chunk` that confirms or refuses the
     /// watcher.
-    fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut ResponseBuffer) {
-        let bytes = watcher_bytes(&request.key, &request.range_end);
+    fn create(
+        &mut self,
+        call: Authorized,
+        login: Option<Arc<Login>>,
+        request: &WatchCreateRequest,
+        chunk: &mut ResponseBuffer,
+    ) {
+        let bytes = watcher_bytes(&request.key, &request.range_end, login.as_deref());
         if !self.held.grow_by(bytes) {
-            return self.refuse(request, &refusal_text(WatchRefused::TooMany), chunk);
+            return refuse(call.request(), request, &refusal_text(WatchRefused::TooMany), chunk);
         }
 
         // Copy the keys. A slice would keep the whole request message in memory, which may be far larger.
@@ -454,13 +475,13 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             Ok(created) => created,
             Err(refused) => {
                 self.held.shrink_by(bytes);
-                return self.refuse(request, &refusal_text(refused), chunk);
+                return refuse(call.request(), request, &refusal_text(refused), chunk);
             }
         };
 
         chunk.put(&Fields { created: true, ..Fields::new(&call.header(revision), watch_id) }, &[]);
         self.request.count_watchers(1);
-        self.request.note_watch(request, None);
+        call.request().note_watch(request, None);
         if request.fragment {
             self.fragmented.insert(watch_id);
         }
@@ -469,15 +490,11 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.eager.subscribe(watch_id);
         }
         // The token may have been ahead of this member when the stream was opened.
-        self.request.keep_identity();
-        self.watchers.insert(watch_id, Watcher { call, key, range_end, checked_revision: 0 });
-    }
-
-    /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
-    fn refuse(&self, create: &WatchCreateRequest, reason: &str, chunk: &mut ResponseBuffer) {
-        self.request.note_watch(create, Some(reason));
-        let header = self.request.api().newest_header();
-        chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
+        call.request().keep_identity();
+        if let (Some(logins), Some(login)) = (&mut self.logins, &login) {
+            logins.keep(login);
+        }
+        self.watchers.insert(watch_id, Watcher { call, login, key, range_end, checked_revision: 0 });
     }
 
     /// Checks the permission of each watcher whose events or notifications wait to be sent (in `unsent` or `large`). If
@@ -489,16 +506,27 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     fn reauthorize(&mut self, large: &mut Vec<LargeEvents>, chunk: &mut ResponseBuffer) -> Result<(), Status> {
         // A block does not close a connection that its user shares with others, so it ends the stream here.
         let Some(any) = self.watchers.values().next() else { return Ok(()) };
-        any.call.check_unblocked()?;
-        if !any.call.reader().access().auth_enabled() {
-            return Ok(());
+        let (has_one_user, auth_enabled) = (self.logins.is_none(), any.call.reader().access().auth_enabled());
+        if has_one_user {
+            any.call.check_unblocked()?;
+            if !auth_enabled {
+                return Ok(());
+            }
         }
 
         let mut ended = BTreeMap::new();
         for watch_id in self.unsent.iter().filter_map(watcher_of).chain(large.iter().map(|large| large.watch_id)) {
             let Some(watcher) = self.watchers.get_mut(&watch_id) else { continue };
             let action = AuthAction::Watch { key: &watcher.key, range_end: &watcher.range_end };
-            if !watcher.call.is_identified() {
+            let lacks_user = auth_enabled && !watcher.call.is_identified();
+            if !has_one_user && (lacks_user || watcher.call.check_unblocked().is_err()) {
+                ended.insert(watch_id, NEEDS_OWN_STREAM.go_text());
+                continue;
+            }
+            if !auth_enabled {
+                continue;
+            }
+            if lacks_user {
                 // A certificate may name a user. Any other client can log in only for a new stream.
                 watcher.call = self.request.authorize_applied(action).map_err(|_| LOGIN_REQUIRED)?;
             }
@@ -530,8 +558,11 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Releases the state and the memory permit of a watcher that has ended.
     fn forget(&mut self, watch_id: i64) {
-        if let Some(Watcher { key, range_end, .. }) = self.watchers.remove(&watch_id) {
-            self.held.shrink_by(watcher_bytes(&key, &range_end));
+        if let Some(Watcher { key, range_end, login, .. }) = self.watchers.remove(&watch_id) {
+            self.held.shrink_by(watcher_bytes(&key, &range_end, login.as_deref()));
+            if let (Some(logins), Some(login)) = (&mut self.logins, login) {
+                logins.release(login);
+            }
             self.request.count_watchers(-1);
         }
         self.fragmented.remove(&watch_id);
@@ -601,6 +632,13 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 }
 
+/// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
+fn refuse(caller: &Request, create: &WatchCreateRequest, reason: &str, chunk: &mut ResponseBuffer) {
+    caller.note_watch(create, Some(reason));
+    let header = caller.api().newest_header();
+    chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
+}
+
 /// Registers a stream with the store's watch hub. The hub signals `wakeup` when it has deliveries for the stream.
 fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> Arc<WatchStream> {
     let wake = Arc::new(move || {
@@ -617,8 +655,8 @@ fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> Arc<WatchStream> {
 }
 
 /// Estimates a watcher's memory. The keys count twice, because both this module and the store's watch hub may keep a copy.
-fn watcher_bytes(key: &[u8], range_end: &[u8]) -> usize {
-    WATCHER_BYTES + 2 * (key.len() + range_end.len())
+fn watcher_bytes(key: &[u8], range_end: &[u8], login: Option<&Login>) -> usize {
+    WATCHER_BYTES + 2 * (key.len() + range_end.len()) + login.map_or(0, Login::bytes)
 }
 
 /// Returns the memory that the deliveries use. An event that several watchers share counts once.

@@ -5,7 +5,7 @@
 use crate::http as plain_http;
 use crate::state::ServerState;
 use crate::withdrawal::close_until;
-use http::{Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_api_core::activity::Client;
 use quorate_api_core::{ClientProtocol, Origin};
@@ -15,6 +15,7 @@ use quorate_net::grpc::body::{ReplyBody, ResponseFuture, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
 use quorate_net::grpc::reply::{response, split_path, unknown};
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::grpc::watch_login::LOGINS_KEY;
 use quorate_net::listen::{ConnectionLimit, Listener, accept_all};
 use quorate_net::reply::refusal;
 use quorate_net::tls::Accepted;
@@ -132,7 +133,13 @@ fn route(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
         Some(method) => {
             let (parts, body) = request.into_parts();
             match open(&server.api, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body) {
-                CallStart::Done(outcome) => Routed::Done(response(outcome)),
+                CallStart::Done(outcome) => {
+                    let mut response = response(outcome);
+                    if method == Method::Watch && parts.headers.contains_key(LOGINS_KEY) {
+                        response.headers_mut().insert(LOGINS_KEY, HeaderValue::from_static("true"));
+                    }
+                    Routed::Done(response)
+                }
                 CallStart::Call(call) => Routed::Call(call),
             }
         }

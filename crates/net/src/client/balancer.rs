@@ -40,6 +40,8 @@ const DETOURS_MAX: u32 = 8;
 const NO_ENDPOINT: &str = "there is no endpoint";
 /// The beginning of the error for a call that has had no effect at any endpoint.
 pub const NO_ENDPOINT_REACHED: &str = "no endpoint can be reached";
+/// The metadata by which a call asks the proxy for [`NO_ENDPOINT_REACHED`] at once, because its client will repeat it.
+pub const NO_WAIT_KEY: &str = "quorate-no-wait";
 
 /// How the connections to the servers are opened and kept.
 pub struct BalancerSettings {
@@ -252,6 +254,13 @@ impl Balancer {
     /// Returns whether renewals pass a load balancer, at which streams are scarce.
     pub fn renews_through_load_balancer(&self) -> bool {
         self.endpoints.lock().iter().any(|server| server.renewals.is_load_balancer())
+    }
+
+    /// Returns whether all streams are known to reach their servers without a load balancer.
+    pub fn is_direct(&self) -> bool {
+        let endpoints = self.endpoints.lock();
+        let mut used = endpoints.iter().flat_map(Server::channels).filter(|channel| channel.has_connected()).peekable();
+        used.peek().is_some() && !used.any(Channel::is_load_balancer)
     }
 
     /// Connects to any server.

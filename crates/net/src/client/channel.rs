@@ -417,6 +417,11 @@ impl Channel {
         self.0.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
     }
 
+    /// Returns whether there has ever been a connection.
+    pub(super) fn has_connected(&self) -> bool {
+        self.0.state.lock().sender.is_some()
+    }
+
     /// Returns whether a connection has ended, and no other has replaced it.
     pub(super) fn is_lost(&self) -> bool {
         self.0.state.lock().sender.as_ref().is_some_and(Sender::is_closed)

@@ -101,6 +101,10 @@ impl CallResponse {
         self
     }
 
+    pub fn has_header(&self, name: &str) -> bool {
+        self.headers.contains_key(name)
+    }
+
     /// Returns the single message of a unary call.
     pub async fn only(self, bytes_max: usize) -> Result<Bytes, Status> {
         self.messages(bytes_max).only().await

@@ -25,6 +25,13 @@ pub(super) fn has_credentials(metadata: &HeaderMap) -> bool {
     metadata.contains_key("token") || metadata.contains_key("authorization")
 }
 
+/// Returns the token that a member would use, and the identity without any token.
+pub(super) fn split_token(identity: &HeaderMap) -> Option<(HeaderValue, HeaderMap)> {
+    let mut rest = identity.clone();
+    let (token, authorization) = (rest.remove("token"), rest.remove("authorization"));
+    Some((token.or(authorization)?, rest))
+}
+
 /// The values that callers with equal [`identity`] share. A value lives as long as a caller holds it.
 pub(super) struct ByIdentity<T>(Mutex<HashMap<[Option<HeaderValue>; IDENTITY.len()], Weak<T>>>);
 

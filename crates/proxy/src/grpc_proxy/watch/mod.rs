@@ -3,6 +3,7 @@
 //! This module serves one client's stream: its watchers, their ids, and its progress notifications. [`source`] receives the
 //! events from the cluster, [`shared`] coalesces equal watches, and [`multiplex`] puts many watches on one stream.
 
+mod logins;
 mod multiplex;
 mod outbox;
 mod passthrough;

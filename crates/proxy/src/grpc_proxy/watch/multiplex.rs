@@ -3,9 +3,12 @@
 //! Two rules make that safe:
 //!
 //! - Only callers with the same valid credentials, or with none, share a stream. A member identifies the user once for the whole stream.
+//!   The exception is a [common stream](super::logins), on which it identifies the user of each watch.
 //! - The stream is always read, whatever its clients do. A watch whose client has no room for a response is interrupted, and its
 //!   [`Source`](super::source::Source) resumes it later.
 
+use super::logins::{LOGIN_STREAMS, Login};
+use super::outbox::{MESSAGES_MAX, spare_bytes};
 use super::passthrough::Passthrough;
 use super::progress::ALL_WATCHERS;
 use super::source::WatchParams;
@@ -17,9 +20,10 @@ use bytes::{Buf, Bytes};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use quorate_net::client::balancer::StreamingCall;
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed};
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed, framed_bytes};
 use quorate_net::grpc::response::CallResponse;
-use quorate_net::grpc::status::Status;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_net::grpc::watch_login::{LOGINS_KEY, NEEDS_OWN_STREAM};
 use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_net::scheduler;
 use quorate_proto::Message;
@@ -35,12 +39,12 @@ use std::future::{pending, poll_fn};
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SemaphorePermit};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The most bytes of create requests on one stream. They are all sent again after a failure, and nginx ends a stream at 1 MiB.
-const STREAM_BYTES_MAX: usize = 256 << 10;
+pub(super) const STREAM_BYTES_MAX: usize = 256 << 10;
 /// A watch counts at least this much, so that a stream has at most 1,024 of them.
 const WATCH_BYTES_MIN: usize = 256;
 /// A watch with longer keys needs a stream of its own, since a member ends a stream after a request that is too large.
@@ -48,7 +52,8 @@ pub(super) const KEY_BYTES_MAX: usize = 16 << 10;
 /// A response may be buffered if it takes at most one part in this many of the budget. A larger one interrupts its watch, which
 /// then needs the history.
 const RESPONSES_PER_BUDGET: usize = 32;
-/// A watch is interrupted when this many bytes wait for its client behind the first response, which may be larger.
+/// This many bytes may wait for a watch's client behind the first response, which may be larger. More may wait while the budget
+/// has its [`spare_bytes`].
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// After reading this much, the stream lets the watches empty their inboxes.
 const TURN_BYTES: usize = 64 << 10;
@@ -80,13 +85,18 @@ impl Received {
 pub(super) struct Multiplexer {
     metadata: HeaderMap,
     streams: Mutex<Vec<Weak<Stream>>>,
+    login: Option<Login>,
 }
 
 impl Multiplexer {
+    pub(super) fn new(proxy: &Proxy, metadata: &HeaderMap) -> Self {
+        Self { metadata: metadata.clone(), streams: Mutex::default(), login: Login::of(proxy, metadata) }
+    }
+
     /// Returns the streams for a caller whose first watch has `params`.
     pub(super) async fn of_caller(proxy: &Proxy, client: &ConnectionHandle, params: &WatchParams) -> Arc<Self> {
         let WatchParams { metadata, request, .. } = params;
-        let new = || Self { metadata: metadata.clone(), streams: Mutex::default() };
+        let new = || Self::new(proxy, metadata);
         let shared = proxy.shared_watches.multiplexers.get(metadata, new);
         if !has_credentials(metadata) || Arc::strong_count(&shared) == 1 {
             return shared;
@@ -99,30 +109,46 @@ impl Multiplexer {
         if Box::pin(checking).await.is_ok() { shared } else { Arc::new(new()) }
     }
 
+    /// Returns an open stream on which a watch of `load` stays within `load_max`.
+    pub(super) fn find(&self, load: usize, load_max: usize) -> Option<Arc<Stream>> {
+        self.streams.lock().iter().filter_map(Weak::upgrade).find(|stream| stream.has_room(load, load_max))
+    }
+
+    /// Returns a new stream, which connects with its first watch.
+    pub(super) fn open(&self, proxy: &Arc<Proxy>) -> Arc<Stream> {
+        let shared = Arc::new(Shared::default());
+        let task = tokio::spawn(shared.clone().run(proxy.clone(), self.metadata.clone())).abort_handle();
+        let _permit = self.login.as_ref().and_then(|_| LOGIN_STREAMS.try_acquire().ok());
+        let stream = Arc::new(Stream { shared, task, _permit });
+
+        let mut streams = self.streams.lock();
+        streams.retain(|stream| stream.strong_count() > 0);
+        streams.push(Arc::downgrade(&stream));
+        stream
+    }
+
     /// Creates a watch on a stream that has room for it. The responses that wait are charged to `client`.
     pub(super) fn subscribe(
         &self,
         proxy: &Arc<Proxy>,
         client: &ConnectionHandle,
         create: WatchCreateRequest,
+        may_join: bool,
     ) -> Subscription {
-        let load = create.encoded_len().max(WATCH_BYTES_MIN);
-        let mut streams = self.streams.lock();
-        streams.retain(|stream| stream.upgrade().is_some_and(|stream| stream.shared.state.lock().failure.is_none()));
-        let has_room = |stream: &Arc<Stream>| stream.shared.state.lock().load + load <= STREAM_BYTES_MAX;
-        let stream = streams.iter().filter_map(Weak::upgrade).find(has_room).unwrap_or_else(|| {
-            let shared = Arc::new(Shared::default());
-            let task = tokio::spawn(shared.clone().run(proxy.clone(), self.metadata.clone())).abort_handle();
-            let stream = Arc::new(Stream { shared, task });
-            streams.push(Arc::downgrade(&stream));
-            stream
+        let login = self.login.as_ref().filter(|_| may_join);
+        let load = (create.encoded_len() + login.map_or(0, |login| login.fields.len())).max(WATCH_BYTES_MIN);
+        let own = self.find(load, STREAM_BYTES_MAX);
+        let common = login.and_then(|login| {
+            let stream = login.joined(load).or_else(|| own.is_none().then(|| login.join_if_scarce(proxy, load))?)?;
+            Some((stream, &login.fields[..]))
         });
+        let (stream, fields) = common.unwrap_or_else(|| (own.unwrap_or_else(|| self.open(proxy)), &[]));
 
         let mut state = stream.shared.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let create = request(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: id, ..create }));
-        state.unsent.insert(id, create);
+        let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: id, ..create }));
+        state.unsent.insert(id, framed_bytes(&[&WatchRequest { request_union }.encode_to_vec(), fields].concat()));
         state.slots.insert(id, Slot::new(client));
         state.load += load;
         drop(state);
@@ -139,6 +165,14 @@ fn request(request: RequestUnion) -> Bytes {
 pub(super) struct Stream {
     shared: Arc<Shared>,
     task: AbortHandle,
+    _permit: Option<SemaphorePermit<'static>>,
+}
+
+impl Stream {
+    pub(super) fn has_room(&self, load: usize, load_max: usize) -> bool {
+        let state = self.shared.state.lock();
+        state.failure.is_none() && state.load + load <= load_max
+    }
 }
 
 impl Drop for Stream {
@@ -170,6 +204,11 @@ impl Subscription {
             }
         })
         .await
+    }
+
+    /// Returns whether responses wait for [`Self::next`].
+    pub(super) fn has_backlog(&self) -> bool {
+        self.stream.shared.state.lock().slots.get(&self.id).is_some_and(|slot| !slot.inbox.is_empty())
     }
 
     /// Requests a [`Received::Progress`].
@@ -234,10 +273,12 @@ impl Slot {
     }
 
     /// Returns whether a response of `bytes` may wait here. An empty inbox takes any small one, so that every watch advances.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_room(&self, bytes: usize, spare: usize) -> bool {
         let is_exempt = self.inbox.is_empty() && bytes as u64 <= scheduler::LARGE_BYTES;
         let behind_first = self.bytes - self.inbox.front().map_or(0, Received::bytes);
-        is_exempt || behind_first < INBOX_BYTES_MAX && self.client.can_buffer_response(bytes)
+        is_exempt
+            || behind_first < INBOX_BYTES_MAX && self.client.can_buffer_response(bytes)
+            || self.inbox.len() < MESSAGES_MAX && self.client.can_buffer_response(bytes + spare)
     }
 }
 
@@ -306,10 +347,10 @@ impl State {
     }
 
     /// Passes on a response with events. `body` is `None` if it was not buffered.
-    fn deliver_events(&mut self, id: i64, first: i64, body: Option<Vec<u8>>) {
+    fn deliver_events(&mut self, id: i64, first: i64, body: Option<Vec<u8>>, spare: usize) {
         let Some(slot) = self.open_slot(id) else { return };
         match body {
-            Some(body) if slot.has_room(body.len()) => return slot.push(Received::Response(body.into())),
+            Some(body) if slot.has_room(body.len(), spare) => return slot.push(Received::Response(body.into())),
             Some(_) if !slot.inbox.is_empty() => slot.push(Received::Overflow { first }),
             _ => slot.push(Received::Large { first }),
         }
@@ -375,8 +416,17 @@ impl Shared {
 
     async fn serve(&self, proxy: &Proxy, metadata: &HeaderMap) -> Result<Infallible, Status> {
         let first = self.next_requests().await;
-        let opening = proxy.balancer.open_stream_with(Method::Watch, metadata, first, CallResponse::chunks);
-        let StreamingCall { requests, answers } = Box::pin(opening).await?;
+        let read = |response: CallResponse, bytes_max| (response.has_header(LOGINS_KEY), response.chunks(bytes_max));
+        let opened = Box::pin(proxy.balancer.open_stream_with(Method::Watch, metadata, first, read)).await;
+        // A load balancer may also refuse a stream that has no token.
+        let is_declined =
+            opened.as_ref().map_or_else(|status| status.code != Code::Unavailable, |call| !call.answers.0);
+        if metadata.contains_key(LOGINS_KEY) && is_declined {
+            proxy.shared_watches.common_streams.note_declined();
+            return Err(NEEDS_OWN_STREAM);
+        }
+
+        let StreamingCall { requests, answers: (_, answers) } = opened?;
         let sending = async {
             while requests.send(self.next_requests().await).await.is_ok() {}
             // The response tells why the call has ended.
@@ -448,7 +498,8 @@ impl Shared {
             let mut state = self.state.lock();
             match parser.first_event_revision {
                 Some(first) => {
-                    state.deliver_events(parser.watch_id, first, (is_buffered && !parser.is_fragment).then_some(body));
+                    let body = (is_buffered && !parser.is_fragment).then_some(body);
+                    state.deliver_events(parser.watch_id, first, body, spare_bytes(proxy));
                 }
                 None => {
                     let response = WatchResponse::decode(&body[..]).map_err(|_| malformed_response())?;

@@ -4,6 +4,7 @@
 //! shared watch.
 
 use super::progress::Progress;
+use crate::grpc_proxy::Proxy;
 use crate::grpc_proxy::backlog::Recipient;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,12 +19,18 @@ use tokio::sync::{Notify, mpsc};
 
 /// The maximum number of watchers on one stream.
 pub(super) const WATCHERS_MAX: usize = 65_536;
-/// The maximum number of queued messages.
-const MESSAGES_MAX: usize = 1_024;
+/// The maximum number of queued messages, as at etcd's proxy.
+pub(super) const MESSAGES_MAX: usize = 1_024;
 /// The maximum of queued bytes. The first message does not count, and the last may exceed it.
 const BYTES_MAX: usize = 4 << 20;
 /// The limit for a watcher that shares its bytes with no other. Such a watcher loses nothing by waiting.
 const OWN_BYTES_MAX: usize = 256 << 10;
+
+/// Returns the memory that stays free for clients that read. The rest may hold up to [`MESSAGES_MAX`] responses for a client that
+/// pauses, because the history may be compacted before it reads again.
+pub(super) fn spare_bytes(proxy: &Proxy) -> usize {
+    proxy.settings.budget.bytes / 4
+}
 
 /// A chunk of responses that are forwarded as they arrive, or `None` at their end.
 pub(super) type RelayChunk = Result<Option<Chunk>, Status>;
@@ -113,10 +120,21 @@ impl Outbox {
 
     /// Works like [`Self::try_put`] for bytes that `sharers` watchers get.
     pub(super) fn offer(&self, message: Outgoing, sharers: usize) -> Result<(), Outgoing> {
-        self.offer_below(usize::MAX, message, sharers)
+        self.offer_below(BYTES_MAX, usize::MAX, message, sharers)
     }
 
-    fn offer_below(&self, own_bytes_max: usize, message: Outgoing, sharers: usize) -> Result<(), Outgoing> {
+    /// Works like [`Self::offer`] without a limit in bytes, for a message that is already counted in full against the budget.
+    pub(super) fn offer_counted(&self, message: Outgoing, sharers: usize) -> Result<(), Outgoing> {
+        self.offer_below(usize::MAX, usize::MAX, message, sharers)
+    }
+
+    fn offer_below(
+        &self,
+        bytes_max: usize,
+        own_bytes_max: usize,
+        message: Outgoing,
+        sharers: usize,
+    ) -> Result<(), Outgoing> {
         let mut state = self.state.lock();
         if state.is_closed {
             return Ok(());
@@ -125,7 +143,7 @@ impl Outbox {
         // A progress request is answered only if the reports of all watchers fit.
         let is_full = match message {
             Outgoing::Progress(_) => state.queue.len() >= MESSAGES_MAX + WATCHERS_MAX,
-            _ => state.queue.len() >= MESSAGES_MAX || behind_first >= BYTES_MAX || state.own_bytes >= own_bytes_max,
+            _ => state.queue.len() >= MESSAGES_MAX || behind_first >= bytes_max || state.own_bytes >= own_bytes_max,
         };
         if is_full {
             return Err(message);
@@ -145,7 +163,7 @@ impl Outbox {
     pub(super) async fn put(&self, mut message: Outgoing) {
         loop {
             let emptied = self.emptied.notified();
-            match self.offer_below(OWN_BYTES_MAX, message, 1) {
+            match self.offer_below(BYTES_MAX, OWN_BYTES_MAX, message, 1) {
                 Ok(()) => return,
                 Err(refused) => message = refused,
             }

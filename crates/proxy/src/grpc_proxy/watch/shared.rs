@@ -4,17 +4,20 @@
 //! has caught up, it joins an equal shared watch, or offers its own for sharing. A watcher with a slow client leaves again,
 //! so that it delays no others. A watcher gets every event exactly once and in order, whichever watch delivers it.
 
+use super::logins::CommonStreams;
 use super::multiplex::Multiplexer;
-use super::outbox::{Outbox, Outgoing};
+use super::outbox::{Outbox, Outgoing, spare_bytes};
 use super::progress::Progress;
 use super::source::{RELAY_BYTES, Source, SourceEvent, WatchParams, event_revision, header_of};
 use super::upstream_call::EncodedResponse;
 use crate::grpc_proxy::Proxy;
 use crate::grpc_proxy::identity::ByIdentity;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_net::scheduler;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -96,6 +99,7 @@ pub(in crate::grpc_proxy) struct SharedWatches {
     by_params: Mutex<HashMap<Arc<WatchParams>, SharedWatch>>,
     serials: AtomicU64,
     pub(super) multiplexers: ByIdentity<Multiplexer>,
+    pub(super) common_streams: CommonStreams,
     /// The number of responses that sharing has saved the cluster.
     pub(in crate::grpc_proxy) events_coalesced: AtomicU64,
 }
@@ -275,7 +279,7 @@ async fn serve_dedicated(
             let _ = created.send(header);
         }
 
-        if !can_share || !source.is_in_sync {
+        if !can_share || !source.has_caught_up() {
             continue;
         }
         match proxy.shared_watches.join(watcher, &source) {
@@ -328,7 +332,11 @@ async fn serve_shared(proxy: Arc<Proxy>, mut source: Source, wake_up: Arc<Notify
             }
             Ok(SourceEvent::Nothing | SourceEvent::Created(_)) => {}
             Ok(SourceEvent::Events { encoded, first, last }) => {
-                let slow = broadcast_events(shared, last + 1, &encoded, first);
+                let count = || {
+                    let has_room = unattributed.can_buffer_response(encoded.body.len() + spare_bytes(&proxy));
+                    has_room.then(|| unattributed.track_response(encoded.body.clone()))
+                };
+                let slow = broadcast_events(shared, last + 1, &encoded, first, count);
                 proxy
                     .shared_watches
                     .events_coalesced
@@ -385,19 +393,27 @@ fn end_watchers(shared: Option<SharedWatch>, notify: impl FnMut(Watcher)) {
 }
 
 /// Queues the events for every watcher. Removes and returns the watchers of slow clients, which get none of these events.
+///
+/// A client that pauses may be the last to hold a response, although it pays only its part. So a long queue gets the body from
+/// `count`, which counts it against the budget until the last client has read it, or finds no room for that.
 fn broadcast_events(
     shared: &mut SharedWatch,
     next_revision: i64,
     encoded: &EncodedResponse,
     first: i64,
+    count: impl FnOnce() -> Option<Bytes>,
 ) -> Vec<Watcher> {
-    let sharers = shared.watchers.len();
+    let (sharers, counted) = (shared.watchers.len(), LazyCell::new(count));
+    let offer_counted = |watcher: &Watcher| {
+        let offer = |body| watcher.outbox.offer_counted(Outgoing::Response(watcher.id, body), sharers).is_ok();
+        first >= watcher.next_revision && Option::clone(&counted).is_some_and(offer)
+    };
     let mut leaving = Vec::new();
     for watcher in shared.watchers.values_mut() {
         if !watcher.is_canceled()
             && watcher
                 .unseen_events(encoded, first)
-                .is_none_or(|message| watcher.outbox.offer(message, sharers).is_ok())
+                .is_none_or(|message| watcher.outbox.offer(message, sharers).is_ok() || offer_counted(watcher))
         {
             watcher.next_revision = watcher.next_revision.max(next_revision);
         } else {

@@ -23,6 +23,7 @@ use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed};
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::grpc::watch_login::NEEDS_OWN_STREAM;
 use quorate_net::memory::{ConnectionHandle, MemoryPermit, Priority, Resource};
 use quorate_net::scheduler;
 use quorate_proto::Message;
@@ -126,7 +127,7 @@ pub(super) struct Source {
     cursor: WatchCursor,
     is_created: bool,
     /// Whether the watch had caught up with the member's revision at the last response.
-    pub(super) is_in_sync: bool,
+    is_in_sync: bool,
     multiplexer: Arc<Multiplexer>,
     connection: Option<Connection>,
     /// Keeps the last stream open while the watch is interrupted. The member knows its user even after the token has expired.
@@ -135,6 +136,8 @@ pub(super) struct Source {
     expects_large: bool,
     /// Whether the member is asked for the events from its present revision on, because it has not reached the cursor yet.
     starts_early: bool,
+    /// Whether the next stream may be common to several logins.
+    may_join: bool,
     awaits_progress: bool,
     backoff: Duration,
     /// The client that is charged for this watch's memory.
@@ -188,6 +191,7 @@ impl Source {
             last_stream: None,
             expects_large: false,
             starts_early: false,
+            may_join: true,
             awaits_progress: false,
             backoff: BACKOFF_MIN,
             client: client.clone(),
@@ -213,6 +217,11 @@ impl Source {
             }
             None => {}
         }
+    }
+
+    /// Returns whether the watch has passed on all that the member had. A response that has waited says nothing about the present.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.is_in_sync && !matches!(&self.connection, Some(Connection::Multiplexed(watch)) if watch.has_backlog())
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -253,6 +262,11 @@ impl Source {
 
         match next {
             Ok(NextResponse::Large { first }) => Ok(SourceEvent::Large { first }),
+            Ok(NextResponse::Buffered(encoded))
+                if encoded.response.cancel_reason.ends_with(&*NEEDS_OWN_STREAM.message) =>
+            {
+                self.retry(NEEDS_OWN_STREAM).await
+            }
             // The token has expired since the watch began, or authentication has been enabled. Only the client can get a token,
             // when it opens a new stream.
             Ok(NextResponse::Buffered(encoded))
@@ -350,7 +364,7 @@ impl Source {
             if self.starts_early {
                 create.start_revision = 0;
             }
-            let subscription = self.multiplexer.subscribe(&self.proxy, &self.client, create);
+            let subscription = self.multiplexer.subscribe(&self.proxy, &self.client, create, self.may_join);
             self.last_stream = Some(subscription.stream.clone());
             Connection::Multiplexed(subscription)
         });
@@ -383,6 +397,7 @@ impl Source {
     async fn retry(&mut self, status: Status) -> Result<SourceEvent, Status> {
         self.connection = None;
         self.is_in_sync = false;
+        self.may_join = status != NEEDS_OWN_STREAM;
         if !is_retryable(&status, &self.params.metadata) {
             return Err(status);
         }
