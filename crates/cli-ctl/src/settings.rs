@@ -304,10 +304,10 @@ pub(crate) fn identity(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn read(line: &str, variables: &[(&str, &str)]) -> Result<Settings, Failure> {
+    pub(crate) fn read(line: &str, variables: &[(&str, &str)]) -> Result<Settings, Failure> {
         let flags: Vec<&'static Flag> = FLAGS.iter().collect();
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let mut values = Values::read(&flags, &arguments).expect("readable flags");

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	. "quorate/tests/harness"
@@ -74,15 +75,48 @@ func TestACallAtAProxyWaitsForAMember(t *testing.T) {
 	Must(t, <-result)
 }
 
-// A client that has a second proxy tries that one only after an error.
-func TestACallAtAProxyStopsWaitingInALongOutage(t *testing.T) {
+// ctl repeats a call by itself, so it can try another proxy.
+func TestACallMayAskAProxyNotToWait(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{NewServer(t, Programs(t).Server, "absent")})
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(t.Context(), "quorate-no-wait", "true"))
 	defer time.AfterFunc(ReadyLimit, cancel).Stop()
 	if _, err := pb.NewKVClient(proxy.Conn()).Put(ctx, &pb.PutRequest{Key: []byte("k")}); status.Code(err) != codes.Unavailable {
 		t.Errorf("a call without a deadline ends with %v", err)
+	}
+}
+
+// The budget holds the events once for all watchers that share a watch, and once more for the one that has a token.
+func TestAWatcherOfBothProxiesMayPauseAcrossACompaction(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	const writes = 1_000
+	member := Single(t, Programs(t).Server)
+	ctx, direct := patiently(t), Client(t, member)
+	var streams []pb.Watch_WatchClient
+	for binary, flag := range map[string]string{Programs(t).Peer: "--data-dir=" + t.TempDir(), Programs(t).Server: "--quorate-client-memory-bytes=268435456"} {
+		proxy, _ := grpcProxy(t, binary, []*Server{member}, flag)
+		for _, ctx := range []context.Context{withToken(ctx, "ignored"), ctx, ctx, ctx, ctx, ctx} {
+			stream, _ := watchAll(t, ctx, narrowConn(t, proxy), &pb.WatchCreateRequest{Key: []byte("k")})
+			streams = append(streams, stream)
+		}
+	}
+	for range writes {
+		_, err := direct.Put(ctx, "k", strings.Repeat("v", 15_000))
+		Must(t, err)
+	}
+	_, err := direct.Compact(ctx, writes+1, clientv3.WithCompactPhysical())
+	Must(t, err)
+
+	for _, stream := range streams {
+		for next := int64(2); next <= writes+1; {
+			reply, err := stream.Recv()
+			if err != nil || reply.Canceled || reply.Events[0].Kv.ModRevision != next {
+				t.Fatalf("at revision %d: compacted at %d, %v", next, reply.GetCompactRevision(), err)
+			}
+			next += int64(len(reply.Events))
+		}
 	}
 }
 

@@ -7,6 +7,8 @@
 //! the cluster has them again, or for [`LEASE_GRACE_S`] if they had a lease. A restore, a recovery, an import or a forced cluster is
 //! an operator's order, so its data is followed.
 
+mod probe;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,6 +21,7 @@ use quorate_proto::quoratepb::StatusQueryReply;
 use ring::digest::{SHA256, digest};
 use tokio::time::{sleep, timeout};
 
+use self::probe::Finding;
 use super::only_cluster::about;
 use super::pages::range_of;
 use super::server_error::is_future_revision;
@@ -28,8 +31,8 @@ use quorate_cli_common::notice;
 use quorate_cli_common::watch_reply::WatchReply;
 use quorate_go_compat::{counted, word};
 
-/// The pause between two looks at the cluster behind a watch.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The limit for reading the events since an earlier process.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long a lost key with a lease waits for its owner to write it again, s. Its TTL was lost with the lease.
 const LEASE_GRACE_S: u64 = 60;
 
@@ -54,8 +57,7 @@ pub(crate) struct WatchCache {
     /// The comparison with the cluster that is under way. It is kept here, so that a caller that drops [`Self::next`] does not
     /// begin a long read again.
     survey: Option<BoxFuture<'static, Result<Survey, CallError>>>,
-    /// See [`await_replacement`].
-    probe: Option<BoxFuture<'static, ()>>,
+    probe: Option<BoxFuture<'static, Finding>>,
 }
 
 /// The circumstances under which keys were lost.
@@ -152,23 +154,25 @@ impl WatchCache {
         deadline: Deadline,
     ) -> Result<(Self, pb::RangeResponse), Failure> {
         let read = client.call(range.clone(), deadline).await?;
-        let watch = watch_after(&client, &range, &read);
         let origin = Origin::of(&read, &mut client, deadline).await?;
-        let cache = Self {
+        Ok((Self::new(client, range, origin, &read), read))
+    }
+
+    fn new(client: Client, range: pb::RangeRequest, origin: Origin, read: &pb::RangeResponse) -> Self {
+        Self {
+            watch: watch_after(&client, &range, read),
             client,
             range,
-            cached: by_key(&read),
+            cached: by_key(read),
             lost: Keys::new(),
             loss: Loss::default(),
             keeps_lost: false,
             origin,
-            watch,
             filter: |_| true,
             revision: read.header.unwrap_or_default().revision,
             survey: None,
             probe: None,
-        };
-        Ok((cache, read))
+        }
     }
 
     /// Makes [`Self::next`] skip a watch response unless one of its keys passes `filter` before or after the change.
@@ -241,7 +245,7 @@ impl WatchCache {
             // A key that was written since is no longer lost, even if it is deleted by now. Where the events cannot be read, it stays lost.
             let forget = |event: Event| drop(event.kv.and_then(|kv| self.lost.remove(&kv.key)));
             let replay = super::history::read(&self.client, &self.range, revision + 1, self.revision, forget);
-            let _ = timeout(PROBE_INTERVAL, replay).await;
+            let _ = timeout(REPLAY_TIMEOUT, replay).await;
         }
         if self.loss.leases_end_s <= unix_s() {
             self.end_lost_leases();
@@ -292,17 +296,15 @@ impl WatchCache {
                 }
             }
 
-            let probe = self.probe.get_or_insert_with(|| {
-                let (client, key) = (self.client.clone().already_reported(), self.range.key.clone());
-                Box::pin(await_replacement(client, key, self.origin, self.revision))
-            });
             let grace = Duration::from_secs(self.loss.leases_end_s.saturating_sub(unix_s()));
             let reply = tokio::select! {
-                reply = self.watch.next() => reply,
-                () = probe, if self.keeps_lost => {
-                    self.begin_survey(false);
-                    continue;
-                }
+                reply = self.next_reply() => match reply {
+                    Some(reply) => reply,
+                    None => {
+                        self.begin_survey(false);
+                        continue;
+                    }
+                },
                 () = sleep(grace), if self.lost.values().any(|kv| kv.lease != 0) => match self.end_lost_leases() {
                     ended if ended.events.is_empty() => continue,
                     ended => return Ok(ended),
@@ -335,6 +337,25 @@ impl WatchCache {
             if is_reported {
                 return Ok(reply);
             }
+        }
+    }
+
+    /// Waits for a reply of the watch. Returns `None` if the cluster behind the watch was replaced.
+    async fn next_reply(&mut self) -> Option<WatchReply> {
+        loop {
+            let probe = self.probe.get_or_insert_with(|| {
+                let looks = probe::looks(self.watch.client(), self.range.key.clone());
+                Box::pin(probe::first_finding(looks, self.origin.timeline, self.revision))
+            });
+            let finding = tokio::select! {
+                reply = self.watch.next() => return Some(reply),
+                finding = probe, if self.keeps_lost => finding,
+            };
+
+            let Finding::Silent { since } = finding else { return None };
+            self.watch.interrupt(since);
+            // The survey after the watch's resumption ends this.
+            self.probe = Some(Box::pin(probe::silence()));
         }
     }
 
@@ -438,23 +459,6 @@ impl Known {
     }
 }
 
-/// Returns when the cluster has another timeline, or its revision has gone back. A proxy keeps a watch open through that, and lets
-/// it wait for a revision of the old history.
-async fn await_replacement(mut client: Client, key: Bytes, known: Origin, mut revision: i64) {
-    let count = pb::RangeRequest { key, count_only: true, ..Default::default() };
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        // A watch may outlive its login or its permission. Only the end of the watch ends the command.
-        let Ok(read) = client.call(count.clone(), None).await else { continue };
-        let Ok(Origin { timeline, .. }) = Origin::of(&read, &mut client, None).await else { continue };
-
-        let earlier = std::mem::replace(&mut revision, read.header.unwrap_or_default().revision);
-        if revision < earlier || timeline != 0 && timeline != known.timeline {
-            return;
-        }
-    }
-}
-
 fn unix_s() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
@@ -517,6 +521,27 @@ pub(crate) fn as_events(read: &pb::RangeResponse) -> WatchReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Settings;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_lost_keys_with_leases_end_after_the_grace() {
+        let settings = crate::settings::tests::read("--endpoints=unix:///nosuch/s", &[]).unwrap();
+        let client = Client::new(&Settings { is_long_running: true, ..settings.quiet() }.into()).await.unwrap();
+        let kv = |(key, lease): (&'static str, i64)| KeyValue { key: key.into(), lease, ..Default::default() };
+        let kvs = [("alive", 1), ("lost", 2), ("plain", 0)].map(kv);
+        let read = pb::RangeResponse { kvs: kvs.to_vec(), ..Default::default() };
+        let origin = Origin { cluster_id: 1, timeline: 1, has_inherited: false };
+        let mut cache = WatchCache { keeps_lost: true, ..WatchCache::new(client, Default::default(), origin, &read) };
+        cache.lose(lost_among(kvs[1..].iter().map(identity), &Keys::new()), 1);
+
+        let (began, grace) = (Instant::now(), Duration::from_secs(LEASE_GRACE_S));
+        let ended = timeout(2 * grace, cache.next()).await.expect("the grace ends").unwrap();
+        assert!(began.elapsed() > grace / 2);
+        assert_eq!(ended.events, [deletion(&"lost".into(), 0)]);
+        assert!(cache.keys().keys().eq(["alive", "plain"]) && cache.lost_keys().eq(["plain"]));
+        assert!(timeout(2 * grace, cache.next()).await.is_err());
+    }
 
     #[test]
     fn a_cached_key_keeps_none_of_its_response() {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
+use quorate_net::client::balancer::{NO_ENDPOINT_REACHED, NO_WAIT_KEY};
 use quorate_net::client::call::{Leader, Retry, TOKEN_KEY};
 use quorate_net::client::channel::Channel;
 use quorate_net::client::channel_error::ChannelError;
@@ -159,9 +160,11 @@ impl Client {
         self.call(request, self.command_deadline()).await
     }
 
-    /// The same client, which does not report its next wait for a connection, because another one does.
-    pub(crate) fn already_reported(self) -> Self {
-        Self { waiting: Some((Instant::now(), true)), ..self }
+    /// The same client, which stays with its present endpoint and reports nothing.
+    pub(crate) fn pinned(self) -> Self {
+        let route =
+            Endpoints { targets: vec![self.route.targets[self.preferred].clone()], tls: self.route.tls.clone() };
+        Self { settings: Arc::new(self.settings.quiet()), route: Arc::new(route), preferred: 0, ..self }
     }
 
     /// Returns whether this client has ever had a connection.
@@ -272,6 +275,8 @@ impl Client {
         loop {
             let channel = self.connection(retry_deadline.or_else(retry_timeout_end)).await?;
             let mut metadata = self.metadata(deadline);
+            // This loop waits instead of a proxy, because it can try other endpoints and tell the user why it waits.
+            metadata.insert(NO_WAIT_KEY, HeaderValue::from_static("true"));
             // A member that is cut off would keep the request until its time is over, although another one could serve it.
             let endpoints = self.route.targets.len();
             let requires_leader = match call.leader {
@@ -310,7 +315,10 @@ impl Client {
                     *refusal = Some(error.clone());
                     match call.retry {
                         Retry::UntilDeadline => true,
-                        Retry::OnlyIfUnapplied => is_unprocessed || endpoints > 1 && is_rejected_unapplied(&error),
+                        Retry::OnlyIfUnapplied if is_unprocessed || error.message.starts_with(NO_ENDPOINT_REACHED) => {
+                            true
+                        }
+                        Retry::OnlyIfUnapplied => endpoints > 1 && is_rejected_unapplied(&error),
                     }
                 }
                 None => false,

@@ -24,9 +24,8 @@ const TOKEN_ERRORS: [&str; 3] =
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 /// The beginnings of refusals that come before a write is proposed, and that another member may not give.
-const MEMBER_CANNOT_WRITE: [&str; 5] = [
+const MEMBER_CANNOT_WRITE: [&str; 4] = [
     "etcdserver: no leader",
-    quorate_net::client::balancer::NO_ENDPOINT_REACHED,
     "quorate: this member refuses writes",
     "quorate: this member is left behind",
     NOT_FOR_LEARNERS,
@@ -48,7 +47,7 @@ pub(super) struct RetryState {
     count: u32,
     /// The logins since the last error of another kind.
     logins: u32,
-    since: Option<Instant>,
+    pub(super) since: Option<Instant>,
     is_reported: bool,
 }
 

@@ -11,7 +11,7 @@ use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use quorate_proto::method::Method;
 use tokio::sync::broadcast;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Client;
 use super::retry::RetryState;
@@ -100,6 +100,16 @@ impl Watch {
     /// Returns a client of the member that serves the watch.
     pub(crate) fn client(&self) -> Client {
         self.client.clone()
+    }
+
+    /// Treats the stream as broken, because no member has answered at its endpoint `since` then. A watch without a connection
+    /// has noticed that by itself.
+    pub(crate) fn interrupt(&mut self, since: Instant) {
+        if self.client.channel.is_some() && self.error.is_none() {
+            let message = format!("no member answers at {}", self.client.route.targets[self.client.preferred].name);
+            self.error = Some(CallError { code: Code::Unavailable, message });
+            self.retries.since.get_or_insert(since);
+        }
     }
 
     /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.

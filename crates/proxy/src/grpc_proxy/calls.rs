@@ -15,7 +15,7 @@ use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST};
 use hyper::body::Incoming;
-use quorate_net::client::balancer::NO_ENDPOINT_REACHED;
+use quorate_net::client::balancer::{NO_ENDPOINT_REACHED, NO_WAIT_KEY};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
 use quorate_net::grpc::head::CallHead;
@@ -37,8 +37,6 @@ use tokio::time::{Instant, sleep};
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A larger request is not cached, since the cache keeps it.
 const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
-/// Calls wait through the restart of a member. In a longer outage they fail at once, so that clients move to another proxy.
-const OUTAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The first and the longest pause of a call that waits for a member to become reachable.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -118,27 +116,19 @@ fn forwarded_headers(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-/// Repeats a call that has reached no member, as etcd's proxy waits for a connection. That ends at the caller's deadline, or once the
-/// outage has lasted for [`OUTAGE_WAIT_MAX`]. A health check fails at once.
+/// Repeats a call that has reached no member until the caller's deadline, as etcd's proxy waits for a connection. etcd's client would
+/// not repeat a write after an error. A health check fails at once, and so does a call that asks for it.
 async fn when_reachable(call: ProxiedCall<'_>, limit: Option<Duration>, stopping: Stopping) -> Result<Reply, Status> {
+    let may_wait = call.method.service() != Method::HealthCheck.service() && !call.metadata.contains_key(NO_WAIT_KEY);
     let (started, mut pause) = (Instant::now(), PAUSE_MIN);
     loop {
-        let outcome = unary(call.clone()).await;
-        if !outcome.as_ref().is_err_and(|status| status.message.starts_with(NO_ENDPOINT_REACHED)) {
-            // These two may have been answered without a member.
-            if !matches!(call.method, Method::Range | Method::MemberList) {
-                *call.proxy.outage_start.lock() = None;
-            }
-            return outcome;
-        }
-
-        let outage = call.proxy.outage_start.lock().get_or_insert_with(Instant::now).elapsed();
-        if outage > OUTAGE_WAIT_MAX
-            || call.method.service() == Method::HealthCheck.service()
-            || limit.is_some_and(|limit| started.elapsed() + pause >= limit)
-            || *stopping.borrow()
-        {
-            return outcome;
+        match unary(call.clone()).await {
+            Err(status)
+                if may_wait
+                    && status.message.starts_with(NO_ENDPOINT_REACHED)
+                    && limit.is_none_or(|limit| started.elapsed() + pause < limit)
+                    && !*stopping.borrow() => {}
+            outcome => return outcome,
         }
         sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);

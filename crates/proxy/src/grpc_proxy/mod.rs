@@ -80,8 +80,6 @@ struct Proxy {
     newest_revision: Option<AtomicI64>,
     /// The lease under which this proxy is registered.
     registration_lease: Mutex<Option<i64>>,
-    /// When a call first reached no member, unless a later one has reached one.
-    outage_start: Mutex<Option<tokio::time::Instant>>,
     /// The number of started calls, by method.
     calls: [Counter; Method::ALL.len()],
     /// The dialer for the members' HTTP pages.
@@ -129,7 +127,6 @@ async fn run(flags: &Values) -> Result<(), String> {
         renewers: identity::ByIdentity::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
         registration_lease: Mutex::default(),
-        outage_start: Mutex::default(),
         calls: std::array::from_fn(|_| Counter::default()),
         pages_dialer: dialer(Protocol::Http1)?,
         settings,
