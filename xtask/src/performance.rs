@@ -30,6 +30,7 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
     };
     provide("QUORATE_BIN", &shipped::build_program)?;
     provide("PEER_BIN", &|| peer("etcd-peer"))?;
+    provide("PEER_CTL", &|| peer("etcdctl-peer"))?;
     provide("PEER_UTL", &|| peer("etcdutl-peer"))?;
     provide("OLD_ETCD", &go::old_etcd)?;
     if arguments.contains(&"costs") {

@@ -65,8 +65,8 @@ func chart(bars []bar) []byte {
 		significant(worst.share.median), html.EscapeString(worst.name), significant(best.share.median), html.EscapeString(best.name))
 	c.WriteString(`<rect width="100%" height="100%" rx="6" fill="#fff"/>` + "\n")
 	c.text(margin, 24, textColor, `font-size="15" font-weight="bold"`, title)
-	c.text(margin, 42, noteColor, "", "One member each; shorter is better. "+method)
-	c.text(margin, c.plotBottom+heightBelowPlot-margin, noteColor, "", "Writes include their later compression. "+floorMeaning)
+	c.text(margin, 42, noteColor, "", "One member, proxy or command each; shorter is better. "+method)
+	c.text(margin, c.plotBottom+heightBelowPlot-margin, noteColor, "", "Writes include their later compression. v2 is compared with etcd 3.4. "+floorMeaning)
 
 	c.grid()
 	for row, b := range bars {

@@ -1,6 +1,6 @@
 // Command performance measures Quorate beside etcd and makes the tables and the chart of docs/performance.md. It judges nothing.
 //
-// QUORATE_BIN, PEER_BIN, PEER_UTL, OLD_ETCD and LAST_RELEASE name the programs. Members listen on loopback, and their data lies below TMPDIR.
+// QUORATE_BIN, PEER_BIN, PEER_CTL, PEER_UTL, OLD_ETCD and LAST_RELEASE name the programs. Members listen on loopback, and their data lies below TMPDIR.
 package main
 
 import (
@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -21,8 +22,9 @@ import (
 var (
 	runs         = flag.Int("runs", 3, "how often each program does the work of a table, unless that is one of gigabytes")
 	scale        = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
-	budget       = flag.Duration("budget", 40*time.Minute, "time for all parts; one that exceeds its share prints the rows that it has")
-	chartPath    = flag.String("chart", "", "file for the chart of the part workloads (default docs/pictures/cpu-share.svg, and none with -scale)")
+	budget       = flag.Duration("budget", 45*time.Minute, "time for all parts; one that exceeds its share prints the rows that it has")
+	chartPath    = flag.String("chart", "", "file for the chart of the part workloads (default docs/pictures/cpu-share.svg, and none with -scale or -group)")
+	onlyGroup    = flag.String("group", "", "the only group that the part workloads runs: "+strings.Join(groupNames(), ", "))
 	gigabytes    = flag.Float64("gigabytes", 10, "size of the store in the part pods")
 	rollingNodes = flag.Int("nodes", 5000, "size of the store in the part rolling, in Kubernetes nodes")
 	fillTime     = flag.Duration("fill", 10*time.Minute, "how long the part rolling may add pods to the store of each program")
@@ -42,7 +44,7 @@ type part struct {
 func defaultParts() []part {
 	repeats := float64(*runs)
 	return []part{
-		{"workloads", "the CPU of one member on each kind of work; draws the chart", workloads, 2.2 * repeats},
+		{"workloads", "the CPU on each kind of work and through each interface; draws the chart", workloads, 3.2 * repeats},
 		{"kubernetes", "the load of 500 and 2,000 nodes", kubernetes, 2.5 * repeats},
 		{"largest", "the highest sustainable rate of Kubernetes' writes", largestLoad, 2.4 * repeats},
 		{"calls", "the Go client's calls, and the loss of the leader", calls, 1.2 * repeats},
@@ -72,7 +74,7 @@ func printUsage() {
 	}
 
 	log.Print("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [PART...]")
-	log.Print("\nThe default parts also need PEER_UTL and OLD_ETCD, and costs needs LAST_RELEASE.")
+	log.Print("\nThe default parts also need PEER_CTL, PEER_UTL and OLD_ETCD, and costs needs LAST_RELEASE.")
 	log.Print("`cargo xtask performance` builds each of these programs unless its variable is set.")
 	list("The default parts:", defaultParts())
 	list("The other parts run only if they are named, and only once:", optionalParts())
@@ -87,7 +89,8 @@ func chosenParts() (chosen []part) {
 			chosen = append(chosen, p)
 		}
 	}
-	if len(chosen) < flag.NArg() || *runs < 1 || os.Getenv("QUORATE_BIN") == "" {
+	isGroup := *onlyGroup == "" || slices.Contains(groupNames(), *onlyGroup)
+	if len(chosen) < flag.NArg() || !isGroup || *runs < 1 || os.Getenv("QUORATE_BIN") == "" {
 		printUsage()
 		os.Exit(1)
 	}
@@ -99,8 +102,8 @@ func chosenParts() (chosen []part) {
 
 // These are the measured programs, and Quorate under the names that offer its tools.
 var (
-	quorate, etcd, oldEtcd subject
-	tools, etcdutl         string
+	quorate, etcd, oldEtcd  subject
+	tools, etcdctl, etcdutl string
 )
 
 func main() {
@@ -153,8 +156,9 @@ func findPrograms(r *run) {
 
 	// Quorate chooses its program by the name that it is called by.
 	directory := r.TempDir()
-	quorate, tools, etcdutl = subject{"Quorate", directory + "/etcd"}, directory+"/quorate", directory+"/etcdutl"
-	for _, link := range []string{quorate.binary, tools, etcdutl} {
+	quorate = subject{"Quorate", directory + "/etcd"}
+	tools, etcdctl, etcdutl = directory+"/quorate", directory+"/etcdctl", directory+"/etcdutl"
+	for _, link := range []string{quorate.binary, tools, etcdctl, etcdutl} {
 		r.must(os.Symlink(binary, link))
 	}
 
@@ -162,6 +166,14 @@ func findPrograms(r *run) {
 	if oldEtcd.binary == "" {
 		oldEtcd.binary = filepath.Join(repository(), "target/test-bin/etcd-old")
 	}
+}
+
+// control returns the subject's etcdctl.
+func (r *run) control() string {
+	if r.subject == quorate {
+		return etcdctl
+	}
+	return harness.Programs(r).PeerControl
 }
 
 // utility returns the subject's etcdutl.

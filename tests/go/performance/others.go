@@ -24,17 +24,23 @@ func others(ctx context.Context) {
 func secured(r *run) {
 	// The puts write nearly all keys that the gets read.
 	const load = " --clients=256 --connections=16 --key-space=2000"
-	authority := harness.NewAuthority(r, "performance")
-	members := harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
-		r.configure(member)
-		own := authority.Issue("member", harness.For(member.Endpoint()))
-		// Logins are not the subject, so they get the lowest cost.
-		member.Secure(authority.Trusting(), "--cert-file="+own.CertFile, "--key-file="+own.KeyFile, "--bcrypt-cost=4")
-	}).Members
+	// Logins are not the subject, so they get the lowest cost.
+	member, authority := r.startSecured("--bcrypt-cost=4")
+	members := []*harness.Server{member}
 	addUser(r, r.clients(1, members...)[0])
 	access := []string{"--cacert=" + authority.File, "--user=bench:secret"}
 	r.throughput("put", members, "put"+load, access...)
 	r.throughput("get", members, "range"+load, access...)
+}
+
+// startSecured returns a fresh member that serves its clients over TLS.
+func (r *run) startSecured(flags ...string) (*harness.Server, *harness.Authority) {
+	authority := harness.NewAuthority(r, "performance")
+	return harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
+		r.configure(member, flags...)
+		own := authority.Issue("member", harness.For(member.Endpoint()))
+		member.Secure(authority.Trusting(), "--cert-file="+own.CertFile, "--key-file="+own.KeyFile)
+	}).Members[0], authority
 }
 
 // addUser enables authentication, with a user who may use the keys of `quorate bench`.

@@ -1,7 +1,7 @@
 package main
 
-// The part workloads looks for the work on which Quorate saves least. It measures the CPU of one member on many kinds of work, and
-// chart.go draws the result. The kinds that store and read values are in workloads_values.go, and the others in workloads_clients.go.
+// The part workloads looks for the work on which Quorate saves least. It measures the CPU on many kinds of work, which the files
+// workloads_*.go hold, and chart.go draws the result.
 
 import (
 	"context"
@@ -17,32 +17,54 @@ import (
 )
 
 // floorMark ends the name of a kind in which neither program has much to save.
-const floorMark, floorMeaning = " †", "† Mostly system calls or a checksum, in both programs."
+const floorMark, floorMeaning = " †", "† Mostly system calls or cryptography, in both programs."
+
+// A group is a list of kinds that run in order on one fresh member. Later kinds read what earlier ones have written.
+type group struct {
+	name    string
+	measure func(*run)
+}
+
+func groups() []group {
+	plain := func(kinds func(*workload)) func(*run) {
+		return func(r *run) { kinds(r.workloadOn(r.start(1).Members[0])) }
+	}
+	return []group{
+		{"random", plain(func(w *workload) { w.largeValues("random bytes", randomBytes()) })},
+		{"text", plain(func(w *workload) { w.largeValues("text", jsonText()) })},
+		{"small", plain((*workload).smallValues)},
+		{"pods", plain((*workload).storedPods)},
+		{"watchers", plain((*workload).manyWatchers)},
+		{"calls", plain((*workload).manyCalls)},
+		{"json", plain((*workload).jsonGateway)},
+		{"v2", v2Keys},
+		{"processes", plain((*workload).otherProcesses)},
+		{"tls", withTLS},
+		{"logins", plain((*workload).logins)},
+		{"locks", plain((*workload).locks)},
+	}
+}
+
+func groupNames() (names []string) {
+	for _, g := range groups() {
+		names = append(names, g.name)
+	}
+	return names
+}
 
 func workloads(ctx context.Context) {
-	groups := []func(*workload){
-		func(w *workload) { w.largeValues("random bytes", randomBytes()) },
-		func(w *workload) { w.largeValues("text", jsonText()) },
-		(*workload).smallValues,
-		(*workload).storedPods,
-		(*workload).manyWatchers,
-		(*workload).manyCalls,
-	}
-	found := table(ctx, "CPU of one member for each call, event or whole task", func(r *run) {
-		for _, group := range groups {
-			r.apart(func(r *run) {
-				member := r.start(1).Members[0]
-				w := &workload{r, member, r.clients(1, member)[0]}
-				r.awaitRest(member)
-				group(w)
-			})
+	found := table(ctx, "CPU of one member, proxy or command for each call, event or whole task", func(r *run) {
+		for _, g := range groups() {
+			if *onlyGroup == "" || *onlyGroup == g.name {
+				r.apart(g.measure)
+			}
 		}
 	}, quorate, etcd)
 	fmt.Printf("\n%s\n", floorMeaning)
 	drawShares(found)
 }
 
-// drawShares replaces the manual's chart only with figures of the full size.
+// drawShares replaces the manual's chart only with all figures, of the full size.
 func drawShares(found results) {
 	var bars []bar
 	for _, f := range found.rows() {
@@ -51,7 +73,7 @@ func drawShares(found results) {
 		}
 	}
 	path := *chartPath
-	if path == "" && *scale == 1 {
+	if path == "" && *scale == 1 && *onlyGroup == "" && !anyFailed {
 		path = filepath.Join(repository(), "docs/pictures/cpu-share.svg")
 	}
 	if path == "" || len(bars) == 0 {
@@ -66,11 +88,17 @@ func drawShares(found results) {
 	log.Printf("the chart is in %s", path)
 }
 
-// A workload is a fresh member, on which a group of kinds runs in order. Later kinds read what earlier ones have written.
+// A workload is the member of a group, with a client.
 type workload struct {
 	*run
 	member *harness.Server
 	client *clientv3.Client
+}
+
+func (r *run) workloadOn(member *harness.Server) *workload {
+	w := &workload{r, member, r.clients(1, member)[0]}
+	r.awaitRest(member)
+	return w
 }
 
 // reading adds the member's CPU time during the work, divided by the number of things that the name tells of.

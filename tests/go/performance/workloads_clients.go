@@ -77,15 +77,17 @@ func (w *workload) manyCalls() {
 	w.keepAlives("keep-alive on 100 connections"+floorMark, leases, renewals{streams: 100, callers: 8, batches: 3000, batchSize: 1})
 	w.keepAlives("keep-alive, one at a time"+floorMark, leases, renewals{streams: 1, callers: 1, batches: 500, batchSize: 1})
 
-	w.reads("connect, get and disconnect", 4, scaled(1000), func(int) error {
-		client, err := clientv3.New(w.clientConfig(w.member))
-		if err != nil {
-			return err
-		}
-		defer client.Close()
-		_, err = client.Get(w.ctx, smallKey(0))
+	w.reads("connect, get and disconnect", 4, scaled(1000), func(int) error { return w.connectAndGet() })
+}
+
+func (w *workload) connectAndGet() error {
+	client, err := clientv3.New(w.clientConfig(w.member))
+	if err != nil {
 		return err
-	})
+	}
+	defer client.Close()
+	_, err = client.Get(w.ctx, smallKey(0))
+	return err
 }
 
 // renewals are sent in batches. A caller takes the stream that has waited longest, and returns it when the batch is answered.

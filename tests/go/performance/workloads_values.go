@@ -4,17 +4,12 @@ package main
 // cannot save CPU by leaving something out.
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -185,24 +180,8 @@ func (w *workload) pages(name, prefix string, limit, keys int) {
 }
 
 func (w *workload) listAsJSON(keys keySet, prefix string) {
-	request, err := json.Marshal(map[string][]byte{"key": []byte(prefix), "range_end": []byte(clientv3.GetPrefixRangeEnd(prefix))})
-	w.must(err)
-	count, url := keys.countBelow(prefix), cmp.Or(w.member.PagesURL, w.member.ClientURL)+"/v3/kv/range"
-	client := &http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableCompression: true}}
-	defer client.CloseIdleConnections()
-
-	w.reads("list "+grouped(count)+" small keys as JSON", 1, 5, func(int) error {
-		reply, err := client.Post(url, "application/json", bytes.NewReader(request))
-		if err != nil {
-			return err
-		}
-		defer reply.Body.Close()
-		var list struct{ Kvs []struct{} }
-		if err := json.NewDecoder(reply.Body).Decode(&list); err != nil {
-			return err
-		}
-		return expect("keys", len(list.Kvs), count)
-	})
+	count, request := keys.countBelow(prefix), asJSON("key", prefix, "range_end", clientv3.GetPrefixRangeEnd(prefix))
+	w.reads("JSON: list "+grouped(count)+" small keys", 1, 5, func(int) error { return w.exchange("POST", "/v3/kv/range", request, count) })
 }
 
 // replay gives each prefix a watcher from the first revision, on a connection of its own, and repeats that so many times.
