@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State};
 
-use super::limits::FILTER_FUEL;
+use super::limits::{FILTER_FUEL, FILTER_FUEL_WEIGHT};
 use super::values::{
     Binary, OperandUse, ensure_present, ensure_usable, invalid, number, parse_bool, with_json_literals,
 };
@@ -41,12 +41,14 @@ const TESTS: [(OperandUse, &str); 5] = [
 pub(super) fn add(environment: &mut Environment<'_>) {
     for (kind, name) in LENIENT_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            BUILT_IN.empty_state().apply_filter(name, &kind.prepare(state, values(arguments))?)
+            let arguments = kind.prepare(state, values(arguments))?;
+            apply_built_in(state, name, &arguments)
         });
     }
     for (count, name) in WRITING_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            write(name, count, &OperandUse::Text.prepare(state, values(arguments))?)
+            let arguments = OperandUse::Text.prepare(state, values(arguments))?;
+            write(state, name, count, &arguments)
         });
     }
     for name in ["sort", "min", "max"] {
@@ -74,12 +76,20 @@ fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
     arguments.0.into_iter().map(ValueOrKwargs::into_value).collect()
 }
 
+/// Runs one of the engine's own filters, and charges the rendering for its work.
+fn apply_built_in(state: &State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
+    let mut inner = BUILT_IN.empty_state();
+    let result = inner.apply_filter(name, arguments);
+    state.consume_fuel(inner.fuel_levels().map_or(0, |(consumed, _)| consumed * FILTER_FUEL_WEIGHT))?;
+    result
+}
+
 /// Runs a filter that writes its first `count` arguments as text.
-fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
+fn write(state: &State<'_, '_>, name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
     let (texts, options) = arguments.split_at(count.min(arguments.len()));
     let as_text: Vec<Value> = texts.iter().map(with_json_literals).chain(options.iter().cloned()).collect();
 
-    let apply = |arguments: &[Value]| BUILT_IN.empty_state().apply_filter(name, arguments);
+    let apply = |arguments: &[Value]| apply_built_in(state, name, arguments);
     if let Ok(written) = apply(&as_text) {
         return Ok(written);
     }
@@ -118,7 +128,7 @@ fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<V
     }
 
     // This run also checks the options.
-    let as_texts = BUILT_IN.empty_state().apply_filter(name, arguments)?;
+    let as_texts = apply_built_in(state, name, arguments)?;
     let option = |name| options.last()?.get_attr(name).ok().filter(|value| !value.is_undefined());
     let is_set = |name| option(name).is_some_and(|value| value.is_true());
 

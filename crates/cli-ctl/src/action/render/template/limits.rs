@@ -1,6 +1,4 @@
-//! Bounds the memory and the stack of a template, so that a mistake in it ends in an error.
-//!
-//! A whole rendering has no fuel: the engine also charges for copied bytes, which a text that grows in a loop soon exhausts.
+//! Bounds the work, the memory and the stack of a template, so that a mistake in it ends in an error.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +13,12 @@ use super::values::invalid;
 const BYTES_MAX: usize = 128 << 20;
 /// The fuel for one call of a filter, which is enough for 64 MiB of JSON. A unit pays for 64 bytes.
 pub(super) const FILTER_FUEL: u64 = 8 * BYTES_MAX as u64 / 64;
+/// The fuel for a whole rendering. The engine charges for copied bytes, so a text that grows in a loop needs very much of it.
+pub(super) const FUEL: u64 = 20_000_000 * ROUND_FUEL;
+/// The additional fuel for a round of a loop or a call of a macro. Without it, a runaway loop would last for minutes.
+pub(super) const ROUND_FUEL: u64 = 250;
+/// A filter's own fuel counts this many times, because sorting and formatting take much longer than copying.
+pub(super) const FILTER_FUEL_WEIGHT: u64 = 16;
 /// The memory of an item of a list or map, beside its text.
 const ITEM_BYTES: usize = 32;
 /// The deepest nesting of lists and maps. It is above that of the JSON parser.

@@ -58,7 +58,7 @@ pub(super) fn check(path: &Path) -> Result<(), String> {
 
 /// Reads a template and renders it. `prefix` is the part that the keys lack.
 pub(super) fn render(path: &Path, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
-    render_text(&path.to_string_lossy(), &read(path)?, prefix, keys)
+    render_text(&path.to_string_lossy(), &read(path)?, prefix, keys, limits::FUEL)
 }
 
 fn read(path: &Path) -> Result<String, String> {
@@ -71,7 +71,7 @@ fn read(path: &Path) -> Result<String, String> {
     Ok(source)
 }
 
-fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
+fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>, fuel: u64) -> Result<String, String> {
     let entry = |name: &[u8], value: &[u8]| {
         let name = String::from_utf8_lossy(name).into_owned();
         let value = text_or_binary(&name, value);
@@ -84,6 +84,7 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
 
     let written = Arc::<Written>::default();
     let mut environment = environment(written.clone());
+    environment.set_fuel(Some(fuel));
     let (all, key_prefix) = (keys.clone(), prefix.to_owned());
     environment.add_function("instances", move |service: &str, options: Kwargs| {
         instances(&all.values, &key_prefix, service, &wanted_tags(&options)?)
@@ -91,7 +92,7 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
 
     operators::render(environment, name, source, variables, written).map_err(|error| {
         if error.kind() == ErrorKind::OutOfFuel {
-            return format!("{error}: the template takes too much memory");
+            return format!("{error}: the template takes too much memory or time");
         }
         let missing = keys.last_missing.lock().unwrap_or_else(PoisonError::into_inner);
         match may_be_missing_key(&error) && !missing.is_empty() {
@@ -191,6 +192,10 @@ mod tests {
     use super::*;
 
     fn rendered(source: &str) -> Result<String, String> {
+        rendered_with(source, limits::FUEL)
+    }
+
+    fn rendered_with(source: &str, fuel: u64) -> Result<String, String> {
         let keys: [(&[u8], &[u8]); 10] = [
             (b"debug", b"false"),
             (b"nine", b"9"),
@@ -203,7 +208,7 @@ mod tests {
             (b"web2/C", br#"{"Addr":"10.0.0.4:80"}"#),
             (b"web2/c", br#"{"Addr":"10.0.0.3:80"}"#),
         ];
-        render_text("page.html", source, "app/", &keys)
+        render_text("page.html", source, "app/", &keys, fuel)
     }
 
     #[test]
@@ -277,6 +282,24 @@ mod tests {
         let source = "{% set n = namespace(a='x' * 1000000) %}{% for i in range(4000) %}{% set n.a = n.a ~ 'y' %}{% endfor %}\
                       {{ n.a | length }}";
         assert_eq!(rendered(source).as_deref(), Ok("1004000"));
+    }
+
+    /// The test has a thousandth of the real fuel.
+    #[test]
+    fn loops_macros_and_filters_pay_for_their_work() {
+        let rounds = |count: u32, step: &str| format!("{{% for _ in range({count}) %}}{step}{{% endfor %}}");
+        let doubling = "{% macro m(n) %}{% if n %}{{ m(n - 1) }}{{ m(n - 1) }}{% endif %}{% endmacro %}{{ m(15) }}";
+        let sorting = format!("{{% set all = range(1000) | list %}}{}", rounds(100, "{% set _ = all | sort %}"));
+        for source in [&rounds(200, &rounds(200, "")), doubling, &sorting] {
+            let error = rendered_with(source, limits::FUEL / 1_000).expect_err(source);
+            assert!(error.contains("too much memory or time"), "{error}");
+        }
+        assert_eq!(rendered_with(&rounds(100, &rounds(150, "")), limits::FUEL / 1_000).as_deref(), Ok(""));
+
+        let nested = "{% for x in [[1, 2], 3, 4, 5] recursive %}{% if x == 3 %}{% continue %}{% elif x == 5 %}{% break %}\
+                      {% elif x is number %}{{ x }}{% else %}{{ loop(x) }}{% endif %}{% endfor %}\
+                      {% for x in [] %}{% else %}!{% endfor %}{% for x in [6, 7] if x > 6 %}{{ x }}{% endfor %}";
+        assert_eq!(rendered(nested).as_deref(), Ok("124!7"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use minijinja::machinery::{
 use minijinja::value::{Object, Rest, Value};
 use minijinja::{AutoEscape, Environment, Error, State};
 
-use super::limits::{Written, ensure_short, ensure_short_chains, ensure_small};
+use super::limits::{ROUND_FUEL, Written, ensure_short, ensure_short_chains, ensure_small};
 use super::values::{OperandUse, invalid, number};
 
 /// The filter of the trampolines.
@@ -21,6 +21,8 @@ const PREPARE: &str = "(operands)";
 const CHECK_RESULT: &str = "(result)";
 const CHECK_LITERAL: &str = "(literal)";
 const COUNT: &str = "(count)";
+/// The filter that charges for a round of a loop or a call of a macro.
+const CHARGE: &str = "(round)";
 /// The number that keeps a filter out of the engine's cache.
 const UNCACHED: u8 = u8::MAX;
 
@@ -44,6 +46,7 @@ pub(super) fn render(
     environment.add_filter(CHECK_RESULT, |value: Value| ensure_short(&value).map(|()| value));
     environment.add_filter(CHECK_LITERAL, |value: Value| ensure_small(&value).map(|()| value));
     environment.add_filter(COUNT, move |bytes: usize| written.add(bytes).map(|()| bytes));
+    environment.add_filter(CHARGE, |state: &State<'_, '_>| state.consume_fuel(ROUND_FUEL).map(|()| true));
     check(&environment, name, source)?;
 
     let source = without_constant_texts(&environment, &with_marked_numerals(&environment, source)?)?;
@@ -115,6 +118,8 @@ fn add_trampolines(instructions: &mut Instructions<'_>) {
             trampoline.extend([kind, apply(PREPARE, operands + 1), Instruction::UnpackList(operands.into())]);
         } else if let Instruction::EmitRaw(text) = &operator {
             trampoline.extend([Instruction::LoadConst(text.len().into()), apply(COUNT, 1), Instruction::DiscardTop]);
+        } else if matches!(operator, Instruction::Iterate(_) | Instruction::Return) {
+            trampoline.extend([apply(CHARGE, 0), Instruction::DiscardTop]);
         }
 
         let check = match &operator {
