@@ -4,8 +4,9 @@
 //!
 //! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
 //! - *Near*: watchers in the *near queue* get their next chunk of history. This queue holds watchers that are only
-//!   slightly behind, watchers that match many records, and watchers of single keys, whose records are found through the
-//!   key index. The first one waits for those that are just behind it in the history, so that they go on together.
+//!   slightly behind, watchers that match many records, and watchers of single keys. The key index finds the records
+//!   of a single key, and those of a few keys that no other waiting watcher wants. Otherwise the first watcher waits for those
+//!   that are just behind it in the history, so that they go on together.
 //! - *Far*: all other watchers use the *shared scan* (`SharedScan`), a single scan of the log from the lowest requested
 //!   revision to the newest. A watcher joins the scan at its own start revision and has caught up when the scan ends.
 //!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
@@ -49,6 +50,15 @@ struct Near {
 impl Near {
     fn stage(&self) -> Stage {
         Stage::Near { from: self.from, ticket: self.ticket }
+    }
+
+    fn is_single(&self) -> bool {
+        matches!(self.range.end, RangeEnd::Single)
+    }
+
+    fn shares_keys_with(&self, other: &Self) -> bool {
+        self.address != other.address
+            && (self.range.contains(&other.range.start) || other.range.contains(&self.range.start))
     }
 }
 
@@ -150,77 +160,88 @@ impl WatchHub {
             registry.near_reads += 1;
             (registry.next_near(), registry.published, registry.near_reads.is_multiple_of(READS_PER_FAIR_READ))
         });
-        match waiting.first() {
-            None => return false,
-            Some(first) if matches!(first.range.end, RangeEnd::Single) => {
-                self.read_keys(&waiting, published, cache, woken)
-            }
-            Some(first) => {
-                // Watchers at scattered revisions would each read the whole history, and push each other's out of the cache.
-                let is_just_behind = |from: &i64| !is_fair && first.from - from < history::RECORDS_MAX as i64;
-                let from = waiting.iter().map(|near| near.from).filter(is_just_behind).fold(first.from, i64::min);
-                self.read_together(&waiting, from, published, cache, woken)
+        let Some(first) = waiting.first() else { return false };
+        if !self.read_keys(&waiting, published, cache, woken) {
+            // Watchers at scattered revisions would each read the whole history, and push each other's out of the cache.
+            let is_just_behind = |from: &i64| !is_fair && first.from - from < history::RECORDS_MAX as i64;
+            let from = waiting.iter().map(|near| near.from).filter(is_just_behind).fold(first.from, i64::min);
+            self.read_together(&waiting, from, published, cache, woken);
+        }
+        true
+    }
+
+    /// Reads a bounded amount of history through the key index for one `waiting` watcher after the other, and queues the
+    /// events. It stops at a watcher that a scan of the log serves better. Returns false if that is the first one.
+    fn read_keys(&self, waiting: &[Near], published: i64, cache: &mut HistoryCache, woken: &mut Vec<Wake>) -> bool {
+        // Watchers that want the same key from the same revision share one read. Overlapping ranges share a scan.
+        let mut groups: BTreeMap<(&Bytes, i64), Vec<&Near>> = BTreeMap::new();
+        for near in waiting.iter().filter(|near| near.is_single()) {
+            groups.entry((&near.range.start, near.from)).or_default().push(near);
+        }
+
+        let mut bytes = 0;
+        for (position, first) in waiting.iter().enumerate() {
+            let group = if first.is_single() {
+                let Some(group) = groups.remove(&(&first.range.start, first.from)) else { continue };
+                group
+            } else if waiting.iter().any(|other| first.shares_keys_with(other))
+                || cache.has(&first.range, first.prev_kv, first.from)
+            {
+                return position > 0;
+            } else {
+                vec![first]
+            };
+
+            let Some(read_bytes) = self.read_group(first, group, published, cache, woken) else { return position > 0 };
+            bytes += read_bytes;
+            if bytes >= KEYS_BYTES {
+                break;
             }
         }
         true
     }
 
-    /// Reads a bounded amount of history for each of the `waiting` watchers, and queues the events. Each of these
-    /// watchers watches a single key.
-    fn read_keys(&self, waiting: &[Near], published: i64, cache: &mut HistoryCache, woken: &mut Vec<Wake>) {
-        // Watchers that want the same key from the same revision share one read.
-        let mut groups: BTreeMap<(&Bytes, i64), Vec<&Near>> = BTreeMap::new();
-        waiting.iter().for_each(|near| groups.entry((&near.range.start, near.from)).or_default().push(near));
-
-        let mut bytes = 0;
-        for first in waiting {
-            if bytes >= KEYS_BYTES {
-                break;
-            }
-            if let Some(group) = groups.remove(&(&first.range.start, first.from)) {
-                bytes += self.read_key(first, group, published, cache, woken);
-            }
-        }
-    }
-
-    /// Serves a group of watchers that all want the same history of one key as `first`. Returns the bytes that it read.
-    fn read_key(
+    /// Serves a group of watchers that all want the same history as `first`. Returns the bytes that it read, or `None` if
+    /// they watch too many keys for the key index.
+    fn read_group(
         &self,
         first: &Near,
         mut group: Vec<&Near>,
         published: i64,
         cache: &mut HistoryCache,
         woken: &mut Vec<Wake>,
-    ) -> usize {
-        // Events that no queue takes would have to be read again.
+    ) -> Option<usize> {
+        // Events that no queue takes would have to be read again. `next_near` parks the watchers of a full queue.
         let capacity = self.with_deferred_wakes(woken, |registry| {
             let streams = group.iter().filter_map(|near| registry.streams.get(&near.address.stream));
             streams.map(Stream::history_capacity).max().unwrap_or(0)
         });
-        let chunk = match cache.read_key(&self.core, &first.range.start, first.from, published, capacity) {
-            Ok(chunk) => chunk,
+        if capacity == 0 {
+            return Some(0);
+        }
+        let chunk = match cache.read_few_keys(&self.core, &first.range, first.from, published, capacity) {
+            Ok(chunk) => chunk?,
             Err(error) => {
                 self.fail_near(&group, error, woken);
-                return 0;
+                return Some(0);
             }
         };
 
         // All watchers get one event before any gets the next, so that a queue counts each event once.
         for events in lock_batches(&chunk.events) {
             self.with_deferred_wakes(woken, |registry| {
-                for event in events {
-                    let revision = RevisionSize::of(std::slice::from_ref(event));
+                for_each_revision(events, |event, revision| {
                     group.retain(|near| {
-                        let result = registry.offer(near.address, event, &revision, near.stage());
+                        let result = registry.offer(near.address, event, revision, near.stage());
                         matches!(result, OfferResult::Queued | OfferResult::Filtered)
                     });
-                }
+                });
             });
         }
         self.with_deferred_wakes(woken, |registry| {
             group.iter().for_each(|near| registry.leave_near(near, chunk.next, true))
         });
-        chunk.events.iter().map(|event| event.bytes()).sum()
+        Some(chunk.events.iter().map(|event| event.bytes()).sum())
     }
 
     /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that one

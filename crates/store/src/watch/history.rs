@@ -1,6 +1,6 @@
 //! Reads history for watchers that are behind, in chunks that are bounded in records and bytes.
 //!
-//! For a watcher of a single key, the key index names the records to read. For watchers of ranges, a part of the
+//! For a watcher of a few keys, the key index names the records to read. For other watchers, a part of the
 //! revision log is scanned once for all watchers that need it, and only their keys become events. A chunk always consists
 //! of whole revisions.
 
@@ -10,16 +10,24 @@ use crate::error::DiskError;
 use crate::kv::encode::{TAG_KEY, key_of, put_bytes};
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::union::KeyUnion;
-use crate::mvcc::state::Core;
-use crate::storage::key_index::Version;
+use crate::mvcc::state::{Core, key_work};
+use crate::storage::key_index::{KeyIndex, Version};
 use crate::storage::revlog::{Found, Scanned, SegmentSet};
 use bytes::Bytes;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::iter;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
 /// Limit on the records that one read of history (a [`Chunk`]) returns. A read exceeds it only to complete its last
 /// revision.
 pub(super) const RECORDS_MAX: usize = 4_096;
+
+/// The key index serves a range if a visit of all its keys costs at most this much, since each read repeats that visit.
+/// That allows about 200 keys, including deleted ones.
+const FEW_KEYS_WORK_MAX: u64 = 36 << 10;
 
 /// If the watchers of one scan have more separate ranges than this, it reads all keys. That bounds the cost of copying and
 /// comparing [`Wanted`].
@@ -84,22 +92,28 @@ pub(super) enum HistoryError {
     Replaced,
 }
 
-/// Reads the changes of a key from revision `from` to `to`, inclusive. Once the events would fill `bytes_max` bytes of a
-/// queue, or the read reaches `RECORDS_MAX` records, it completes the current revision and stops.
-pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Chunk, HistoryError> {
+/// Reads the changes of a range from revision `from` to `to`, inclusive, at the places that the key index names. Once the
+/// events would fill `bytes_max` bytes of a queue, or the read reaches `RECORDS_MAX` records, it completes the current
+/// revision and stops. Returns `None` if the range has too many keys.
+pub(super) fn of_few_keys(
+    core: &Core,
+    range: &KeyRange,
+    from: i64,
+    to: i64,
+    bytes_max: usize,
+) -> Result<Option<Chunk>, HistoryError> {
     trusted(core, from, || {
-        let (view, (versions, next)) = {
-            let state = core.state.read();
-            if from < state.compact_revision {
-                return Err(HistoryError::Compacted(state.compact_revision));
-            }
-            let versions = state.index.get(key);
-            let first = versions.partition_point(|version| version.main < from);
-            (state.view.clone(), versions_for_chunk(versions.range(first..versions.len()), to, bytes_max))
-        };
+        let state = core.state.read();
+        if from < state.compact_revision {
+            return Err(HistoryError::Compacted(state.compact_revision));
+        }
+        let Some(keys) = changed_keys(&state.index, range, from) else { return Ok(None) };
+        let (changes, next) = changes_for_chunk(merged(&state.index, &keys, from), to, bytes_max);
+        let view = state.view.clone();
+        drop(state);
 
-        let mut events = Vec::with_capacity(versions.len());
-        for version in versions {
+        let mut events = Vec::with_capacity(changes.len());
+        for (key, version) in changes {
             let read = view.read(version.location);
             let unread_sub = (read.is_err() && !version.is_deletion()).then_some(version.sub);
             let key_value = read.map_or_else(|_| only_key(key), |record| record.key_value);
@@ -109,7 +123,50 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
             event.unread_sub = unread_sub;
             events.push(Arc::new(event));
         }
-        Ok(Chunk { events, next, skipped: 0 })
+        Ok(Some(Chunk { events, next, skipped: 0 }))
+    })
+}
+
+/// Returns the keys of a range that have changed from revision `from` on, unless the range has too many keys to look at.
+fn changed_keys(index: &KeyIndex, range: &KeyRange, from: i64) -> Option<Vec<Vec<u8>>> {
+    if index.count_live(range) * key_work(&[]) > FEW_KEYS_WORK_MAX {
+        return None;
+    }
+
+    // The count leaves out deleted keys. The first key is taken however long it is.
+    let (mut changed, mut work) = (Some(Vec::new()), 0);
+    index.walk(range, &mut |key, versions| {
+        changed.take_if(|_| work > FEW_KEYS_WORK_MAX);
+        let Some(changed) = &mut changed else { return ControlFlow::Break(()) };
+        if versions.last().is_some_and(|last| last.main >= from) {
+            changed.push(key.to_vec());
+        }
+        work += key_work(key);
+        ControlFlow::Continue(())
+    });
+    changed
+}
+
+/// A version with its key.
+type Change<'a> = (&'a [u8], Version);
+
+/// Returns the versions of the keys from revision `from` on, in the order of the log.
+fn merged<'a>(index: &KeyIndex, keys: &'a [Vec<u8>], from: i64) -> impl Iterator<Item = Change<'a>> {
+    let changes = |key: &'a Vec<u8>| {
+        let versions = index.get(key);
+        let first = versions.partition_point(|version| version.main < from);
+        versions.range(first..versions.len()).map(|version| (&key[..], version)).peekable()
+    };
+    let order = |position: usize, (_, version): &Change<'_>| Reverse((version.main, version.sub, position));
+
+    let mut of_keys = Vec::from_iter(keys.iter().map(changes));
+    let firsts = of_keys.iter_mut().enumerate().filter_map(|(position, rest)| Some(order(position, rest.peek()?)));
+    let mut heads: BinaryHeap<_> = firsts.collect();
+    iter::from_fn(move || {
+        let Reverse((_, _, position)) = heads.pop()?;
+        let change = of_keys[position].next();
+        heads.extend(of_keys[position].peek().map(|next| order(position, next)));
+        change
     })
 }
 
@@ -119,19 +176,23 @@ fn only_key(key: &[u8]) -> Bytes {
     key_value.into()
 }
 
-/// Selects the versions of a key for one read. Returns them, and the revision at which the next read must start. The
-/// selection goes up to revision `to`. If it reaches `RECORDS_MAX` records or `bytes_max` bytes before that, it
-/// completes the current revision and stops.
-fn versions_for_chunk(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
+/// Selects the changes for one read. Returns them, and the revision at which the next read must start. The selection goes
+/// up to revision `to`. If it reaches `RECORDS_MAX` records or `bytes_max` bytes before that, it completes the current
+/// revision and stops.
+fn changes_for_chunk<'a>(
+    changes: impl Iterator<Item = Change<'a>>,
+    to: i64,
+    bytes_max: usize,
+) -> (Vec<Change<'a>>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
-    for version in versions.take_while(|version| version.main <= to) {
+    for (key, version) in changes.take_while(|(_, version)| version.main <= to) {
         step();
         let is_full = taken.len() >= RECORDS_MAX || bytes >= bytes_max;
-        if is_full && taken.last().is_some_and(|last: &Version| last.main != version.main) {
+        if is_full && taken.last().is_some_and(|(_, last): &Change<'_>| last.main != version.main) {
             return (taken, version.main);
         }
         bytes += version.location.key_value_bytes() + OVERHEAD_BYTES;
-        taken.push(version);
+        taken.push((key, version));
     }
     (taken, to + 1)
 }
@@ -209,7 +270,7 @@ fn event_of(core: &Core, Found { record, damage }: Found, wanted: &Wanted) -> Ev
 
 /// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine
 /// or was replaced during the read.
-fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Chunk, HistoryError>) -> Result<Chunk, HistoryError> {
+fn trusted<T>(core: &Core, from: i64, read: impl FnOnce() -> Result<T, HistoryError>) -> Result<T, HistoryError> {
     let installs = core.installs.load(Acquire);
     let chunk = check(core, from).and_then(|()| read());
     if core.health.is_quarantined() {

@@ -8,6 +8,7 @@
 
 use super::event::EventRecord;
 use super::history::{self, Chunk, DENSE_RATIO, HistoryError, Wanted};
+use crate::kv::range::KeyRange;
 use crate::mvcc::state::{Core, Source};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,7 +25,7 @@ const BYTES_MAX: usize = 32 << 20;
 const CHUNKS_MAX: usize = 64;
 /// While watchers are being served, this many chunks stay whatever their size, so that they share even huge revisions.
 const CHUNKS_IN_USE: usize = 4;
-/// Watchers of a single key share one copy of an event of at least this size, even if they read it at different times.
+/// Watchers of a few keys share one copy of an event of at least this size, even if they read it at different times.
 const LARGE_BYTES_MIN: usize = 32 << 10;
 /// Maximum number of such events that are remembered.
 const LARGE_EVENTS_MAX: usize = 64;
@@ -67,6 +68,10 @@ impl Cached {
         (self.first..self.chunk.next).contains(&revision)
     }
 
+    fn covers(&self, wanted: &Wanted, from: i64) -> bool {
+        self.has_revision(from) && self.wanted.includes(wanted)
+    }
+
     fn is_dense(&self) -> bool {
         let Chunk { events, skipped, .. } = &*self.chunk;
         events.len() * DENSE_RATIO >= events.len() + skipped
@@ -84,7 +89,7 @@ pub(super) struct HistoryCache {
     compact_revision: i64,
     /// The chunks, least recently used first.
     chunks: VecDeque<Cached>,
-    /// The latest large events of single keys, oldest first. An event stays only while a queue or a response holds it.
+    /// The latest large events that the key index has found, oldest first. An event stays only while a queue or a response holds it.
     large: VecDeque<Weak<EventRecord>>,
 }
 
@@ -115,17 +120,24 @@ impl HistoryCache {
         newest
     }
 
-    /// Reads the changes of one key, like [`history::of_key`]. A large event that other watchers still hold is shared.
-    pub(super) fn read_key(
+    /// Returns whether a cached chunk has the changes of a range at revision `from`.
+    pub(super) fn has(&self, range: &KeyRange, previous: bool, from: i64) -> bool {
+        let mut wanted = Wanted::default();
+        wanted.add(range, previous);
+        self.chunks.iter().any(|cached| cached.covers(&wanted, from))
+    }
+
+    /// Works like [`history::of_few_keys`]. A large event that other watchers still hold is shared.
+    pub(super) fn read_few_keys(
         &mut self,
         core: &Core,
-        key: &[u8],
+        range: &KeyRange,
         from: i64,
         to: i64,
         bytes_max: usize,
-    ) -> Result<Chunk, HistoryError> {
+    ) -> Result<Option<Chunk>, HistoryError> {
         self.forget_outdated(core);
-        let mut chunk = history::of_key(core, key, from, to, bytes_max)?;
+        let Some(mut chunk) = history::of_few_keys(core, range, from, to, bytes_max)? else { return Ok(None) };
 
         for event in chunk.events.iter_mut().filter(|event| event.bytes() >= LARGE_BYTES_MIN) {
             if let Some(shared) = self.large.iter().filter_map(Weak::upgrade).find(|other| other.is_same_change(event))
@@ -138,7 +150,7 @@ impl HistoryCache {
             }
             self.large.push_back(Arc::downgrade(event));
         }
-        Ok(chunk)
+        Ok(Some(chunk))
     }
 
     /// Returns at least the `wanted` changes from revision `from` to `to`, inclusive. The result may end earlier, because
@@ -151,8 +163,7 @@ impl HistoryCache {
         to: i64,
     ) -> Result<ChunkSlice, HistoryError> {
         let newest = self.forget_outdated(core);
-        let covers = |cached: &Cached| cached.has_revision(from) && cached.wanted.includes(&wanted);
-        let position = self.chunks.iter().position(covers);
+        let position = self.chunks.iter().position(|cached| cached.covers(&wanted, from));
         let chunk = match position.and_then(|position| self.chunks.remove(position)) {
             Some(cached) => {
                 let chunk = cached.chunk.clone();

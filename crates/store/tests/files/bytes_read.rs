@@ -65,6 +65,12 @@ fn watched_keys(member: &Member, prefix: &str) -> Vec<String> {
     take_keys(&watch(member, KeyRange::of_prefix(prefix.as_bytes())))
 }
 
+/// Works like [`watched_keys`] with two watchers. They share a scan of the log, however few keys they have.
+fn scanned_keys(member: &Member, prefix: &str) -> Vec<String> {
+    let streams = [(); 2].map(|()| watch(member, KeyRange::of_prefix(prefix.as_bytes())));
+    take_keys(&streams[0])
+}
+
 fn keys(numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| format!("key/{number:03}")).collect()
 }
@@ -72,8 +78,8 @@ fn keys(numbers: std::ops::Range<u32>) -> Vec<String> {
 #[test]
 fn a_watcher_from_the_past_reads_only_its_own_compressed_values() {
     let member = compressed();
-    let (none, for_none) = bytes_read(&member, || watched_keys(&member, "absent/"));
-    let (some, for_some) = bytes_read(&member, || watched_keys(&member, "key/12"));
+    let (none, for_none) = bytes_read(&member, || scanned_keys(&member, "absent/"));
+    let (some, for_some) = bytes_read(&member, || scanned_keys(&member, "key/12"));
     let (all, for_all) = bytes_read(&member, || watched_keys(&member, "key/"));
     assert_eq!([none, some, all], [keys(0..0), keys(120..130), keys(0..700)]);
 
@@ -128,6 +134,26 @@ fn watchers_that_resume_at_scattered_revisions_read_the_history_a_few_times_at_m
 }
 
 #[test]
+fn watchers_of_a_few_keys_each_read_only_their_events_and_only_once() {
+    let member = compressed();
+    let history = member.store.reader().watch_hub().keep(Arc::new(|| {}));
+    let stream = open_stream(&member);
+    for part in 0..35 {
+        let range = KeyRange::new(format!("key/{:03}", part * 20).into(), format!("key/{:03}", part * 20 + 20).into());
+        // Each watcher has missed the last five of its twenty keys.
+        create(&stream, range, 2 + part * 20 + 15);
+    }
+
+    let take = || {
+        while history.work() {}
+        take_keys(&stream).len()
+    };
+    let (events, bytes) = bytes_read(&member, || iter::repeat_with(take).take_while(|&some| some > 0).sum::<usize>());
+    assert_eq!(events, 35 * 5);
+    assert!(bytes < compressed_bytes(&member) * 3 / 10, "{bytes} bytes for files of {}", compressed_bytes(&member));
+}
+
+#[test]
 fn a_watcher_from_the_past_reads_small_compressed_records_about_once() {
     let mut random = SeededRandom::new(1);
     let puts =
@@ -147,7 +173,7 @@ fn a_watcher_from_the_past_needs_no_footer() {
         let trailer = member.disk.contents(&path).unwrap().windows(4).rposition(|bytes| bytes == b"QIDX").unwrap();
         member.disk.flip_bit(&path, trailer - 30, 0);
     }
-    assert_eq!(watched_keys(&member, "key/12"), keys(120..130));
+    assert_eq!(scanned_keys(&member, "key/12"), keys(120..130));
 }
 
 /// Returns a restarted copy whose compressed files lack their checksums, like those of release 0.7.0.

@@ -30,7 +30,7 @@ struct Member {
 }
 
 impl Member {
-    /// Returns a member whose store has been compacted.
+    /// Returns a member whose store has been compacted. It has so many keys that a watcher of all of them scans the log.
     fn new(segment_bytes: u32) -> Self {
         let (disk, revlog) = (MemoryDisk::new(), RevLogConfig { segment_bytes, buffer_bytes: 4 << 10 });
         let store = Store::open(disk.handle(), "store", StoreConfig { revlog }, Bootstrap::default()).unwrap();
@@ -38,7 +38,7 @@ impl Member {
         let history = reader.watch_hub().keep(Arc::new(|| ()));
 
         let mut member = Self { disk, store, reader, history };
-        member.apply((0..200).map(|number| put(format!("old/{}", number % 10), 100)));
+        member.apply((0..600).map(|number| put(format!("old/{}", number % 300), 30)));
         member.apply([compact(member.reader.revision())]);
         member.maintain();
         member
