@@ -123,7 +123,18 @@ impl Printer {
     /// # Errors
     /// The reply has no such form, or the output is closed.
     pub fn print(&self, reply: Printable<'_>) -> Result<(), Failure> {
-        write_out(&self.render(reply)?)
+        self.print_to(reply, write_out)
+    }
+
+    fn print_to(
+        &self,
+        reply: Printable<'_>,
+        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match (self.format, reply) {
+            (Format::Simple, Printable::Get(reply)) => simple::write_range(reply, self, write),
+            _ => write(&self.render(reply)?),
+        }
     }
 
     /// [`Printer::print`] for a reply whose simple form is `text`.

@@ -12,13 +12,15 @@ use crate::release::Release;
 use quorate_go_compat::word;
 use quorate_go_compat::{duration_text, hex_escapes, lease_text};
 
+/// The capacity of a pipe.
+const PIECE_BYTES: usize = 64 << 10;
+
 /// Renders a reply.
 pub(super) fn render(reply: Printable<'_>, printer: &Printer) -> Vec<u8> {
     let Printer { hex, values_only, release, .. } = *printer;
     let mut output = Output { bytes: Vec::new(), hex, release };
     match reply {
-        Printable::Get(reply) if values_only => reply.kvs.iter().for_each(|kv| output.bytes_line(&kv.value)),
-        Printable::Get(reply) => reply.kvs.iter().for_each(|kv| output.key_value(kv)),
+        Printable::Get(reply) => reply.kvs.iter().for_each(|kv| output.found(kv, values_only)),
         Printable::Put(reply) => output.put(reply),
         Printable::Delete(reply) => output.delete(reply),
         Printable::Txn(reply) => output.txn(reply),
@@ -56,6 +58,23 @@ pub(super) fn render(reply: Printable<'_>, printer: &Printer) -> Vec<u8> {
         Printable::RoleList(reply) => reply.roles.iter().for_each(|role| output.line(role)),
     }
     output.bytes
+}
+
+/// Renders a range and passes it on in pieces, because fresh memory for a second copy costs more than the rendering.
+pub(super) fn write_range<E>(
+    reply: &pb::RangeResponse,
+    printer: &Printer,
+    mut write: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut output = Output { bytes: Vec::new(), hex: printer.hex, release: printer.release };
+    for kv in &reply.kvs {
+        output.found(kv, printer.values_only);
+        if output.bytes.len() >= PIECE_BYTES {
+            write(&output.bytes)?;
+            output.bytes.clear();
+        }
+    }
+    write(&output.bytes)
 }
 
 /// One endpoint's health, as a line without its line feed.
@@ -99,6 +118,10 @@ impl Output {
     fn key_value(&mut self, kv: &KeyValue) {
         self.bytes_line(&kv.key);
         self.bytes_line(&kv.value);
+    }
+
+    fn found(&mut self, kv: &KeyValue, values_only: bool) {
+        if values_only { self.bytes_line(&kv.value) } else { self.key_value(kv) }
     }
 
     fn put(&mut self, reply: &pb::PutResponse) {

@@ -32,6 +32,19 @@ fn header() -> Option<pb::ResponseHeader> {
 }
 
 #[test]
+fn a_long_range_is_written_in_pieces() {
+    let reply = pb::RangeResponse { kvs: vec![foo(); 30_000], ..Default::default() };
+    let printer = Printer { format: Format::Simple, hex: false, values_only: false, release: Release::V3_7 };
+    let mut pieces = Vec::new();
+    let printed = printer.print_to(Printable::Get(&reply), |piece| {
+        pieces.push(piece.to_vec());
+        Ok(())
+    });
+    assert!(printed.is_ok() && pieces.len() == 5);
+    assert!(pieces.concat() == "foo\nbar3\n".repeat(30_000).as_bytes());
+}
+
+#[test]
 fn a_range_in_every_form() {
     let reply = pb::RangeResponse { header: header(), kvs: vec![foo()], more: false, count: 1 };
     check(Format::Simple, Printable::Get(&reply), "foo\nbar3\n");
