@@ -28,7 +28,7 @@ pub use entry::{backup_main, backup_manual_pages, has_command, main, manual_page
 pub use in_place::defrag as defragment_directory;
 pub use snapshot::{restore as restore_snapshot, status as snapshot_status};
 // `snapshot save` compares a snapshot with the file that it would replace.
-pub use snapshot::{Revisions, revisions as snapshot_revisions};
+pub use snapshot::{Revisions, revisions as snapshot_revisions, unverified_revisions};
 pub use tree::RESTORE_FLAGS;
 
 /// The command path under this program's own name.

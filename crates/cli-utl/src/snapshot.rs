@@ -15,6 +15,7 @@ use quorate_datadir::reading_disk::ReadingFile;
 use quorate_datadir::restore::{HashCheck, check_sum_if_present, restore as restore_file};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
+use quorate_etcd_files::schema;
 use quorate_etcd_files::status::status as status_of;
 use quorate_go_compat::flags::Values;
 use serde_json::Value;
@@ -58,9 +59,19 @@ pub struct Revisions {
 
 /// Returns the revisions of a file, or `None` if it is no intact snapshot.
 pub fn revisions(word: &str) -> Option<Revisions> {
-    let reader = open_verified(word).ok()?;
-    let checkpoint = Content::read(&reader).ok()?.checkpoint;
-    let keys = status_of(&reader, &mut |_| {}).ok()?.revision.max(checkpoint.compact_revision);
+    revisions_in(&open_verified(word).ok()?)
+}
+
+/// Works like [`revisions`], but reads only a few pages, so the file may be corrupt.
+pub fn unverified_revisions(word: &str) -> Option<Revisions> {
+    revisions_in(&Reader::open(ReadingFile::open(&path(word)).ok()?).ok()?)
+}
+
+fn revisions_in(reader: &Reader) -> Option<Revisions> {
+    let checkpoint = Content::read(reader).ok()?.checkpoint;
+    let last = reader.bucket(schema::KEY).ok()?.map_or(Ok(None), |keys| reader.last_key(&keys)).ok()?;
+    let newest = if let Some(last) = last { schema::parse_revision(&last)?.0.main } else { 0 };
+    let keys = newest.max(checkpoint.compact_revision);
     let v2 = checkpoint.v2.filter(|tree| !tree.nodes.is_empty()).map_or(0, |tree| tree.index);
     Some(Revisions { keys, auth: checkpoint.auth.map_or(0, |auth| auth.revision), v2 })
 }

@@ -19,7 +19,7 @@ use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::progress::Progress;
 use quorate_cli_common::release::{self, Release};
-use quorate_cli_utl::{Revisions, snapshot_revisions};
+use quorate_cli_utl::{Revisions, snapshot_revisions, unverified_revisions};
 use quorate_datadir::lock::is_found_at;
 use quorate_go_compat::word;
 use quorate_go_compat::{io_text, size_text};
@@ -131,8 +131,10 @@ impl Existing {
     /// Compares the file `path` with the new snapshot in the file `part`.
     fn at(path: &str, part: &str) -> Self {
         match File::open(word::os_string(path)) {
-            Ok(_) => snapshot_revisions(path)
+            // Only a file that seems newer has to be verified.
+            Ok(_) => unverified_revisions(path)
                 .filter(|existing| Some(*existing) > snapshot_revisions(part))
+                .and_then(|_| snapshot_revisions(path))
                 .map_or(Self::Replaceable, Self::Newer),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::Replaceable,
             Err(error) => Self::Unreadable(io_text::reason(&error)),

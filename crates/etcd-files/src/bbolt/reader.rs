@@ -190,6 +190,24 @@ impl Reader {
         Ok(Pairs { walk: Walk::begin(self, &bucket.root, Visited::new(self.meta.pages))? })
     }
 
+    /// Returns a bucket's highest key. It reads only the pages on the way to that key.
+    pub fn last_key(&self, bucket: &Bucket) -> Result<Option<Vec<u8>>, FileError> {
+        let mut walk = Walk::begin(self, &bucket.root, Visited::new(self.meta.pages))?;
+        while let Some(Level { page, .. }) = walk.levels.last().filter(|level| level.page.count() > 0) {
+            match page.item(page.count() - 1)? {
+                (_, Item::Child(child)) => walk.descend(child)?,
+                (key, _) => return Ok(Some(key.to_vec())),
+            }
+        }
+
+        // The last leaf is empty, so only the other leaves can have keys.
+        let (mut pairs, mut last) = (self.pairs(bucket)?, None);
+        while let Some((key, _)) = pairs.next()? {
+            last = Some(key.to_vec());
+        }
+        Ok(last)
+    }
+
     /// Adds the pages and pairs of a bucket to `usage`.
     pub fn measure(&self, bucket: &Bucket, usage: &mut Usage) -> Result<(), FileError> {
         let mut walk = Walk::begin(self, &bucket.root, Visited::new(self.meta.pages))?;

@@ -65,6 +65,7 @@ fn contents(bytes: &[u8]) -> Result<Contents, FileError> {
         while let Some((key, value)) = pairs.next()? {
             told.insert(key.to_vec(), value.to_vec());
         }
+        assert_eq!(reader.last_key(&bucket)?.as_ref(), told.keys().last());
         found.insert(bucket.name.clone(), told);
     }
     Ok(found)
