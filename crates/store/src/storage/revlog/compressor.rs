@@ -26,7 +26,8 @@ const VALUE_BYTES_MIN: usize = 384;
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// A segment or a value is compressed only if that saves at least one in this many of its bytes.
 const SAVED_PART: usize = 8;
-const LEVEL: CompressionLevel = 1;
+/// A negative level needs no Huffman tables, which take longer to build than a small frame takes to decode.
+const LEVEL: CompressionLevel = -1;
 const SAMPLES: u64 = 32;
 /// The most bytes of one value that are sampled.
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
