@@ -30,7 +30,7 @@ const (
 	chartWidth, margin                    = 760, 12
 	nameRight, figureRight                = 326, 368
 	plotLeft, plotRight, plotTop          = 376, 740, 70
-	rowHeight, barHeight, heightBelowPlot = 16, 10, 44
+	rowHeight, barHeight, heightBelowPlot = 13, 9, 44
 )
 
 // Blue and orange also differ for the color-blind.
@@ -66,7 +66,7 @@ func chart(bars []bar) []byte {
 	c.WriteString(`<rect width="100%" height="100%" rx="6" fill="#fff"/>` + "\n")
 	c.text(margin, 24, textColor, `font-size="15" font-weight="bold"`, title)
 	c.text(margin, 42, noteColor, "", "One member, proxy or command each; shorter is better. "+method)
-	c.text(margin, c.plotBottom+heightBelowPlot-margin, noteColor, "", "Writes include their later compression. v2 is compared with etcd 3.4. "+floorMeaning)
+	c.text(margin, c.plotBottom+heightBelowPlot-margin, noteColor, "", "Writes include later compression. For v2, etcd is 3.4. "+floorMeaning)
 
 	c.grid()
 	for row, b := range bars {
@@ -107,7 +107,7 @@ func (c *canvas) bar(middle float64, b bar) {
 	c.text(nameRight, middle+4, textColor, `text-anchor="end"`, b.name)
 	c.text(figureRight, middle+4, textColor, `text-anchor="end" font-weight="bold"`, significant(b.share.median))
 	fmt.Fprintf(c, `<rect x="%d" y="%g" width="%.1f" height="%d" fill="%s"/>`+"\n",
-		plotLeft, middle-barHeight/2, c.x(b.share.median)-plotLeft, barHeight, color)
+		plotLeft, middle-barHeight/2.0, c.x(b.share.median)-plotLeft, barHeight, color)
 	if b.share.count > 1 {
 		fmt.Fprintf(c, `<path d="M%.1f %gv6m0-3H%.1fm0-3v6" fill="none" stroke="%s"/>`+"\n", c.x(b.share.low), middle-3, c.x(b.share.high), textColor)
 	}

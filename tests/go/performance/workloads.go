@@ -30,8 +30,7 @@ func groups() []group {
 		return func(r *run) { kinds(r.workloadOn(r.start(1).Members[0])) }
 	}
 	return []group{
-		{"random", plain(func(w *workload) { w.largeValues("random bytes", randomBytes()) })},
-		{"text", plain(func(w *workload) { w.largeValues("text", jsonText()) })},
+		{"large", plain((*workload).largeValues)},
 		{"small", plain((*workload).smallValues)},
 		{"pods", plain((*workload).storedPods)},
 		{"watchers", plain((*workload).manyWatchers)},
