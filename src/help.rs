@@ -35,7 +35,7 @@ First steps, in two terminals:
 ";
 
 const LINKS: &str =
-    "Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves exactly as those do.\n";
+    "Called as etcd, etcdctl or etcdutl (by a symbolic link), this program replaces them (docs/compatibility.md).\n";
 
 /// The tools, each with its purpose.
 pub(crate) const TOOLS: [(&str, &str); 15] = [

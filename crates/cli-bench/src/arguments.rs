@@ -182,7 +182,7 @@ pub(super) struct LoadArguments {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Access")]
 struct AccessArguments {
-    /// File of the authorities whose servers are trusted (TLS)
+    /// File of the certificate authorities (CAs) whose servers are trusted (TLS)
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true)]
     cacert: String,
     /// File of this client's certificate (TLS)

@@ -201,7 +201,7 @@ peer-transport-security:
 
 enable-v2: false
 
-# How much history is kept. Kubernetes compacts by itself: remove these two lines for it.
+# How much history is kept. Remove these two lines only if a client with the role root compacts the store.
 auto-compaction-mode: periodic
 auto-compaction-retention: 1h
 

@@ -111,7 +111,7 @@ fn report(preview: &RecoveryPreview, is_raised: bool) -> Vec<String> {
         )),
         LogEnd::Lost(damage) => Some(format!(
             "Lost: what the log holds behind its damage ({damage}). Revisions after {revision} are in doubt: acknowledged writes to \
-             any key may be missing, and so may changes of leases, users and rights"
+             any key may be missing, and so may changes of leases, users and permissions"
         )),
     });
 

@@ -64,7 +64,7 @@ impl RestoreOutcome {
     pub fn restore_point(&self) -> String {
         let (series, ReachedPoint { revision, unix_s, .. }) = (&self.plan.series, self.reached);
         format!(
-            "revision {revision} as of {}, of {}, from order {}",
+            "revision {revision} as of {}, of {}, from the backup series {}",
             format_time(unix_s),
             describe_owner(series),
             series.directory

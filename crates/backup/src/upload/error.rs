@@ -48,7 +48,7 @@ pub enum UploadError {
     ManifestLost,
     /// A member on standby finds the uploader's manifest missing or outdated.
     #[error(
-        "it does not find what the uploader wrote. Either the place was emptied, or the members do not share it: they all need the \
+        "it does not find what the uploader wrote. Either the destination was emptied, or the members do not share it: they all need the \
          same directory or bucket"
     )]
     NotShared,
@@ -56,11 +56,13 @@ pub enum UploadError {
     #[error("another cluster writes to this backup")]
     TakenOver,
     /// The member has another data directory or other URLs than at its last upload, and waits in case it is a clone.
-    #[error("its data folder or its URLs have changed, so it may be a copy. It waits 45 s for a sign of the original")]
+    #[error(
+        "its data directory or its URLs have changed, so it may be a copy. It waits 45 s for a sign of the original"
+    )]
     Moved,
     /// The storage has entries that this member has not applied.
     #[error(
-        "the backup has changes that this cluster lacks. If it runs on a copy of another's data folder, `quorate ctl backup start` \
+        "the backup has changes that this cluster lacks. If it runs on a copy of another's data directory, `quorate ctl backup start` \
          begins a separate backup"
     )]
     BackupAhead,
@@ -74,7 +76,7 @@ pub enum UploadError {
     #[error("old objects cannot be removed: {0}")]
     Pruning(StorageError),
     /// The storage lists objects that it fails to return. `first` is the error of the first of them.
-    #[error("the storage does not give {}, so some older moments cannot be restored now: {first}", counted(*count, "object"))]
+    #[error("the storage does not give {}, so some older restore points cannot be restored now: {first}", counted(*count, "object"))]
     UnreadableObjects { count: u64, first: StorageError },
 }
 

@@ -25,7 +25,7 @@ pub(super) const DU: Command<Action> =
         .group(CLUSTER)
         .flags(&[
             ROWS,
-            Flag::new("keys", Kind::Bool, "List single keys at any depth instead of folders"),
+            Flag::new("keys", Kind::Bool, "List single keys at any depth instead of prefixes"),
             Flag::new("sort", Kind::Text, "Sort by space (with history), bytes (without history) or versions")
                 .or("space")
                 .with_hint(Hint::OneOf(&["space", "bytes", "versions"])),

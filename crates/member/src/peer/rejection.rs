@@ -32,8 +32,8 @@ pub(super) enum Rejection {
     /// The sender comes from another bootstrap, restore or recovery. Its ids may be the same, and Raft or a repair would
     /// overwrite its data.
     #[error(
-        "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
-         and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
+        "history mismatch: the two members are on different timelines, from different bootstraps, restores or recoveries, \
+         and both keep their data. `quorate recover --dry-run` shows what each member has. To make a copy for \
          staging, use `quorate recover --drill` (docs/disaster-recovery.md)"
     )]
     TimelineMismatch,
