@@ -11,6 +11,7 @@
 use crate::error::DiskError;
 use crate::kv::encode::{u32_at, u64_at};
 use crate::storage::disk::{Disk, read_exact_at};
+use bytes::Bytes;
 use std::io;
 
 const HEADER_BYTES: usize = 20;
@@ -27,24 +28,32 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }
 
-/// Returns the bytes of a file with this body.
-fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
-    bytes.extend_from_slice(&kind.magic);
-    bytes.extend_from_slice(&kind.version.to_le_bytes());
-    bytes.extend_from_slice(&(body.len() as u64).to_le_bytes());
-    bytes.extend_from_slice(&checksum(&bytes, body).to_le_bytes());
-    bytes.extend_from_slice(body);
-    bytes
+/// The bytes of a whole file.
+pub(super) struct Contents(Vec<u8>);
+
+/// Returns a file with the body that `put_body` appends. A body can be as large as all v2 keys, so it is never copied.
+pub(super) fn encode(kind: Kind, body_bytes: usize, put_body: impl FnOnce(&mut Vec<u8>)) -> Contents {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + body_bytes);
+    bytes.resize(HEADER_BYTES, 0);
+    put_body(&mut bytes);
+
+    let (header, body) = bytes.split_at_mut(HEADER_BYTES);
+    header[..4].copy_from_slice(&kind.magic);
+    header[4..8].copy_from_slice(&kind.version.to_le_bytes());
+    header[8..16].copy_from_slice(&(body.len() as u64).to_le_bytes());
+    let sum = checksum(&header[..16], body);
+    header[16..].copy_from_slice(&sum.to_le_bytes());
+    Contents(bytes)
 }
 
 /// Verifies the bytes of a file, and returns its body.
-fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskError> {
+fn decode(kind: Kind, path: &str, bytes: Vec<u8>) -> Result<Bytes, DiskError> {
     if bytes.len() < HEADER_BYTES {
         let what = format!("the end of the file, expected at least {HEADER_BYTES} bytes");
         return Err(DiskError::corrupt(path, bytes.len() as u64, what));
     }
-    let body = bytes.split_off(HEADER_BYTES);
+    let bytes = Bytes::from(bytes);
+    let body = bytes.slice(HEADER_BYTES..);
     let number = |offset: usize| u32_at(&bytes, offset);
     if bytes[..4] != kind.magic {
         return Err(DiskError::corrupt(
@@ -73,11 +82,11 @@ pub(super) fn temporary_name(name: &str) -> String {
 }
 
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
-pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, kind: Kind, body: &[u8]) -> Result<(), DiskError> {
+pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, contents: &Contents) -> Result<(), DiskError> {
     let (path, new) = (format!("{directory}/{name}"), format!("{directory}/{}", temporary_name(name)));
     let write = || {
         let file = disk.create(&new)?;
-        file.write_at(&encode(kind, body), 0)?;
+        file.write_at(&contents.0, 0)?;
         file.sync()
     };
     write().map_err(|error| DiskError::io(&new, error))?;
@@ -86,7 +95,7 @@ pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, kind: Kind, 
 }
 
 /// Returns the body of a file, or `None` if the file does not exist.
-pub(super) fn read(disk: &dyn Disk, path: &str, kind: Kind) -> Result<Option<Vec<u8>>, DiskError> {
+pub(super) fn read(disk: &dyn Disk, path: &str, kind: Kind) -> Result<Option<Bytes>, DiskError> {
     let contents = || {
         let file = disk.open(path)?;
         let length = usize::try_from(file.len()?).map_err(io::Error::other)?;
@@ -96,5 +105,25 @@ pub(super) fn read(disk: &dyn Disk, path: &str, kind: Kind) -> Result<Option<Vec
         Ok(bytes) => decode(kind, path, bytes).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(DiskError::io(path, error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_stays_in_one_buffer() {
+        let kind = Kind { magic: *b"TEST", version: 1 };
+        let mut address = std::ptr::null();
+        let Contents(bytes) = encode(kind, 4, |bytes| {
+            bytes.extend(b"body");
+            address = bytes[HEADER_BYTES..].as_ptr();
+        });
+        assert_eq!(bytes[..16], *b"TEST\x01\0\0\0\x04\0\0\0\0\0\0\0");
+        assert_eq!(bytes.capacity(), HEADER_BYTES + 4);
+
+        let body = decode(kind, "file", bytes).unwrap();
+        assert_eq!((&body[..], body.as_ptr()), (&b"body"[..], address));
     }
 }

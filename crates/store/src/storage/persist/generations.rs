@@ -51,9 +51,15 @@ fn generation_of(name: &str) -> Option<u64> {
 /// Replaces the checkpoint of a generation, and then its copy. The segments it names are synced already. Durable when it
 /// returns.
 pub(crate) fn replace_checkpoint(disk: &dyn Disk, directory: &str, checkpoint: &Checkpoint) -> Result<(), DiskError> {
-    let body = checkpoint.encode_to_vec();
-    framed::replace(disk, directory, CHECKPOINT, CHECKPOINT_KIND, &body)?;
-    framed::replace(disk, directory, CHECKPOINT_COPY, CHECKPOINT_KIND, &body)
+    let put_body = |bytes: &mut Vec<u8>| checkpoint.encode(bytes).expect("a vector grows as needed");
+    let contents = framed::encode(CHECKPOINT_KIND, checkpoint.encoded_len(), put_body);
+    framed::replace(disk, directory, CHECKPOINT, &contents)?;
+    framed::replace(disk, directory, CHECKPOINT_COPY, &contents)
+}
+
+fn replace_current(disk: &dyn Disk, root: &str, generation: u64) -> Result<(), DiskError> {
+    let contents = framed::encode(CURRENT_KIND, size_of::<u64>(), |bytes| bytes.extend(generation.to_le_bytes()));
+    framed::replace(disk, root, CURRENT, &contents)
 }
 
 /// Reads the checkpoint from one of its two files.
@@ -171,15 +177,7 @@ impl StoreDirectory {
 
     /// Rewrites `CURRENT`, the file that names the generation in use.
     pub fn write_current(&mut self) -> Result<(), DiskError> {
-        self.guarded(|store_dir| {
-            framed::replace(
-                &*store_dir.disk,
-                &store_dir.root,
-                CURRENT,
-                CURRENT_KIND,
-                &store_dir.generation.to_le_bytes(),
-            )
-        })
+        self.guarded(|store_dir| replace_current(&*store_dir.disk, &store_dir.root, store_dir.generation))
     }
 
     /// Fails if the copy of the checkpoint is corrupt. A missing copy, or a copy of the previous checkpoint, is no error.
@@ -222,8 +220,7 @@ impl StoreDirectory {
             return Err(refused("a received generation without its checkpoint"));
         }
         self.guarded(|store_dir| {
-            let body = generation.to_le_bytes();
-            framed::replace(&*store_dir.disk, &store_dir.root, CURRENT, CURRENT_KIND, &body)?;
+            replace_current(&*store_dir.disk, &store_dir.root, generation)?;
             store_dir.generation = generation;
             store_dir.remove_other_generations()
         })
@@ -339,5 +336,5 @@ fn begin(disk: &dyn Disk, root: &str) -> Result<(), DiskError> {
     }
     let directory = format!("{root}/{}", directory_name(FIRST_GENERATION));
     disk.create_directory(&directory).map_err(|error| DiskError::io(&directory, error))?;
-    framed::replace(disk, root, CURRENT, CURRENT_KIND, &FIRST_GENERATION.to_le_bytes())
+    replace_current(disk, root, FIRST_GENERATION)
 }
