@@ -211,6 +211,18 @@ pub(super) fn frame_head(bytes: &[u8], base: u64, header: &SegmentHeader, offset
     has_valid_checksum(bytes).then_some(head)
 }
 
+/// Returns the offsets from `from` on that have the first bytes of a frame. `bytes` is the whole segment. Each start searches
+/// the unused part of a segment, where this is much quicker than an attempt to decode a frame at each offset.
+pub(super) fn possible_frames(bytes: &[u8], header: &SegmentHeader, from: u64) -> impl Iterator<Item = u64> {
+    const WORD_BYTES: usize = FRAME_ALIGNMENT as usize;
+    let mark = header.mark.map(u64::to_le_bytes);
+    let begins_frame = move |word: &[u8; WORD_BYTES]| {
+        mark.map_or_else(|| word.starts_with(&UNMARKED_FRAME_MAGIC), |mark| *word == mark)
+    };
+    let words = bytes.get(from as usize..).unwrap_or_default().as_chunks::<WORD_BYTES>().0.iter().enumerate();
+    words.filter(move |(_, word)| begins_frame(word)).map(move |(number, _)| from + (number * WORD_BYTES) as u64)
+}
+
 /// Decodes the frame at `offset` and returns its number and body, or `None` if the frame is invalid or incomplete. The
 /// arguments are those of [`frame_head`].
 pub(super) fn decode_frame(bytes: &Bytes, base: u64, header: &SegmentHeader, offset: u64) -> Option<(u64, Bytes)> {

@@ -8,8 +8,8 @@
 //! - Everything that was read is durable when recovery returns, even if an earlier sync failed.
 
 use super::format::{
-    END_MARK_NUMBER, FIRST_FRAME_OFFSET, FORMAT_VERSION, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, HeaderError, ReadRecord,
-    SEGMENT_HEADER_BYTES, SegmentHeader, decode_frame, decode_records, frame_bytes,
+    END_MARK_NUMBER, FIRST_FRAME_OFFSET, FORMAT_VERSION, FRAME_HEADER_BYTES, HeaderError, ReadRecord,
+    SEGMENT_HEADER_BYTES, SegmentHeader, decode_frame, decode_records, frame_bytes, possible_frames,
 };
 use super::{Active, EntryId, Identity, Recovered, Sealed, Spare, segment_path, sequence_of};
 use crate::api::SnapshotPoint;
@@ -151,7 +151,7 @@ pub(crate) fn read_fragments(
             cut(&mut found);
         }
 
-        for offset in (FIRST_FRAME_OFFSET..segment.bytes.len() as u64).step_by(FRAME_ALIGNMENT as usize) {
+        for offset in possible_frames(&segment.bytes, &segment.header, FIRST_FRAME_OFFSET) {
             let Some((number, body)) = decode_frame(&segment.bytes, 0, &segment.header, offset) else { continue };
             if number == END_MARK_NUMBER {
                 is_continued = true;
@@ -361,8 +361,7 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
 /// An end mark (a frame numbered `END_MARK_NUMBER`) is written only after the next segment was created. The caller found no
 /// newer segment, so an end mark proves that a segment file is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
-    let length = segment.bytes.len() as u64;
-    for offset in (end..length).step_by(FRAME_ALIGNMENT as usize) {
+    for offset in possible_frames(&segment.bytes, &segment.header, end) {
         if let Some((number, _)) = decode_frame(&segment.bytes, 0, &segment.header, offset)
             && (segment.header.mark.is_some() || may_be_genuine(number, next_frame, offset - end))
             && number >= next_frame

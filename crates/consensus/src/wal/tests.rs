@@ -145,6 +145,24 @@ fn several_persists_are_one_write_and_one_sync() {
 }
 
 #[test]
+fn a_search_for_frames_decodes_only_frames() {
+    let disk = MemoryDisk::new();
+    let (mut wal, _) = open(&disk).expect("a new log opens");
+    let mut offsets = Vec::new();
+    for index in 1..4 {
+        offsets.push(wal.active.offset);
+        wal.append(&[entries_of(index, 1, 1, 50)]).expect("the disk works");
+    }
+
+    let bytes = disk.contents(&segment_path("wal", 1)).expect("the segment exists");
+    let header = recovery::decode_header("", &bytes).expect("the header is sound");
+    let search = |from| format::possible_frames(&bytes, &header, from).collect::<Vec<_>>();
+    assert_eq!(search(FIRST_FRAME_OFFSET), offsets);
+    assert_eq!(search(offsets[2]), offsets[2..]);
+    assert!(search(wal.active.offset).is_empty() && search(2 * SEGMENT_BYTES).is_empty());
+}
+
+#[test]
 fn a_clean_stop_is_known_until_something_is_written() {
     let disk = MemoryDisk::new();
     let (mut wal, _) = open(&disk).expect("a new log opens");
