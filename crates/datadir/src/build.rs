@@ -322,6 +322,17 @@ mod tests {
         Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, BuildPlan::default()))
     }
 
+    #[test]
+    fn a_build_writes_one_segment_of_the_log() {
+        let (directory, cluster) = scene("segment");
+        let directories = DataDirectories::new(&directory);
+        build(&directories, &cluster, one_key).expect("built");
+        let files = fs::read_dir(directories.wal_directory()).expect("it has a log");
+        let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        assert_eq!(bytes, crate::layout::WAL_SEGMENT_BYTES);
+        fs::remove_dir_all(&directory).expect("removed");
+    }
+
     /// A store without a log looks like that of a new member. A file marks a directory that is still being made, so that a
     /// member does not start empty after a restore was killed.
     #[test]

@@ -45,9 +45,10 @@ pub const REVISION_BUFFER_BYTES: usize = 256 << 10;
 pub const REVISION_LOG: RevLogConfig =
     RevLogConfig { segment_bytes: REVISION_SEGMENT_BYTES, buffer_bytes: REVISION_BUFFER_BYTES };
 
-/// Returns the settings with which the offline tools write a log.
+/// Returns the settings with which the offline tools write a log. They leave the spare segment to the member, which knows
+/// whether its disk has the space.
 pub fn wal_config() -> WalConfig {
-    WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync: true, keeps_spares: true, mark_seed: rand::random() }
+    WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync: true, keeps_spares: false, mark_seed: rand::random() }
 }
 
 /// A data directory and, if it lies elsewhere, the directory of its log.
