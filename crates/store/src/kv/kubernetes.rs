@@ -47,6 +47,17 @@ pub(crate) fn is_lease_object(key: &[u8]) -> bool {
     key.rsplit(|&byte| byte == b'/').nth(2) == Some(b"leases")
 }
 
+/// Whether a key is that of an object which Kubernetes updates before it lets others go: a budget counts an eviction, a Job
+/// counts its finished pods, a workload is scaled down, and a volume is released.
+pub(crate) fn governs_deletions(key: &[u8]) -> bool {
+    let mut directories = key.rsplit(|&byte| byte == b'/').skip(1);
+    directories.next() == Some(b"persistentvolumes")
+        || matches!(
+            directories.next(),
+            Some(b"poddisruptionbudgets" | b"jobs" | b"deployments" | b"replicasets" | b"statefulsets")
+        )
+}
+
 /// Whether an object has a `deletionTimestamp`. Returns `None` if the object is encrypted.
 pub(crate) fn is_being_deleted(object: &[u8]) -> Option<bool> {
     match object.strip_prefix(b"k8s\0") {

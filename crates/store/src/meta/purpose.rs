@@ -4,7 +4,7 @@
 //! stay alive, or to free space, has room that the less important ones cannot reach.
 
 use crate::kv::kubernetes::{
-    is_being_deleted, is_being_evicted, is_control_plane_key, is_kubernetes_object, is_lease_object,
+    governs_deletions, is_being_deleted, is_being_evicted, is_control_plane_key, is_kubernetes_object, is_lease_object,
 };
 use crate::meta::quota::{Quota, is_maintenance_put};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -33,7 +33,8 @@ pub(crate) enum Purpose {
     Update,
     /// A maintenance write makes a value only a few bytes longer.
     Renewal,
-    /// An encrypted object grows as it would by the condition that precedes some deletions, or by a status.
+    /// Kubernetes updates an object that governs the deletion of others, or an encrypted object grows as it would by the
+    /// condition that precedes some deletions.
     PossibleDeletion,
     /// Kubernetes marks an object for deletion or eviction, or writes to a marked object before it deletes that.
     Deletion,
@@ -55,6 +56,7 @@ impl Purpose {
                 }
                 None if adds_at_most(HIDDEN_MARK_BYTES_MAX) => return Self::Deletion,
                 None if adds_at_most(HIDDEN_CONDITION_BYTES_MAX) => return Self::PossibleDeletion,
+                _ if old_bytes.is_some() && governs_deletions(&put.key) => return Self::PossibleDeletion,
                 _ => {}
             }
         }

@@ -218,6 +218,22 @@ fn a_full_prefix_admits_evictions_and_the_accounts_of_controllers() {
 }
 
 #[test]
+fn a_full_prefix_admits_the_updates_that_let_pods_and_volumes_go() {
+    let mut member = far_above_its_quota(6);
+    let governing = ["a/poddisruptionbudgets/app/x", "a/jobs/app/x", "a/deployments/app/x", "a/persistentvolumes/x"];
+    for key in governing.into_iter().chain(["a/pods/jobs/x"]) {
+        write_object(&mut member, key, OBJECT, 30).unwrap();
+    }
+    grow(&mut member, 50);
+
+    assert_eq!(write_object(&mut member, "a/pods/jobs/x", OBJECT, 300), Err(Error::OverLimit));
+    assert_eq!(write_object(&mut member, "a/jobs/app/new", OBJECT, 300), Err(Error::OverLimit));
+    for key in governing {
+        assert_eq!(write_object(&mut member, key, OBJECT, 300), Ok(()), "{key}");
+    }
+}
+
+#[test]
 fn encrypted_updates_leave_room_for_deletion_marks() {
     let mut member = far_above_its_quota(6);
     assert!((4..1_000).any(|step| write_object(&mut member, "a/grows", b"k8s:enc:", step * 200).is_err()));
