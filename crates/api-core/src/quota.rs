@@ -165,7 +165,7 @@ impl QuotaReservations {
 fn expects_room(member: &MemberHandle) -> bool {
     let (limits, reader) = (member.limits(), member.reader());
     let space = reader.space().parts();
-    if limits.history_to_keep(space).is_some() {
+    if limits.history_to_keep(space, 0).is_some() {
         return reader.pruned_revision() < reader.revision();
     }
     limits.compacts_early && space.has_alarm && limits.quota.has_headroom(space.current_bytes + space.history_bytes)

@@ -11,7 +11,7 @@ use quorate_net::ticker;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
-use quorate_store::meta::quota::{QUOTA_ALARM, Quota};
+use quorate_store::meta::quota::{QUOTA_ALARM, Quota, Space};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The same while the store is more than half full and takes writes.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A compaction takes a while, so it begins this many checks before the store's growth would slow writes down.
+const POLLS_AHEAD: u64 = 20;
 /// The time in which another member must report its quota.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,25 +38,30 @@ struct Due {
 pub(crate) async fn run(handle: MemberHandle, peers: Transport, metrics: Arc<Metrics>) {
     let (reader, limits) = (handle.reader(), handle.limits());
     let (mut interval, mut seen_revision, mut searched) = (POLL_INTERVAL, 0, None);
+    let mut seen_space = reader.space().parts();
     loop {
         ticker::tick(interval).await;
+        let space = reader.space().parts();
+        let growth_bytes = growth(std::mem::replace(&mut seen_space, space), space).saturating_mul(POLLS_AHEAD);
         if !handle.is_leader() || reader.health().is_quarantined() {
             interval = POLL_INTERVAL;
             continue;
         }
 
-        let (revision, space, live_bytes) = (reader.revision(), reader.space().parts(), reader.space().live_bytes());
+        let (revision, live_bytes) = (reader.revision(), reader.space().live_bytes());
         let is_busy = revision != seen_revision && limits.quota.bytes != 0 && live_bytes > limits.quota.bytes / 2;
         (interval, seen_revision) = (if is_busy { BUSY_POLL_INTERVAL } else { POLL_INTERVAL }, revision);
 
-        let due = match limits.history_to_keep(space) {
-            Some(kept_bytes) => Some(Due { member_id: handle.identity().member_id, quota: limits.quota, kept_bytes }),
-            None if space.has_alarm => {
+        let own = limits.history_to_keep(space, growth_bytes);
+        let mut due =
+            own.map(|kept_bytes| Due { member_id: handle.identity().member_id, quota: limits.quota, kept_bytes });
+        if space.has_alarm {
+            if due.is_none() {
                 interval = POLL_INTERVAL;
-                due_for_another_member(&handle, &peers).await
             }
-            None => None,
-        };
+            let other = due_for_another_member(&handle, &peers).await;
+            due = due.into_iter().chain(other).min_by_key(|due| due.kept_bytes).filter(|_| handle.is_leader());
+        }
         let Some(due) = due.filter(|due| searched != Some((revision, due.kept_bytes))) else { continue };
 
         match compact(&handle, &metrics, due).await {
@@ -66,6 +73,12 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport, metrics: Arc<Met
             }
         }
     }
+}
+
+/// Returns the bytes that writes have added. What was deleted counts against them, so the records of a deletion are no growth.
+fn growth(before: Space, now: Space) -> u64 {
+    let deleted_bytes = before.current_bytes.saturating_sub(now.current_bytes);
+    (now.current_bytes + now.history_bytes).saturating_sub(before.current_bytes + before.history_bytes + deleted_bytes)
 }
 
 /// Asks the other members that have raised the alarm for their quotas, which may be smaller than this leader's. History is
@@ -83,8 +96,8 @@ async fn due_for_another_member(handle: &MemberHandle, peers: &Transport) -> Opt
     let (member_id, quota) = quotas.min_by_key(|(_, quota)| quota.bytes)?;
 
     let space = handle.reader().space().parts();
-    let kept_bytes = quota.history_to_keep(space, 0)?;
-    (handle.is_leader() && quota.has_headroom(space.current_bytes)).then_some(Due { member_id, quota, kept_bytes })
+    let kept_bytes = quota.history_to_keep(space, 0, 0)?;
+    quota.has_headroom(space.current_bytes).then_some(Due { member_id, quota, kept_bytes })
 }
 
 /// A member answers with its state and its report. The figure is negative if it has no quota.

@@ -102,8 +102,8 @@ pub struct Limits {
 
 impl Limits {
     /// Returns how many bytes of history an early compaction keeps, or `None` if none is due under these limits.
-    pub fn history_to_keep(&self, space: quorate_store::meta::quota::Space) -> Option<u64> {
-        self.quota.history_to_keep(space, self.request_bytes_max as u64).filter(|_| self.compacts_early)
+    pub fn history_to_keep(&self, space: quorate_store::meta::quota::Space, growth_bytes: u64) -> Option<u64> {
+        self.quota.history_to_keep(space, growth_bytes, self.request_bytes_max as u64).filter(|_| self.compacts_early)
     }
 }
 

@@ -218,3 +218,27 @@ func TestALateInitialMemberFollowsItsClustersRetentionForNewData(t *testing.T) {
 		})
 	}
 }
+
+func TestADeletionInAStoreWithRoomCanBeUndone(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	client := Client(t, Single(t, Programs(t).Server, smallQuota, "--max-request-bytes=200000", "--auto-compaction-retention=1h"))
+	for number := range 34 {
+		_, err := client.Put(within(t), fmt.Sprint("app/", number), strings.Repeat("v", 100_000))
+		Must(t, err)
+	}
+	deleted, err := client.Delete(within(t), "app/", clientv3.WithPrefix())
+	Must(t, err)
+
+	// The leader looks at its store several times before this lease ends.
+	lease, err := client.Grant(within(t), 1)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the end of the lease", func() error {
+		if left, err := client.TimeToLive(within(t), lease.ID); err != nil || left.TTL >= 0 {
+			return Wanted("%v, %v", left, err)
+		}
+		return nil
+	})
+	_, err = client.Get(within(t), "app/", clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithRev(deleted.Header.Revision-1))
+	Must(t, err)
+}

@@ -191,7 +191,17 @@ impl Quota {
     ///
     /// History may take most of the room between the current data and the next threshold at which writes suffer. A compaction
     /// frees half of that room, so that watchers and readers keep the newest revisions, and the next one is not due at once.
-    pub fn history_to_keep(self, space: Space, request_bytes_max: u64) -> Option<u64> {
+    ///
+    /// Nothing is due unless writes suffer, or would after `growth_bytes` more. A mistaken deletion turns current data into
+    /// history without filling the store, and only that history can undo it.
+    pub fn history_to_keep(self, space: Space, growth_bytes: u64, request_bytes_max: u64) -> Option<u64> {
+        let expected_bytes = (space.current_bytes + space.history_bytes).saturating_add(growth_bytes);
+        // A write counts for somewhat more than its request.
+        let write_bytes_max = request_bytes_max + request_bytes_max / 8;
+        if !space.has_alarm && self.has_headroom(expected_bytes) && self.fits(expected_bytes, write_bytes_max) {
+            return None;
+        }
+
         let below = |threshold: u64| threshold.saturating_sub(space.current_bytes);
         let (below_pressure, below_quota) = (below(self.pressure_bytes()), below(self.bytes));
         let room = if !space.has_alarm && below_quota > 0 {
@@ -284,7 +294,7 @@ mod tests {
     #[test]
     fn history_gives_way_before_it_reaches_the_next_threshold() {
         let kept = |current_bytes, history_bytes, has_alarm| {
-            Quota { bytes: 10_000 }.history_to_keep(Space { current_bytes, history_bytes, has_alarm }, 100)
+            Quota { bytes: 10_000 }.history_to_keep(Space { current_bytes, history_bytes, has_alarm }, 2_000, 100)
         };
         assert_eq!([7_000, 7_001].map(|history| kept(1_000, history, false)), [None, Some(4_000)]);
         assert_eq!(kept(8_990, 400, false), None, "a tenth of the quota is free");
@@ -294,8 +304,18 @@ mod tests {
         assert_eq!(kept(20_000, 0, true), None);
 
         let space = Space { current_bytes: 7_000, history_bytes: 1_700, has_alarm: false };
-        let due = |bytes, largest| Quota { bytes }.history_to_keep(space, largest);
+        let due = |bytes, largest| Quota { bytes }.history_to_keep(space, 0, largest);
         assert_eq!([due(10_000, 100), due(10_000, 1_400), due(0, 100)], [None, Some(800), None]);
+    }
+
+    #[test]
+    fn a_deletion_makes_no_compaction_due_while_writes_have_room() {
+        let kept = |history_bytes, growth_bytes| {
+            let space = Space { current_bytes: 0, history_bytes, has_alarm: false };
+            Quota { bytes: 10_000 }.history_to_keep(space, growth_bytes, 100)
+        };
+        assert_eq!([kept(9_000, 0), kept(9_001, 0)], [None, Some(4_500)]);
+        assert_eq!([kept(8_000, 1_000), kept(8_000, 1_001)], [None, Some(4_500)]);
     }
 
     #[test]
