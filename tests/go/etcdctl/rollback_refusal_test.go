@@ -29,7 +29,13 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 	volume := func(policy string) string {
 		return withSpec("v", `{"claimRef":{"name":"data","uid":"c"},"persistentVolumeReclaimPolicy":"`+policy+`"}`)
 	}
+	terminating := func(value string) string {
+		return strings.Replace(value, `"uid"`, `"deletionTimestamp":"2027-01-01T00:00:00Z","uid"`, 1)
+	}
 	const (
+		namespace, disk      = "namespaces/shop", "persistentvolumes/v"
+		root, farSecret      = "configmaps/shop/kube-root-ca.crt", "secrets/far/s"
+		oldKey, newKey       = "k8s:enc:aescbc:v1:key1:", "k8s:enc:aescbc:v1:key2:"
 		set, otherSet, claim = "statefulsets/shop/db", "statefulsets/shop/other", "persistentvolumeclaims/shop/data"
 		secret, web, rival   = "secrets/shop/s", "services/specs/shop/web", "services/specs/far/rival"
 		shop, stopped        = " --kubernetes-namespace=shop", " --controllers-stopped"
@@ -39,6 +45,10 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 	type keys map[string]string
 	adopted := [2]keys{{set: object("db.1"), claim: object("c", "db.1")}, {set: object("db.2"), claim: object("c", "db.2")}}
 	hidden := [2]keys{{secret: "k8s:enc:1"}, {set: object("db.2"), secret: "k8s:enc:2"}}
+	crowd := [2]keys{{}, {set: object("db.2"), claim: "k8s:enc:"}}
+	for i := range 21 {
+		crowd[1][fmt.Sprint("configmaps/shop/", i)] = "k8s:enc:"
+	}
 
 	for name, c := range map[string]struct {
 		states           [2]keys
@@ -70,6 +80,29 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 		"an encrypted owner":             {[2]keys{{set: "k8s:enc:1"}, {set: gone + "k8s:enc:2", claim: object("c", "db.2")}}, set + stopped, "belongs to the present"},
 		"a hidden reference":             {[2]keys{{set: object("db.1"), secret: "k8s:enc:1"}, hidden[1]}, secret, "may name the lost"},
 		"an encrypted namespace":         {[2]keys{{secret: "k8s:enc:1", "persistentvolumes/v": "k8s:enc:"}, {secret: gone, "persistentvolumes/v": gone}}, shop, ""},
+
+		"a rescued claim":                              {[2]keys{{claim: terminating(object("c"))}, {claim: object("c")}}, shop + " --force", "had a deletionTimestamp"},
+		"a pod that was ending":                        {[2]keys{{"pods/shop/p": terminating(object("p"))}, {"pods/shop/p": gone}}, shop, ""},
+		"a revision too late":                          {[2]keys{{namespace: terminating(object("n"))}, {namespace: gone}}, shop, "had a deletionTimestamp"},
+		"a terminating namespace":                      {[2]keys{{}, {namespace: terminating(object("n"))}}, shop + " --force", "is being emptied"},
+		"a terminating namespace, without controllers": {[2]keys{{}, {namespace: terminating(object("n"))}}, shop + stopped, ""},
+		"a hidden state of a namespace":                {[2]keys{{namespace: "k8s:enc:1"}, {namespace: "k8s:enc:2"}}, shop, "If it is terminating"},
+
+		"a volume of a terminating claim": {[2]keys{{claim: object("c"), disk: volume("Delete")},
+			{claim: terminating(object("c")), disk: volume("Retain")}}, disk, "could erase restored volumes"},
+		"a terminating volume without its claim": {[2]keys{{claim: object("c"), disk: terminating(volume("Delete"))},
+			{claim: gone, disk: gone}}, disk, "could erase restored volumes"},
+		"an encrypted volume without its claim": {[2]keys{{claim: "k8s:enc:", disk: "k8s:enc:"}, {claim: gone, disk: gone}}, disk, "could erase restored volumes"},
+		"an encrypted volume with its claim":    {[2]keys{{claim: "k8s:enc:", disk: "k8s:enc:"}, {claim: gone, disk: gone}}, "persistent --prefix", ""},
+		"an encrypted claim without its volume": {[2]keys{{}, {claim: "k8s:enc:", disk: "k8s:enc:"}}, shop + " --force", "could erase volumes"},
+		"a claim among many cases":              {crowd, set, `data" is encrypted`},
+
+		"a rotated key":                    {[2]keys{{secret: oldKey, farSecret: oldKey}, {secret: gone, farSecret: newKey}}, shop, "no longer in use"},
+		"a rotated key, forced":            {[2]keys{{secret: oldKey}, {secret: newKey}}, shop + " --force", ""},
+		"a key in use":                     {[2]keys{{secret: oldKey, farSecret: oldKey}, {secret: newKey}}, shop, ""},
+		"the only encrypted object":        {[2]keys{{secret: oldKey}, {secret: gone}}, secret, ""},
+		"an encrypted edit and a lost pod": {[2]keys{{secret: "k8s:enc:1", "pods/shop/p": object("p")}, {secret: "k8s:enc:2", "pods/shop/p": gone}}, secret, ""},
+		"a new root certificate":           {[2]keys{{root: object("r.1")}, {root: gone + object("r.2")}}, shop, ""},
 
 		"a node port": {[2]keys{{web: withSpec("w", `{"ports":[{"nodePort":30080}]}`)},
 			{web: gone, rival: withSpec("r", `{"healthCheckNodePort":30080}`)}}, shop, "has node port 30080"},

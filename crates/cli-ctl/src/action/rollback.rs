@@ -43,8 +43,8 @@ use quorate_go_compat::{counted, escape, quote};
 const CONTROLLER_PAUSE: Duration = Duration::from_secs(2);
 /// The verb for a key that does not exist.
 const RESTORE: &str = "restore";
-const VANISHED: &str = "restored, but deleted again. If a controller did that, stop kube-controller-manager, and repeat the \
-                        command with --controllers-stopped. Missing";
+const VANISHED: &str = "restored, but deleted again. Unless they had expired, as finished Jobs do, stop \
+                        kube-controller-manager, and repeat the command with --controllers-stopped. Missing";
 const RESTART: &str = "Restart kube-controller-manager, unless none of the restored objects is an owner. Its garbage \
                        collector remembers them as deleted, and may delete their dependents later.";
 const SERVICES: &str = "Kubernetes reserves the node ports and cluster IPs of restored Services only within 3 minutes, or when \

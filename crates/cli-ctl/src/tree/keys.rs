@@ -184,7 +184,7 @@ client changes at the same time. `history` shows the revisions of a key. For com
     Flag::new("until", Kind::Int, "undo only the changes up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     Flag::new("controllers-stopped", Kind::Bool, "confirm that Kubernetes' controllers are stopped, so that objects may get their old UIDs and owners"),
-    Flag::new("force", Kind::Bool, "write even if Kubernetes objects cannot be checked, a restored one has lost its owner, or a quota is too small"),
+    Flag::new("force", Kind::Bool, "write even if Kubernetes objects cannot be checked, a restored one has lost its owner or encryption key, or a quota is too small"),
     SHOW_VALUES,
     ONLY_CLUSTER,
     BACKUP,

@@ -200,6 +200,16 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_never_precedes_a_claim() {
+        let difference = difference([
+            ("persistentvolumes/v", object("v", 1), None),
+            ("set", owned("s", "elsewhere", 2), None),
+            ("persistentvolumeclaims/n/c", owned("c", "s", 3), None),
+        ]);
+        assert_eq!(steps(&difference), ["set", "persistentvolumeclaims/n/c persistentvolumes/v"]);
+    }
+
+    #[test]
     fn without_dependents_there_is_one_step() {
         let difference = difference([
             ("r/namespaces/a", object("n", 1), None),

@@ -11,8 +11,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::comparison::{Comparison, Pair, State};
 use super::difference::Difference;
 use super::kubernetes::{
-    Identity, Owner, addresses_of, is_being_deleted, is_encrypted, is_namespace, is_replaced, is_service, is_volume,
-    namespace_of, segment,
+    Identity, Owner, addresses_of, encryption_key_of, is_being_deleted, is_claim, is_encrypted, is_namespace,
+    is_replaced, is_root_certificate, is_service, is_transient, is_volume, namespace_of, resource_of, segment,
 };
 use super::order::Planned;
 use super::refusal::{Reason, Refusal};
@@ -41,7 +41,10 @@ pub(super) async fn find(
         let mut survey = Survey::new(prefix, plan, refusal);
         if survey.has_questions() {
             match survey.read(client, earlier, present, refusal).await {
-                Ok(()) => survey.report_missing_owners(refusal),
+                Ok(()) => {
+                    survey.report_missing_owners(refusal);
+                    survey.report_unused_keys(refusal);
+                }
                 Err(failure) => refusal.add(Reason::Unknown, format!("below {}: {}", quote(prefix), failure.message)),
             }
         }
@@ -98,12 +101,37 @@ fn scope<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
 
 fn may_own(owner: &[u8], dependent: &[u8], prefix: &[u8]) -> bool {
     scope(owner, prefix).is_none_or(|namespace| scope(dependent, prefix) == Some(namespace))
-        || is_volume(dependent) && segment(owner, 2) == b"persistentvolumeclaims"
+        || is_volume(dependent) && is_claim(owner)
 }
 
 /// Returns a key without the object's name. Objects that share the rest can own, and be owned by, the same objects.
 fn directory(key: &[u8]) -> &[u8] {
     &key[..key.len() - segment(key, 0).len()]
+}
+
+/// Reports a write that would start a deletion again, or that cannot stop one.
+fn check_deletion(planned: &Planned, then: &Identity, refusal: &mut Refusal) {
+    let (key, now) = (&planned.change.key[..], planned.now.as_ref());
+    let is_alive = now.is_some_and(|now| !now.is_being_deleted);
+    if then.is_being_deleted {
+        // A replaced object counts as removed already. A namespace takes all restored objects with it, which --force accepts
+        // only if it is lost anyway.
+        let is_refused = if is_namespace(key) { is_alive || !refusal.is_forced } else { is_alive && !planned.replaces };
+        if is_refused {
+            refusal.add_about(key, Reason::Deletion, format!("{} had a deletionTimestamp", quote(key)));
+        }
+    } else if let Some(now) = now.filter(|_| is_namespace(key) && !planned.replaces) {
+        // The controller that empties a namespace finishes its pass even if the namespace is active again.
+        if now.is_being_deleted {
+            refusal.add(Reason::Controllers, format!("{} is terminating, and is being emptied", quote(key)));
+        } else if now.uid.is_none() && !refusal.are_controllers_stopped {
+            let text = format!(
+                "{} is encrypted. If it is terminating, stop the controllers and add --controllers-stopped instead",
+                quote(key)
+            );
+            refusal.add(Reason::Unknown, text);
+        }
+    }
 }
 
 /// What the plan for one API server needs of the other objects. Its size depends on the plan, and not on those objects.
@@ -121,6 +149,13 @@ struct Survey<'a> {
     removed_samples: BTreeMap<&'a [u8], &'a [u8]>,
     /// One encrypted object for each directory in which the plan overwrites some.
     encrypted_samples: BTreeMap<&'a [u8], &'a [u8]>,
+    /// The encrypted volumes that the plan writes.
+    encrypted_volumes: Vec<&'a [u8]>,
+    /// The encryption keys of the plan that no present object has been seen to use, each with one of its objects.
+    unused_keys: BTreeMap<&'a [u8], &'a [u8]>,
+    /// The resources whose present objects show which keys are in use, and whether there is any such object.
+    encrypted_resources: HashSet<&'a [u8]>,
+    has_witness: bool,
     /// The owner references that the plan adds, with the keys of their dependents, and the names of those owners.
     references: Vec<(&'a [u8], &'a Owner)>,
     owner_names: HashSet<&'a [u8]>,
@@ -158,9 +193,11 @@ impl<'a> Survey<'a> {
         let is_new = |owner: &&Owner| present_owners.iter().all(|present| present.uid != owner.uid);
         let added: Vec<&Owner> = then.owners.iter().filter(is_new).collect();
 
+        check_deletion(planned, then, refusal);
+
         // The garbage collector examines an object when one of its owners goes. It then takes each owner that it has once seen
         // deleted for absent, even if that is back. It also acts if an owner is written and its dependent has a conflict.
-        if planned.replaces {
+        if planned.replaces && !is_root_certificate(key) {
             refusal.add(Reason::Controllers, format!("{} was created again, and would get its old UID", quote(key)));
         } else if planned.now.is_some() && (!added.is_empty() || then.owners.len() != present_owners.len()) {
             refusal.add(Reason::Controllers, format!("{} would get other owners", quote(key)));
@@ -168,12 +205,22 @@ impl<'a> Survey<'a> {
             refusal.add(Reason::Controllers, format!("{} would come back with several owners", quote(key)));
         }
 
-        if !is_being_deleted(value) {
+        // The deletion of a volume's object is harmless, but the loss of its claim erases the disk.
+        if !then.is_being_deleted || is_volume(key) {
             self.owner_names.extend(added.iter().map(|owner| owner.name.as_bytes()));
             self.concerns_all_namespaces |= is_volume(key);
             self.references.extend(added.into_iter().map(|owner| (key, owner)));
         }
-        // If an encrypted object is missing now, its collection would destroy nothing, and the command would notice it.
+        if let Some(name) = encryption_key_of(value) {
+            self.unused_keys.insert(name, key);
+            // The plan's own resources may have no objects left, and whoever encrypts anything encrypts Secrets.
+            self.encrypted_resources.extend([resource_of(&key[self.prefix.len()..]), b"secrets"]);
+        }
+        if is_encrypted(value) && is_volume(key) {
+            self.encrypted_volumes.push(key);
+            self.concerns_all_namespaces = true;
+        }
+        // If another encrypted object is missing now, its collection would destroy nothing, and the command would notice it.
         if is_encrypted(value) && planned.now.is_some() {
             self.encrypted_samples.insert(directory(key), key);
         }
@@ -187,7 +234,8 @@ impl<'a> Survey<'a> {
 
     fn has_questions(&self) -> bool {
         let has_samples = !self.removed_samples.is_empty() || !self.encrypted_samples.is_empty();
-        has_samples || !self.references.is_empty() || self.some_service().is_some()
+        let has_encrypted = !self.encrypted_volumes.is_empty() || !self.unused_keys.is_empty();
+        has_samples || has_encrypted || !self.references.is_empty() || self.some_service().is_some()
     }
 
     fn some_service(&self) -> Option<&'a [u8]> {
@@ -214,7 +262,11 @@ impl<'a> Survey<'a> {
         let is_near = self.concerns_all_namespaces
             || is_service(key)
             || scope(key, self.prefix).is_none_or(|namespace| self.namespaces.contains(namespace));
-        is_near && (may_differ || self.owner_names.contains(segment(key, 0)))
+        is_near && (may_differ || self.owner_names.contains(segment(key, 0))) || self.is_witness(key)
+    }
+
+    fn is_witness(&self, key: &[u8]) -> bool {
+        !self.unused_keys.is_empty() && self.encrypted_resources.contains(resource_of(&key[self.prefix.len()..]))
     }
 
     fn examine(&mut self, Pair { key, then, now }: &Pair, refusal: &mut Refusal) {
@@ -223,17 +275,21 @@ impl<'a> Survey<'a> {
         // Only events and the like have leases.
         let has_lease = then.iter().chain(now).any(|kv| kv.lease != 0);
 
+        if let Some(now) = now.as_ref().filter(|_| self.is_witness(key)) {
+            self.has_witness = true;
+            let used = encryption_key_of(&now.value);
+            self.unused_keys.retain(|&name, _| Some(name) != used);
+        }
         if let Some((then, identity)) = then.as_ref().and_then(|kv| Some((kv, Identity::of(key, &kv.value)?))) {
             let stays = is_as_then || now.as_ref().is_some_and(|now| !is_replaced(then, now));
+            // A claim that is being deleted protects its volume only until its last pod has gone.
+            let after = now.as_ref().filter(|_| !is_as_then).unwrap_or(then);
+            let stays = stays && !(is_claim(key) && is_being_deleted(&after.value));
             if self.owner_names.contains(segment(key, 0)) || is_written {
                 (if stays { &mut self.staying } else { &mut self.lost }).insert(key, &identity);
             }
-            if !stays
-                && !has_lease
-                && let Some(other) = self.encrypted_samples.values().find(|other| may_own(key, other, self.prefix))
-            {
-                let text = format!("{} is encrypted, and may name the lost {} as its owner", quote(other), quote(key));
-                refusal.add(Reason::Unknown, text);
+            if !stays && !has_lease {
+                self.examine_lost(key, refusal);
             }
         }
         if let Some(now) = now.as_ref().filter(|_| !is_as_then && !has_lease) {
@@ -241,17 +297,39 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Examines an object that existed then, and that an encrypted object of the plan may name.
+    fn examine_lost(&self, key: &[u8], refusal: &mut Refusal) {
+        let text =
+            |other: &[u8]| format!("{} is encrypted, and may name the lost {} as its owner", quote(other), quote(key));
+        for volume in self.encrypted_volumes.iter().filter(|_| is_claim(key)) {
+            refusal.add(Reason::MissingClaim, text(volume));
+        }
+        let is_in_doubt = |other: &&&[u8]| {
+            let is_reported = is_claim(key) && is_volume(other);
+            may_own(key, other, self.prefix) && !is_reported && (is_claim(other) || !is_transient(key))
+        };
+        if let Some(other) = self.encrypted_samples.values().filter(is_in_doubt).min_by_key(|other| !is_claim(other)) {
+            refusal.add_about(other, Reason::Unknown, text(other));
+        }
+    }
+
     /// Examines an object that has changed since, and keeps its present value.
     fn examine_kept(&self, key: &[u8], value: &[u8], refusal: &mut Refusal) {
-        let Some(Identity { uid, owners }) = Identity::of(key, value) else { return };
+        let Some(Identity { uid, owners, .. }) = Identity::of(key, value) else { return };
         if let Some(owner) = owners.iter().find_map(|owner| self.removed.find(owner, key, self.prefix)) {
-            refusal.add(Reason::Dependent, format!("{} belongs to the present {}", quote(key), quote(owner)));
+            refusal.add_about(
+                key,
+                Reason::Dependent,
+                format!("{} belongs to the present {}", quote(key), quote(owner)),
+            );
         }
+        let possible_owners = self.removed_samples.values().filter(|owner| may_own(owner, key, self.prefix));
+        let is_its_claim = |owner: &[u8]| is_volume(key) && is_claim(owner);
         if uid.is_none()
-            && let Some(owner) = self.removed_samples.values().find(|owner| may_own(owner, key, self.prefix))
+            && let Some(owner) = possible_owners.min_by_key(|owner| !is_its_claim(owner))
         {
             let text = format!("{} is encrypted, and may belong to the present {}", quote(key), quote(owner));
-            refusal.add(Reason::Unknown, text);
+            refusal.add_about(key, if is_its_claim(owner) { Reason::RemovedClaim } else { Reason::Unknown }, text);
         }
 
         if is_service(key) {
@@ -272,8 +350,16 @@ impl<'a> Survey<'a> {
                     Some(lost) => format!("{} belongs to the earlier {}", quote(key), quote(lost)),
                     None => format!("{} had already lost its owner {}", quote(key), quote(owner.name.as_bytes())),
                 };
-                refusal.add(Reason::Owner, text);
+                refusal.add_about(key, if is_volume(key) { Reason::MissingClaim } else { Reason::Owner }, text);
             }
+        }
+    }
+
+    /// A rotation rewrites all objects before it drops the old key, so a key that none of them uses may be gone.
+    fn report_unused_keys(&self, refusal: &mut Refusal) {
+        for (name, key) in self.unused_keys.iter().filter(|_| self.has_witness) {
+            refusal
+                .add(Reason::EncryptionKey, format!("{} needs {}, which is no longer in use", quote(key), quote(name)));
         }
     }
 }

@@ -22,6 +22,12 @@ pub(super) fn namespace_of(path: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Returns the part of such a path that all objects of its resource share.
+pub(super) fn resource_of(path: &[u8]) -> &[u8] {
+    let own_segments = if namespace_of(path).is_some() && !path.starts_with(b"namespaces/") { 2 } else { 1 };
+    path.rsplitn(own_segments + 1, |&byte| byte == b'/').last().unwrap_or_default()
+}
+
 /// Returns the segment of a key that lies `back` segments before its last one.
 pub(super) fn segment(key: &[u8], back: usize) -> &[u8] {
     key.rsplit(|&byte| byte == b'/').nth(back).unwrap_or_default()
@@ -38,6 +44,26 @@ pub(super) fn is_service(key: &[u8]) -> bool {
 
 pub(super) fn is_volume(key: &[u8]) -> bool {
     segment(key, 1) == b"persistentvolumes"
+}
+
+pub(super) fn is_claim(key: &[u8]) -> bool {
+    segment(key, 2) == b"persistentvolumeclaims"
+}
+
+/// Returns whether Kubernetes itself creates an object again as soon as it is deleted, and makes it the owner of nothing.
+pub(super) fn is_root_certificate(key: &[u8]) -> bool {
+    segment(key, 2) == b"configmaps" && segment(key, 0) == b"kube-root-ca.crt"
+}
+
+/// Returns whether objects of this resource come and go all the time. Their dependents go with them, and are not handed on.
+pub(super) fn is_transient(key: &[u8]) -> bool {
+    segment(key, 2) == b"pods" || matches!(segment(key, 1), b"minions" | b"ipaddresses" | b"certificatesigningrequests")
+}
+
+/// Returns the start of an encrypted value, which names its provider and key, as in `k8s:enc:aescbc:v1:key1`.
+pub(super) fn encryption_key_of(value: &[u8]) -> Option<&[u8]> {
+    let mut colons = (0..value.len()).filter(|&position| value[position] == b':');
+    is_encrypted(value).then(|| colons.nth(4)).flatten().map(|end| &value[..end])
 }
 
 pub(super) fn is_encrypted(value: &[u8]) -> bool {
@@ -67,17 +93,18 @@ pub(super) fn is_replaced(then: &KeyValue, now: &KeyValue) -> bool {
     }
 }
 
-/// An object's UID, and the objects without which Kubernetes deletes it. Both are unknown if it is encrypted.
+/// An object's UID, and the objects without which Kubernetes deletes it. All is unknown if it is encrypted.
 #[derive(Default)]
 pub(super) struct Identity {
     pub(super) uid: Option<String>,
     pub(super) owners: Vec<Owner>,
+    pub(super) is_being_deleted: bool,
 }
 
 impl Identity {
     /// Returns `None` if the value is no object.
     pub(super) fn of(key: &[u8], value: &[u8]) -> Option<Self> {
-        let Some(Metadata { uid, owner_references: mut owners, .. }) = Metadata::of(value) else {
+        let Some(Metadata { uid, owner_references: mut owners, deletion_timestamp }) = Metadata::of(value) else {
             return is_encrypted(value).then(Self::default);
         };
         // A volume is erased when its claim is gone, so that counts as an owner.
@@ -85,7 +112,7 @@ impl Identity {
         let claim =
             volume.filter(|spec| spec.persistent_volume_reclaim_policy != "Retain").and_then(|spec| spec.claim_ref);
         owners.extend(claim.filter(|claim| !claim.uid.is_empty()));
-        Some(Self { uid: Some(uid), owners })
+        Some(Self { uid: Some(uid), owners, is_being_deleted: deletion_timestamp.is_some() })
     }
 }
 

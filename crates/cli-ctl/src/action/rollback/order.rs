@@ -5,7 +5,9 @@
 use std::collections::HashMap;
 use std::mem;
 
-use super::kubernetes::{Identity, Metadata, Owner, is_encrypted, is_namespace, may_have_owner, segment};
+use super::kubernetes::{
+    Identity, Metadata, Owner, is_claim, is_encrypted, is_namespace, is_volume, may_have_owner, segment,
+};
 use crate::action::change::Change;
 
 /// The owners of an encrypted object are unknown, so its level is above that of any chain of readable objects.
@@ -32,7 +34,7 @@ pub(super) type Step = Vec<Change>;
 /// Keys come back in the order of their creation, since a key rarely refers to a later one. An object that exists is overwritten
 /// in place even if it has another UID, because the garbage collector would answer its deletion by deleting its dependents.
 pub(super) fn steps(mut planned: Vec<&Planned>) -> Vec<Step> {
-    planned.sort_by_key(|planned| planned.created);
+    planned.sort_by_key(|planned| (is_volume(&planned.change.key), planned.created));
     let (mut existing_namespaces, mut missing_namespaces) = (Vec::new(), Vec::new());
     let (mut objects, mut deleted) = (Vec::new(), Vec::new());
     for change in planned.into_iter().map(|planned| planned.change.clone()) {
@@ -79,6 +81,8 @@ fn is_absent(change: &Change) -> bool {
 /// The garbage collector remembers the UIDs of deleted owners. If it sees a dependent before its owner, it examines that owner,
 /// and deletes it if it remembers the owner's own owner. So the dependents of an absent object that has an owner belong to a
 /// later level. All objects that exist share one level, so that none of them names an owner that has been overwritten.
+///
+/// Kubernetes erases a volume whose claim is missing. Encryption may hide which claim that is, so volumes follow all claims.
 fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
     let value = |position: usize| objects[position].wanted.as_deref().unwrap_or_default();
     let metadata: Vec<Option<Metadata>> = (0..objects.len()).map(|position| Metadata::of(value(position))).collect();
@@ -117,11 +121,18 @@ fn by_level(objects: &[Change]) -> Vec<Vec<Change>> {
         pending.pop();
     }
 
-    let follow_owners = |levels: &mut [u64]| {
+    let follow_references = |levels: &mut [u64]| {
         for &(owner, dependent) in &references {
             let needs_pause = is_absent(&objects[owner]) && may_have_owner(value(owner));
             levels[dependent] = levels[dependent].max(levels[owner] + u64::from(needs_pause));
         }
+    };
+    let positions = |is_kind: fn(&[u8]) -> bool| (0..objects.len()).filter(move |&one| is_kind(&objects[one].key));
+    let follow_owners = |levels: &mut [u64]| {
+        follow_references(levels);
+        let last_claim = positions(is_claim).map(|claim| levels[claim]).max().unwrap_or_default();
+        positions(is_volume).for_each(|volume| levels[volume] = levels[volume].max(last_claim));
+        follow_references(levels);
     };
     let existing = || (0..objects.len()).filter(|&position| !is_absent(&objects[position]));
     let last_existing = |levels: &[u64]| existing().map(|position| levels[position]).max().unwrap_or_default();

@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 
 use quorate_go_compat::flags::Values;
 
+use super::kubernetes::{is_claim, is_volume};
 use quorate_cli_common::failure::Failure;
 
 pub(super) const CONTROLLERS_STOPPED: &str = "controllers-stopped";
 /// The most cases that are shown for one reason.
 const CASES_MAX: usize = 20;
 
+/// The reasons are shown in this order. An erased volume is first, since no rollback brings it back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
+    RemovedClaim,
+    MissingClaim,
+    Deletion,
+    EncryptionKey,
     Dependent,
     Owner,
     Address,
@@ -23,8 +29,24 @@ pub(super) enum Reason {
 impl Reason {
     fn text(self) -> &'static str {
         match self {
+            Self::RemovedClaim => {
+                "Kubernetes could erase volumes whose claims the rollback removes. If you need their data, set their reclaim \
+                 policy to Retain. Then delete those claims with kubectl, or name fewer keys"
+            }
+            Self::MissingClaim => {
+                "Kubernetes could erase restored volumes whose claims are gone or being deleted. Roll the claims back first or in \
+                 the same command. Add --force only if each restored volume has its claim"
+            }
+            Self::Deletion => {
+                "Kubernetes was deleting objects at that revision, and would delete them again. Choose a revision before their \
+                 deletion began, which `history` shows, or name fewer keys"
+            }
+            Self::EncryptionKey => {
+                "An API server that cannot decrypt one object cannot list its resource, and is not ready after a restart. Make \
+                 sure that each API server runs with these keys in its EncryptionConfiguration, and then add --force"
+            }
             Self::Dependent => {
-                "Kubernetes would delete objects whose owner the rollback removes. Roll them back in the same command, or first \
+                "Kubernetes would delete objects whose owner the rollback removes. Select them too, as with --pattern, or first \
                  delete them or remove their ownerReferences. For a PersistentVolume, set its reclaim policy to Retain"
             }
             Self::Owner => {
@@ -48,8 +70,8 @@ impl Reason {
 }
 
 pub(super) struct Refusal {
-    are_controllers_stopped: bool,
-    is_forced: bool,
+    pub(super) are_controllers_stopped: bool,
+    pub(super) is_forced: bool,
     /// The number of cases of each reason, and the lines of the first ones.
     cases: BTreeMap<Reason, (usize, Vec<String>)>,
 }
@@ -62,15 +84,23 @@ impl Refusal {
 
     /// Adds a case, unless a flag has set its reason aside.
     pub(super) fn add(&mut self, reason: Reason, case: String) {
+        self.add_about(b"", reason, case);
+    }
+
+    /// Adds a case in which an object could be deleted. A claim or a volume is shown before the other cases.
+    pub(super) fn add_about(&mut self, key: &[u8], reason: Reason, case: String) {
         let is_set_aside = match reason {
-            Reason::Dependent | Reason::Address => false,
-            Reason::Owner | Reason::Unknown | Reason::Quota => self.is_forced,
+            Reason::RemovedClaim | Reason::Deletion | Reason::Dependent | Reason::Address => false,
+            Reason::MissingClaim | Reason::EncryptionKey | Reason::Owner | Reason::Unknown | Reason::Quota => {
+                self.is_forced
+            }
             Reason::Controllers => self.are_controllers_stopped,
         };
         if !is_set_aside {
             let (count, lines) = self.cases.entry(reason).or_default();
             *count += 1;
-            lines.extend((*count <= CASES_MAX).then_some(case));
+            lines.insert(if is_claim(key) || is_volume(key) { 0 } else { lines.len() }, case);
+            lines.truncate(CASES_MAX);
         }
     }
 
