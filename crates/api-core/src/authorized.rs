@@ -11,7 +11,7 @@ use quorate_net::memory::ConnectionHandle;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::limit::Scope;
 use quorate_proto::quoratepb::{Caller, Limit, LimitStatus};
-use quorate_store::auth::AuthAction;
+use quorate_store::auth::{AuthAction, AuthError};
 use quorate_store::error::Error;
 use quorate_store::kv::range::prefix_end;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
@@ -141,7 +141,16 @@ impl Authorized {
         }
 
         let caller = self.principal.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
-        Ok(self.reader().access().authorize(caller.as_ref(), action)?)
+        self.reader().access().authorize(caller.as_ref(), action)?;
+
+        // The permission may be that of a new user with the same name. This is checked last, so that it sees no older users.
+        let view = self.reader().access().auth();
+        let is_replaced =
+            |login: &Identity| view.user(&login.name).is_none_or(|user| user.is_created_after(login.auth_revision));
+        match &self.principal {
+            Principal::User(login) if view.enabled() && is_replaced(login) => Err(AuthError::PermissionDenied.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the result of a read if the user still has the permission for `action`, and the permission error otherwise.

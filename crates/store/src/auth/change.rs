@@ -111,6 +111,7 @@ impl AuthView {
         let (identity_revision, grants_revision) = (self.revision, self.revision);
         let name = request.name.as_str().into();
         let user = User { name, password_hash, no_password, identity_revision, grants_revision, ..User::default() };
+        user.created_revision.0.get_or_init(|| self.revision);
         self.users.insert(request.name.clone(), Arc::new(user));
         Ok(Changed::Yes)
     }

@@ -21,6 +21,8 @@ pub struct User {
     pub(super) roles: Vec<String>,
     pub(super) identity_revision: u64,
     pub(super) grants_revision: u64,
+    /// See [`Self::is_created_after`]. A checkpoint does not hold it.
+    pub(super) created_revision: Derived<u64>,
     pub(super) logouts: Logouts,
     pub(super) name: Arc<str>,
     /// They are compiled at their first use, so that a series of changes to a role does not compile it each time.
@@ -55,6 +57,7 @@ impl User {
             roles: user.roles,
             identity_revision: record.identity_revision,
             grants_revision: record.grants_revision,
+            created_revision: Derived(record.identity_revision.into()),
             logouts: Logouts::load(record),
             ..Self::default()
         }
@@ -104,6 +107,12 @@ impl User {
     /// logins of this user are invalid for every request.
     pub fn identity_revision(&self) -> u64 {
         self.identity_revision
+    }
+
+    /// Returns whether the user was created after this auth revision. For a user from a checkpoint, the last change of its identity
+    /// counts as its creation. So members may differ, and no command may depend on this.
+    pub fn is_created_after(&self, revision: u64) -> bool {
+        self.created_revision.0.get().is_some_and(|&created| created > revision)
     }
 
     /// Returns the auth revision of the last change to the user's roles or their permissions. An older token must be renewed
