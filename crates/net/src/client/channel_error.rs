@@ -86,12 +86,11 @@ impl From<ChannelError> for Status {
 }
 
 /// Returns whether the server has refused a stream before it processed any of it (RFC 9113, section 8.7). h2 reports a GOAWAY
-/// only to the streams above its last stream id.
+/// only to the streams above its last stream id. REFUSED_STREAM proves nothing, because HAProxy also sends it for the requests that
+/// a member had received when it crashed.
 pub(super) fn is_refused_stream(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-    cause.is_some_and(|cause| {
-        cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
-    })
+    cause.is_some_and(|cause| cause.is_remote() && cause.is_go_away())
 }
 
 /// Returns the text of the error at the end of a chain of causes.

@@ -159,7 +159,7 @@ async fn only_the_servers_word_makes_a_request_unprocessed() {
     for (what, frames, is_unprocessed) in [
         ("GOAWAY below the stream", go_away(0, 0), true),
         ("GOAWAY with an error, below the stream", go_away(0, 11), true),
-        ("REFUSED_STREAM", reset(7), true),
+        ("REFUSED_STREAM", reset(7), false),
         ("GOAWAY that includes the stream", go_away(1, 0), false),
         ("GOAWAY with an error that includes the stream", go_away(1, 2), false),
         ("CANCEL", reset(8), false),
