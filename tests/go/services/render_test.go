@@ -263,6 +263,31 @@ func TestRenderCatchesUpOverASlowLine(t *testing.T) {
 	s.awaitFile("out/v", "3")
 }
 
+// The answer to the first probe waits behind the events for longer than its limit.
+func TestEventsOnASlowLineAreNoOutage(t *testing.T) {
+	s := newScene(t)
+	line := rate.NewLimiter(200_000, 64<<10)
+	p := s.prepare("render", "app", "--to-folder=out")
+	var copies atomic.Int32
+	p.Args[3] = s.relay(func([]byte) {}, func(piece []byte) {
+		copies.Add(int32(strings.Count(string(piece), "app/first")))
+		line.WaitN(t.Context(), len(piece))
+	})
+	s.put("app/v", "1")
+	p.launch()
+	s.awaitFile("out/v", "1")
+
+	s.put("app/first", "1")
+	for _, key := range []string{"app/a", "app/b", "app/c"} {
+		s.put(key, strings.Repeat("x", 900_000))
+	}
+	s.put("app/v", "2")
+	s.awaitFile("out/v", "2")
+	if copies.Load() > 1 {
+		t.Error("the keys were read again")
+	}
+}
+
 func TestAFileThatCannotBeMovedInChangesNoOther(t *testing.T) {
 	s := newScene(t)
 	s.put("app/a", "1", "app/gone", "1")

@@ -167,6 +167,11 @@ impl Client {
         Self { settings: Arc::new(self.settings.quiet()), route: Arc::new(route), preferred: 0, ..self }
     }
 
+    /// Returns the present connection.
+    pub(crate) fn channel(&self) -> Option<Channel> {
+        self.channel.clone()
+    }
+
     /// Returns whether this client has ever had a connection.
     pub(crate) fn was_connected(&self) -> bool {
         self.was_connected

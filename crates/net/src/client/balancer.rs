@@ -308,6 +308,13 @@ impl Balancer {
                 }
             };
 
+            let is_endless = matches!(route.method, Method::Watch | Method::Observe);
+            if is_endless && !Box::pin(used.revive_upstream(&mut sender)).await {
+                last = format!("{} has no live server", channel.label());
+                channel.record_failure(&last);
+                continue;
+            }
+
             let paced = used.pacing().upgrade().filter(|_| route.is_paced);
             let request = channel.request(route.method, metadata.clone(), body);
             let mut failure = match sender.try_send_request(request).await {

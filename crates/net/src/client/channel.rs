@@ -10,9 +10,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderValue, USER_AGENT};
+use http::header::{HeaderMap, HeaderValue, SERVER, USER_AGENT};
 use http::uri::PathAndQuery;
-use http::{Request, Response, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_proto::method::Method;
@@ -40,6 +40,9 @@ const SIGN_OF_LIFE_BYTES: u64 = 512;
 
 /// The probe of a new connection may take half of the dial timeout, but no longer than this.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// How long a stream waits for the probe of [`Channel::revive_upstream`].
+const REVIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many further connections a channel opens when its own is full.
 const OVERFLOWS_MAX: usize = 255;
@@ -114,6 +117,8 @@ struct State {
     /// The queue of [`Channel::take_turn`], with the stream limit for which it was made.
     turns: Option<(usize, Arc<Semaphore>)>,
     responsiveness: Responsiveness,
+    /// Whether nginx has answered the probe of the connection.
+    is_nginx: bool,
     /// The time and the error of the latest failure. A new connection clears it.
     failure: Option<(Instant, DialError)>,
 }
@@ -240,6 +245,23 @@ impl Channel {
                 self.may_be_held_up() && has_several_calls && is_silent
             }
         }
+    }
+
+    /// Prepares for a stream that may never end. Returns false if nginx has no server for it.
+    ///
+    /// nginx gives a failed server one trial request in each `fail_timeout`, and trusts it again only when that request has ended.
+    /// So a short call must take the trial.
+    pub(super) async fn revive_upstream(&self, sender: &mut Sender) -> bool {
+        if !self.0.state.lock().is_nginx {
+            return true;
+        }
+        let probed = timeout(REVIVAL_TIMEOUT, sender.send_request(self.probe_beside_calls())).await;
+        !matches!(probed, Ok(Ok(response)) if response.status() == StatusCode::BAD_GATEWAY)
+    }
+
+    /// Returns how many bytes have arrived on the channel's connections.
+    pub fn received_bytes(&self) -> u64 {
+        self.0.received_bytes.load(Relaxed)
     }
 
     /// Returns a read without a key, which a member refuses at once. A load balancer may close the whole connection after a call
@@ -376,7 +398,12 @@ impl Channel {
         greeting.await?;
         let Some(probe) = probe else { return Ok(sender) };
 
-        let responsiveness = match timeout(PROBE_TIMEOUT_MAX.min(self.0.settings.dial_timeout / 2), probe).await {
+        let probed = timeout(PROBE_TIMEOUT_MAX.min(self.0.settings.dial_timeout / 2), probe).await;
+        if let Ok(Ok(response)) = &probed {
+            let server = response.headers().get(SERVER);
+            self.0.state.lock().is_nginx = server.is_some_and(|name| name.as_bytes().starts_with(b"nginx"));
+        }
+        let responsiveness = match probed {
             Ok(Ok(response)) if response.status().is_success() => Responsiveness::Answered,
             Ok(Ok(response)) if response.status().is_server_error() => Responsiveness::Unavailable,
             Ok(_) => Responsiveness::Refused,

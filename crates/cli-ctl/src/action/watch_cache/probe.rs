@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use quorate_net::client::channel::Channel;
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
@@ -14,6 +15,8 @@ use crate::client::Client;
 
 /// The pause between two looks, and the least time that a member gets to answer.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// A connection that receives this many bytes a second carries events. The refusals of a proxy without members are far less.
+const EVENT_BYTES_PER_S: u64 = 2 << 10;
 
 /// A reason why the watch may be missing events.
 #[derive(Debug, PartialEq)]
@@ -26,15 +29,28 @@ pub(super) enum Finding {
 
 /// The result of one look.
 pub(super) enum Look {
-    Seen { timeline: u64, revision: i64 },
+    Seen {
+        timeline: u64,
+        revision: i64,
+    },
     Refused,
+    /// The answer waits behind events on a slow line.
+    Delayed,
     Unanswered,
 }
 
 /// Returns endless looks at the endpoint of `client`. Each begins when it is awaited.
 pub(super) fn looks(client: Client, key: Bytes) -> impl Stream<Item = Look> {
-    stream::unfold((client.pinned(), key), |(mut client, key)| async move {
-        Some((look(&mut client, key.clone()).await, (client, key)))
+    stream::unfold((client.channel(), client.pinned(), key), |(watched, mut client, key)| async move {
+        let received = || watched.as_ref().map_or(0, Channel::received_bytes);
+        let (began, before) = (Instant::now(), received());
+        let look = match look(&mut client, key.clone()).await {
+            Look::Unanswered if received() - before > EVENT_BYTES_PER_S * began.elapsed().max(INTERVAL).as_secs() => {
+                Look::Delayed
+            }
+            look => look,
+        };
+        Some((look, (watched, client, key)))
     })
 }
 
@@ -66,7 +82,7 @@ pub(super) async fn first_finding(looks: impl Stream<Item = Look>, known: u64, m
             }
             Look::Seen { revision, .. } => known_revision = revision,
             // A watch may outlive its login or its permission. Only the end of the watch ends the command.
-            Look::Refused => {}
+            Look::Refused | Look::Delayed => {}
             Look::Unanswered => return Finding::Silent { since },
         }
     }
