@@ -17,8 +17,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Behind a load balancer, further logins join a common stream when this many streams have a token.
-pub(super) static LOGIN_STREAMS: Semaphore = Semaphore::const_new(64);
+/// The streams that may have a token behind a load balancer. Further logins join a common stream.
+pub(super) static LOGIN_STREAMS: Semaphore = Semaphore::const_new(64 + RESERVED_STREAMS);
+/// This many of them are kept for the watches that must wait at the member, as for a rate limit.
+const RESERVED_STREAMS: usize = 32;
 /// A common stream takes new logins up to this load. The rest is for their later watches, which no other stream accepts once their
 /// tokens have expired.
 const JOINING_BYTES_MAX: usize = STREAM_BYTES_MAX / 4;
@@ -65,7 +67,7 @@ impl Login {
     /// Joins a common stream, unless this login can have one of its own.
     pub(super) fn join_if_scarce(&self, proxy: &Arc<Proxy>, load: usize) -> Option<Arc<Stream>> {
         let declined_at = *proxy.shared_watches.common_streams.declined_at.lock();
-        if LOGIN_STREAMS.available_permits() > 0
+        if LOGIN_STREAMS.available_permits() > RESERVED_STREAMS
             || declined_at.is_some_and(|at| at.elapsed() < DECLINED_PAUSE)
             || proxy.balancer.is_direct()
         {

@@ -20,7 +20,7 @@ use bytes::{Buf, Bytes};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use quorate_net::client::balancer::StreamingCall;
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed, framed_bytes};
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed, framed_bytes, put_frame_head};
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::grpc::watch_login::{LOGINS_KEY, NEEDS_OWN_STREAM};
@@ -67,6 +67,8 @@ const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum Received {
     /// An encoded response without its watch id.
     Response(Bytes),
+    /// All fragments of a response, each framed and without its watch id. The events begin at revision `first`.
+    Fragments { first: i64, framed: Bytes },
     /// The watch has all events up to the header's revision.
     Progress { header: ResponseHeader, was_requested: bool },
     /// The watch has ended before the events of revision `first`, because its client is behind.
@@ -77,7 +79,8 @@ pub(super) enum Received {
 
 impl Received {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + if let Self::Response(body) = self { body.len() } else { 0 }
+        size_of::<Self>()
+            + if let Self::Response(body) | Self::Fragments { framed: body, .. } = self { body.len() } else { 0 }
     }
 }
 
@@ -135,7 +138,8 @@ impl Multiplexer {
         create: WatchCreateRequest,
         may_join: bool,
     ) -> Subscription {
-        let login = self.login.as_ref().filter(|_| may_join);
+        // Without a stream to spare, a watch that the member has turned away keeps trying the common one.
+        let login = self.login.as_ref().filter(|_| may_join || LOGIN_STREAMS.available_permits() == 0);
         let load = (create.encoded_len() + login.map_or(0, |login| login.fields.len())).max(WATCH_BYTES_MIN);
         let own = self.find(load, STREAM_BYTES_MAX);
         let common = login.and_then(|login| {
@@ -149,12 +153,16 @@ impl Multiplexer {
         let id = state.last_id;
         let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: id, ..create }));
         state.unsent.insert(id, framed_bytes(&[&WatchRequest { request_union }.encode_to_vec(), fields].concat()));
-        state.slots.insert(id, Slot::new(client));
+        state.slots.insert(id, Slot::new(client, has_credentials(&self.metadata)));
         state.load += load;
         drop(state);
         stream.shared.has_requests.notify_one();
         Subscription { stream, id, load }
     }
+}
+
+fn response_bytes_max(proxy: &Proxy) -> usize {
+    (proxy.settings.budget.bytes / RESPONSES_PER_BUDGET).min(SHARED_BYTES_MAX)
 }
 
 fn request(request: RequestUnion) -> Bytes {
@@ -233,6 +241,10 @@ struct Slot {
     client: ConnectionHandle,
     inbox: VecDeque<Received>,
     bytes: usize,
+    /// The most responses that wait beyond [`INBOX_BYTES_MAX`].
+    messages_max: usize,
+    /// The first revision and the framed messages of a response whose last fragment has not arrived.
+    fragments: Option<(i64, Vec<u8>)>,
     permit: Option<MemoryPermit>,
     waker: Option<Waker>,
     /// The member's revision when it created the watch.
@@ -241,9 +253,21 @@ struct Slot {
 }
 
 impl Slot {
-    fn new(client: &ConnectionHandle) -> Self {
+    fn new(client: &ConnectionHandle, has_credentials: bool) -> Self {
+        // A token may no longer be valid when its watch resumes, so only the budget interrupts such a watch.
+        let messages_max = if has_credentials { usize::MAX } else { MESSAGES_MAX };
         let (client, inbox) = (client.clone(), VecDeque::new());
-        Self { client, inbox, bytes: 0, permit: None, waker: None, created_at: None, is_canceled: false }
+        Self {
+            client,
+            inbox,
+            bytes: 0,
+            messages_max,
+            fragments: None,
+            permit: None,
+            waker: None,
+            created_at: None,
+            is_canceled: false,
+        }
     }
 
     fn push(&mut self, received: Received) {
@@ -263,7 +287,25 @@ impl Slot {
 
     fn charge(&mut self, bytes: usize) {
         (self.bytes, self.permit) = (bytes, None);
-        self.permit = self.client.charge_response(bytes);
+        self.permit = self.client.charge_response(bytes + self.fragment_bytes());
+    }
+
+    fn fragment_bytes(&self) -> usize {
+        self.fragments.as_ref().map_or(0, |(_, framed)| framed.len())
+    }
+
+    /// Collects the fragments of a response, which the client must get without another message between them.
+    fn push_fragment(&mut self, first: i64, body: &[u8], is_last: bool) {
+        let (first, mut framed) = self.fragments.take().unwrap_or((first, Vec::new()));
+        framed.reserve_exact(FRAME_HEAD_BYTES + body.len());
+        put_frame_head(&mut framed, body.len());
+        framed.extend_from_slice(body);
+        if is_last {
+            self.push(Received::Fragments { first, framed: framed.into() });
+        } else {
+            self.fragments = Some((first, framed));
+            self.charge(self.bytes);
+        }
     }
 
     fn wake(&mut self) {
@@ -274,11 +316,11 @@ impl Slot {
 
     /// Returns whether a response of `bytes` may wait here. An empty inbox takes any small one, so that every watch advances.
     fn has_room(&self, bytes: usize, spare: usize) -> bool {
-        let is_exempt = self.inbox.is_empty() && bytes as u64 <= scheduler::LARGE_BYTES;
+        let is_exempt = self.inbox.is_empty() && (self.fragment_bytes() + bytes) as u64 <= scheduler::LARGE_BYTES;
         let behind_first = self.bytes - self.inbox.front().map_or(0, Received::bytes);
         is_exempt
             || behind_first < INBOX_BYTES_MAX && self.client.can_buffer_response(bytes)
-            || self.inbox.len() < MESSAGES_MAX && self.client.can_buffer_response(bytes + spare)
+            || self.inbox.len() < self.messages_max && self.client.can_buffer_response(bytes + spare)
     }
 }
 
@@ -347,14 +389,25 @@ impl State {
     }
 
     /// Passes on a response with events. `body` is `None` if it was not buffered.
-    fn deliver_events(&mut self, id: i64, first: i64, body: Option<Vec<u8>>, spare: usize) {
-        let Some(slot) = self.open_slot(id) else { return };
-        match body {
-            Some(body) if slot.has_room(body.len(), spare) => return slot.push(Received::Response(body.into())),
-            Some(_) if !slot.inbox.is_empty() => slot.push(Received::Overflow { first }),
-            _ => slot.push(Received::Large { first }),
+    fn deliver_events(&mut self, parsed: &Passthrough<'_>, first: i64, body: Option<Vec<u8>>, proxy: &Proxy) {
+        let Some(slot) = self.open_slot(parsed.watch_id) else { return };
+        let bytes_max = response_bytes_max(proxy).max(SHARED_BYTES_MIN);
+        match body.filter(|body| slot.fragment_bytes() + body.len() <= bytes_max) {
+            Some(body) if slot.has_room(body.len(), spare_bytes(proxy)) => {
+                if parsed.is_fragment || slot.fragments.is_some() {
+                    slot.push_fragment(first, &body, !parsed.is_fragment);
+                } else {
+                    slot.push(Received::Response(body.into()));
+                }
+                return;
+            }
+            body => {
+                let first = slot.fragments.take().map_or(first, |(first, _)| first);
+                let is_behind = body.is_some() && !slot.inbox.is_empty();
+                slot.push(if is_behind { Received::Overflow { first } } else { Received::Large { first } });
+            }
         }
-        self.cancel(id);
+        self.cancel(parsed.watch_id);
     }
 
     /// Passes on a response without events.
@@ -468,7 +521,7 @@ impl Shared {
     /// Reads the responses, and passes each to its watch.
     async fn receive(&self, mut call: UpstreamCall, proxy: &Proxy) -> Result<Infallible, Status> {
         let account = &proxy.unattributed;
-        let bytes_max = (proxy.settings.budget.bytes / RESPONSES_PER_BUDGET).min(SHARED_BYTES_MAX);
+        let bytes_max = response_bytes_max(proxy);
         let mut turn_bytes = 0;
         loop {
             let length = call.next_length(account).await?;
@@ -497,10 +550,7 @@ impl Shared {
 
             let mut state = self.state.lock();
             match parser.first_event_revision {
-                Some(first) => {
-                    let body = (is_buffered && !parser.is_fragment).then_some(body);
-                    state.deliver_events(parser.watch_id, first, body, spare_bytes(proxy));
-                }
+                Some(first) => state.deliver_events(&parser, first, is_buffered.then_some(body), proxy),
                 None => {
                     let response = WatchResponse::decode(&body[..]).map_err(|_| malformed_response())?;
                     state.deliver_notice(parser.watch_id, response);

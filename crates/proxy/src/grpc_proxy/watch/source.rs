@@ -15,6 +15,7 @@ use crate::grpc_proxy::identity::has_credentials;
 use crate::grpc_proxy::read_ahead::GRACE;
 use crate::grpc_proxy::{Proxy, is_retryable};
 use bytes::{Buf, Bytes};
+use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue};
 use quorate_net::client::balancer::StreamingCall;
 use quorate_net::client::http2::WATCH_WINDOW_BYTES;
@@ -136,6 +137,8 @@ pub(super) struct Source {
     expects_large: bool,
     /// Whether the member is asked for the events from its present revision on, because it has not reached the cursor yet.
     starts_early: bool,
+    /// The first revision and the framed messages of a buffered response that waits for [`Self::relay`].
+    fragments: Option<(i64, Bytes)>,
     /// Whether the next stream may be common to several logins.
     may_join: bool,
     awaits_progress: bool,
@@ -191,6 +194,7 @@ impl Source {
             last_stream: None,
             expects_large: false,
             starts_early: false,
+            fragments: None,
             may_join: true,
             awaits_progress: false,
             backoff: BACKOFF_MIN,
@@ -230,6 +234,9 @@ impl Source {
 
     /// Waits for the next response. An error must be passed to the client. This is cancel-safe while the watch is connected.
     pub(super) async fn receive(&mut self, watchers: usize) -> Result<SourceEvent, Status> {
+        if let Some((first, _)) = self.fragments {
+            return Ok(SourceEvent::Large { first });
+        }
         let next = match &mut self.connection {
             Some(Connection::Own(own)) => own.call.next(watchers, &self.client).await,
             Some(Connection::Multiplexed(subscription)) => match subscription.next().await {
@@ -244,9 +251,18 @@ impl Source {
                     }
                     Ok(NextResponse::Buffered(EncodedResponse { body: Bytes::new(), response }))
                 }
-                Ok(interruption @ (Received::Overflow { first } | Received::Large { first })) => {
+                Ok(Received::Fragments { first, framed }) if first >= self.cursor.start_revision() => {
+                    self.fragments = Some((first, self.client.track_response(framed)));
+                    Ok(NextResponse::Large { first })
+                }
+                Ok(Received::Overflow { first }) => {
                     self.disconnect_before(first);
-                    self.expects_large = matches!(interruption, Received::Large { .. });
+                    return Ok(SourceEvent::Nothing);
+                }
+                // A relay cannot drop the first events of a watch that has started early.
+                Ok(Received::Large { first } | Received::Fragments { first, .. }) => {
+                    self.disconnect_before(first);
+                    self.expects_large = true;
                     return Ok(SourceEvent::Nothing);
                 }
                 Err(status) => Err(status),
@@ -267,10 +283,11 @@ impl Source {
             {
                 self.retry(NEEDS_OWN_STREAM).await
             }
-            // The token has expired since the watch began, or authentication has been enabled. Only the client can get a token,
-            // when it opens a new stream.
+            // The token has expired or is outdated since the watch began, or authentication has been enabled. Only the client can
+            // get a token, when it opens a new stream.
             Ok(NextResponse::Buffered(encoded))
                 if is_refused_again(&encoded, INVALID_AUTH_TOKEN)
+                    || is_refused_again(&encoded, AuthError::AuthOldRevision.into())
                     || is_refused_again(&encoded, AuthError::UserEmpty.into()) =>
             {
                 Err(Status::new(Code::Unavailable, "the proxy needs a new token to continue a watch"))
@@ -290,10 +307,18 @@ impl Source {
     /// Forwards the events for which [`Self::receive`] returned [`SourceEvent::Large`], as fast as the watcher `id` reads them.
     /// No other member can continue a partly sent message, so after an error the client has to resume.
     pub(super) async fn relay(&mut self, id: i64, chunks: &mpsc::Sender<RelayChunk>) -> Result<(), Status> {
-        let Some(Connection::Own(own)) = &mut self.connection else {
-            unreachable!("only an own stream has large events")
+        let mut buffered = self.fragments.take().map(|(_, framed)| {
+            let starts = (0..framed.len()).step_by(READ_AHEAD_BYTES_MAX);
+            let chunk = move |start: usize| {
+                Ok(Chunk { bytes: framed.slice(start..framed.len().min(start + READ_AHEAD_BYTES_MAX)), messages: 0 })
+            };
+            UpstreamCall::new(stream::iter(starts.map(chunk)).boxed())
+        });
+        let connection = match (&mut buffered, &mut self.connection) {
+            (Some(call), _) => call,
+            (None, Some(Connection::Own(own))) => &mut own.call,
+            (None, _) => unreachable!("only an own stream has large events that are not buffered"),
         };
-        let connection = &mut own.call;
         let namespace = self.proxy.settings.namespace.as_ref().map_or(&[][..], |namespace| namespace.prefix());
         loop {
             let length = connection.next_length(&self.client).await?;
@@ -325,7 +350,7 @@ impl Source {
 
     /// Ends the watch at the member. The next one starts at `first`, the revision of the events that were not delivered.
     pub(super) fn disconnect_before(&mut self, first: i64) {
-        (self.connection, self.is_in_sync) = (None, false);
+        (self.connection, self.fragments, self.is_in_sync) = (None, None, false);
         self.cursor.record_delivered(first - 1);
     }
 
@@ -405,7 +430,9 @@ impl Source {
 
         let backoff = self.backoff;
         self.backoff = (2 * backoff).min(BACKOFF_MAX);
-        tokio::time::sleep(backoff).await;
+        // A rate limit admits only a few of the watches that come at the same time.
+        let share = if self.may_join { 1.0 } else { rand::random_range(0.5..1.5) };
+        tokio::time::sleep(backoff.mul_f64(share)).await;
         Ok(SourceEvent::Nothing)
     }
 
