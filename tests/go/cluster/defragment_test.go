@@ -5,6 +5,7 @@ package cluster
 import (
 	"bytes"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -82,5 +83,37 @@ func TestDefragOfAFollowerThatLagsErasesToo(t *testing.T) {
 	Must(t, err)
 	if _, err := os.Stat(old); err == nil {
 		t.Error("the file with the value is still there")
+	}
+}
+
+func TestDefragErasesAValueOfV2ThatHasLeftItsHistory(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	s := Single(t, Programs(t).Server, "--enable-v2", "--unsafe-no-fsync")
+	set := func(value string) {
+		request, err := http.NewRequest("PUT", s.ClientURL+"/v2/keys/password?value="+value, nil)
+		Must(t, err)
+		response, err := s.HTTP().Do(request)
+		Must(t, err)
+		Must(t, response.Body.Close())
+	}
+	isStored := func() bool {
+		return exec.Command("grep", "-rq", "the-secret", filepath.Join(s.DataDir, "member", "store")).Run() == nil
+	}
+
+	set("the-secret")
+	stopCleanly(t, s)
+	s.Start("", "new")
+	s.AwaitReady()
+	for range 1_001 {
+		set("other")
+	}
+	if !isStored() {
+		t.Fatal("no checkpoint has the value")
+	}
+	_, err := Client(t, s).Defragment(within(t), s.ClientURL)
+	Must(t, err)
+	if isStored() {
+		t.Error("the value is still stored")
 	}
 }

@@ -172,6 +172,7 @@ impl ApplyThread {
                 }
                 Some(Step::Custom(StoreWork::Defragment(answer))) => {
                     self.apply_loop.store.defragment();
+                    self.is_checkpoint_wanted |= self.apply_loop.store.may_erase_v2_values();
                     self.defragmenting.retain(|waiting| !waiting.is_closed());
                     self.defragmenting.push(answer);
                 }
@@ -279,7 +280,7 @@ impl ApplyThread {
         let store = &self.apply_loop.store;
         let is_due =
             if maintenance == Maintenance::Idle { store.awaits_checkpoint() } else { store.has_files_to_release() };
-        if is_due && !self.checkpoints.is_under_way() && self.may_change_files() {
+        if (is_due || self.is_checkpoint_wanted) && !self.checkpoints.is_under_way() && self.may_change_files() {
             self.checkpoint();
         }
         self.begin_compression();
@@ -316,6 +317,10 @@ impl ApplyThread {
     }
 
     fn report_defragmented(&mut self, result: Defragmented) {
+        // The old checkpoint may hold values that are being erased.
+        if self.is_checkpoint_wanted || self.checkpoints.is_under_way() {
+            return;
+        }
         for answer in self.defragmenting.drain(..) {
             // The caller may have stopped waiting.
             let _ = answer.send(result);

@@ -71,8 +71,19 @@ impl Store {
 
     /// Returns whether more than `bytes` of replaced files wait for a checkpoint, and justify one.
     fn should_release_above(&self, bytes: u64) -> bool {
-        self.log.retired_bytes() > bytes
-            && (self.is_checkpoint_worthwhile() || self.log.is_release_urgent(self.checkpoint_bytes))
+        let is_urgent = || self.log.is_release_urgent(self.checkpoint_bytes) && self.has_space_for_checkpoint();
+        self.log.retired_bytes() > bytes && (self.is_checkpoint_worthwhile() || is_urgent())
+    }
+
+    /// A checkpoint that finds the disk full stops the member, so one that could wait must fit.
+    fn has_space_for_checkpoint(&self) -> bool {
+        self.log.has_space_for_checkpoint(self.checkpoint_bytes + self.bytes_since_checkpoint)
+    }
+
+    /// Returns whether a new checkpoint fits, and may erase v2 values that the last one still holds.
+    pub fn may_erase_v2_values(&self) -> bool {
+        let has_v2 = self.core.state.read().v2.history_bytes() > 0;
+        has_v2 && self.bytes_since_checkpoint > 0 && self.has_space_for_checkpoint()
     }
 
     /// Returns the bytes of memory that compacted versions still occupy. [`Self::free_garbage`] or the next sweep frees it.

@@ -96,6 +96,14 @@ fn replaced_files_go_at_once_for_a_defragmentation_or_on_a_filling_disk() {
 }
 
 #[test]
+fn replaced_files_stay_if_their_checkpoint_would_not_fit() {
+    let mut member = with_large_tree();
+    overwrite_and_compact(&mut member, 16);
+    member.disk.report_free_bytes(TREE_BYTES);
+    assert!(member.store.retired_bytes() > 0 && !member.store.awaits_checkpoint());
+}
+
+#[test]
 fn a_repair_is_made_durable_at_once() {
     let mut member = with_large_tree();
     (0..8).for_each(|number| member.apply(put(format!("key/{number}"), vec![0; 64 << 10], 0)).unwrap());

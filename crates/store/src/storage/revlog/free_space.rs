@@ -51,6 +51,11 @@ impl RevLog {
             || !has_free_space(&*self.disk, self.ample_bytes() + 2 * checkpoint_bytes)
     }
 
+    /// Returns whether a checkpoint fits. It replaces one of its two files at a time.
+    pub(crate) fn has_space_for_checkpoint(&self, checkpoint_bytes: u64) -> bool {
+        has_free_space(&*self.disk, checkpoint_bytes + self.margin_bytes())
+    }
+
     /// Returns whether a segment may be rewritten while only `free` bytes are left. Its output must leave the margin
     /// free. A small output that is certain to save space may leave less, so that a full disk can still be emptied.
     pub(super) fn can_rewrite(&self, segment: &Segment, free: u64) -> bool {
