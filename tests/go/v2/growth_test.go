@@ -56,6 +56,24 @@ func TestDeepKeysTakeLittleMemoryAndSurviveARestore(t *testing.T) {
 	}
 }
 
+// The quota bounds the memory only if a directory with one child takes no more than it counts, which is 257 bytes here.
+func TestDirectoriesTakeNoMoreMemoryThanTheyCount(t *testing.T) {
+	t.Parallel()
+	member := harness.Single(t, harness.Programs(t).Server)
+	const keys, names = 300, 990
+	before := member.MemoryPeak()
+	for number := range keys {
+		path := fmt.Sprint("/v2/keys/", number, strings.Repeat("/a", names))
+		if answer := ask(member, request{method: "PUT", path: path, form: "value=1"}); !strings.HasPrefix(answer, "201") {
+			t.Fatalf("%.200s", answer)
+		}
+	}
+	// The bound leaves room for the copy that a checkpoint makes.
+	if each := (member.MemoryPeak() - before) / (keys * names); each > 2*257 {
+		t.Errorf("a directory took %d bytes", each)
+	}
+}
+
 // Each checkpoint holds the whole v2 tree, so a large tree must make checkpoints rare.
 func TestWritesBesideALargeTreeCauseFewCheckpoints(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,7 @@
 //! Paths are the same as in etcd: "/1/…" for the keys of clients, "/2/…" for users and roles. Members' records ("/0/…") are kept
 //! elsewhere, but count in the index.
 
+mod children;
 mod event;
 mod fault;
 mod history;

@@ -1,13 +1,10 @@
 //! One node: a file or a directory. Nodes do not store their paths; a traversal builds them.
 
+use super::children::Children;
 use super::event::{Image, seconds_left};
 use super::path::{join, names};
 use crate::meta::quota::CHANGE_BYTES;
 use bytes::Bytes;
-use std::collections::BTreeMap;
-
-/// The children of a directory by name. Listings use the same byte order.
-pub(super) type Children = BTreeMap<Box<[u8]>, Node>;
 
 /// What a node holds.
 #[derive(Debug)]
@@ -91,8 +88,8 @@ impl Node {
     /// Returns the children that a response shows, and how much of each. Those whose names begin with `_` are left out.
     fn shown(&self, depth: Depth) -> impl Iterator<Item = (&[u8], &Self, Depth)> {
         let deeper = if depth == Depth::All { Depth::All } else { Depth::Node };
-        let own = self.children().filter(|_| depth != Depth::Node).into_iter().flatten();
-        own.filter(|(name, _)| name.first() != Some(&b'_')).map(move |(name, child)| (&name[..], child, deeper))
+        let own = self.children().filter(|_| depth != Depth::Node).into_iter().flat_map(Children::iter);
+        own.filter(|(name, _)| name.first() != Some(&b'_')).map(move |(name, child)| (name, child, deeper))
     }
 
     /// Subtracts the size of [`Self::image`] from `bytes`. Returns `None` as soon as nothing is left.
@@ -126,7 +123,7 @@ impl Node {
     pub(super) fn walk(&self, path: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8], &Self)) {
         visit(path, self);
         let own_bytes = path.len();
-        for (name, child) in self.children().into_iter().flatten() {
+        for (name, child) in self.children().into_iter().flat_map(Children::iter) {
             path.push(b'/');
             path.extend_from_slice(name);
             child.walk(path, visit);

@@ -3,9 +3,10 @@
 //! A record lists each node with its path. Whole paths would take the square of a key's depth, so a node omits the path of its
 //! directory if that is long (front coding). A tree without such directories has the same record at every feature level.
 
+use super::children::Children;
 use super::event::{Action, Event, Image};
 use super::history::History;
-use super::node::{Children, Content, Node};
+use super::node::{Content, Node};
 use super::path::{DEPTH_MAX, join, split};
 use super::tree::Tree;
 use crate::meta::feature_level::FeatureLevel;
@@ -84,7 +85,7 @@ impl<'a> Cursor<'a> {
                     _ => self.advance(),
                 }
             } else {
-                children.entry(rest.into()).or_insert_with(|| node_of(node));
+                children.get_or_insert_with(rest, || node_of(node));
                 self.advance();
             }
             if self.common_bytes <= slash {

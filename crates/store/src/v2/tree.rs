@@ -1,9 +1,10 @@
 //! The operations on the v2 tree, and their errors. They have the same result on every member.
 
+use super::children::Children;
 use super::event::{Action, Event, Image};
 use super::fault::{Code, Fault};
 use super::history::History;
-use super::node::{Children, Content, Depth, Node};
+use super::node::{Content, Depth, Node};
 use super::path::{DEPTH_MAX, ancestry, cleaned, is_too_deep, join, names, split};
 use super::record::member_path;
 use super::{ChangeOutcome, Hub, KEYS, Stats};
@@ -50,7 +51,7 @@ impl Tree {
     pub(super) fn empty() -> Self {
         let mut root = Node::directory(0);
         let children = root.children_mut().expect("the root is a directory");
-        children.insert(KEYS[1..].into(), Node::directory(0));
+        children.get_or_insert_with(&KEYS[1..], || Node::directory(0));
         Self { root, index: 0, bytes: 0, deadlines: BTreeSet::new(), history: History::default(), time_ns: 0 }
     }
 
@@ -75,7 +76,7 @@ impl Tree {
 
     /// Everything but the root, parents first.
     pub(super) fn walk(&self, visit: &mut dyn FnMut(&[u8], &Node)) {
-        for (name, child) in self.root.children().into_iter().flatten() {
+        for (name, child) in self.root.children().into_iter().flat_map(Children::iter) {
             child.walk(&mut join(b"/", name), visit);
         }
     }
@@ -296,13 +297,13 @@ impl Tree {
         let mut at = &mut self.root;
         for name in names(parent) {
             let children = at.children_mut().expect("find went this way");
-            at = children.entry(name.into()).or_insert_with(|| {
+            at = children.get_or_insert_with(name, || {
                 let directory = Node::directory(next);
                 self.bytes += directory.bytes(name);
                 directory
             });
         }
-        at.children_mut().expect("find went this way").insert(name.into(), node);
+        at.children_mut().expect("find went this way").get_or_insert_with(name, || node);
         Ok((Event { action, node: image, prev_node, refresh: false }, None))
     }
 
