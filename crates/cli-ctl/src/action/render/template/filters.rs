@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
-use minijinja::{Environment, Error, State};
+use minijinja::{Environment, Error, State, filters};
 
-use super::limits::{FILTER_FUEL, FILTER_FUEL_WEIGHT};
+use super::limits::{FILTER_FUEL, FILTER_FUEL_WEIGHT, ITEM_FUEL, JSON_BYTE_FUEL};
 use super::values::{
     Binary, OperandUse, ensure_present, ensure_usable, invalid, number, parse_bool, with_json_literals,
 };
@@ -54,6 +54,22 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     for name in ["sort", "min", "max"] {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             order(state, name, &values(arguments))
+        });
+    }
+    // These run in the rendering's own state, because they need its tests, its filters and its rule for missing values.
+    for (name, filter) in [
+        ("select", Value::from_function(filters::select)),
+        ("selectattr", Value::from_function(filters::selectattr)),
+        ("reject", Value::from_function(filters::reject)),
+        ("rejectattr", Value::from_function(filters::rejectattr)),
+        ("map", Value::from_function(filters::map)),
+        ("unique", Value::from_function(filters::unique)),
+    ] {
+        environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
+            let arguments = values(arguments);
+            let items = arguments.first().and_then(Value::len).unwrap_or(0);
+            state.consume_fuel(ITEM_FUEL.saturating_mul(items as u64))?;
+            filter.call(state, &arguments)
         });
     }
     for (kind, name) in TESTS.into_iter().flat_map(each_name) {
@@ -179,19 +195,23 @@ fn to_bool(state: &mut State<'_, '_>, value: Value) -> Result<bool, Error> {
 }
 
 fn from_json(state: &mut State<'_, '_>, value: Value) -> Result<Value, Error> {
-    let read = serde_json::from_str::<serde_json::Value>(&text(state, &value)?);
+    let json = text(state, &value)?;
+    state.consume_fuel(JSON_BYTE_FUEL * json.len() as u64)?;
+    let read = serde_json::from_str::<serde_json::Value>(&json);
     read.map(|value| Serde(value).into()).map_err(|error| invalid(format!("fromjson: {error}")))
 }
 
 fn to_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
-    match value.downcast_object_ref() {
-        Some(Binary { bytes, .. }) => Ok(BASE64_STANDARD.encode(bytes)),
-        None => Ok(BASE64_STANDARD.encode(text(state, &value)?)),
-    }
+    let encoded = match value.downcast_object_ref() {
+        Some(Binary { bytes, .. }) => BASE64_STANDARD.encode(bytes),
+        None => BASE64_STANDARD.encode(text(state, &value)?),
+    };
+    state.consume_fuel(encoded.len() as u64).map(|()| encoded)
 }
 
 fn from_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
     let joined: String = text(state, &value)?.split_ascii_whitespace().collect();
+    state.consume_fuel(joined.len() as u64)?;
     let bytes = BASE64_STANDARD.decode(joined).map_err(|_| invalid("b64decode: the text is not base64"))?;
     String::from_utf8(bytes).map_err(|_| invalid("b64decode: the result is not UTF-8"))
 }

@@ -19,6 +19,14 @@ pub(super) const FUEL: u64 = 20_000_000 * ROUND_FUEL;
 pub(super) const ROUND_FUEL: u64 = 250;
 /// A filter's own fuel counts this many times, because sorting and formatting take much longer than copying.
 pub(super) const FILTER_FUEL_WEIGHT: u64 = 16;
+/// The fuel for an item that a filter such as `select` visits. The engine charges as little as for copying it.
+pub(super) const ITEM_FUEL: u64 = 32;
+/// The fuel for parsing a byte of JSON.
+pub(super) const JSON_BYTE_FUEL: u64 = 4;
+/// The fuel for a key that `instances` reads, beside its JSON.
+pub(super) const INSTANCE_FUEL: u64 = 1_000;
+/// The most bytes of a template. Compiling it can take a hundred times its size.
+const SOURCE_BYTES_MAX: usize = 4 << 20;
 /// The memory of an item of a list or map, beside its text.
 const ITEM_BYTES: usize = 32;
 /// The deepest nesting of lists and maps. It is above that of the JSON parser.
@@ -63,6 +71,14 @@ fn bytes_after(value: &Value, depth: usize, bytes: usize) -> Result<usize, Error
         let item = if value.kind() == ValueKind::Map { value.get_item(&item).unwrap_or_default() } else { item };
         bytes_after(&item, depth + 1, bytes)
     })
+}
+
+/// Fails if a template is too large to compile.
+pub(super) fn ensure_short_source(source: &str) -> Result<(), Error> {
+    if source.len() > SOURCE_BYTES_MAX {
+        return Err(invalid(format!("the template has more than {} MiB", SOURCE_BYTES_MAX >> 20)));
+    }
+    Ok(())
 }
 
 /// Fails if an expression has too many links.

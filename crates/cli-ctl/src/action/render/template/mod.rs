@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Kwargs, Object, ObjectExt, Serde, Value, ValueKind};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, context, escape_formatter};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, context, escape_formatter};
 use quorate_dns::instance::{Instance, is_tag, label};
 use quorate_go_compat::user_file;
 
 use super::Keys;
 use super::staging::failed;
-use limits::Written;
+use limits::{INSTANCE_FUEL, JSON_BYTE_FUEL, Written};
 use values::{ensure_usable, invalid, text_or_binary, with_json_literals};
 
 /// The map `keys`.
@@ -86,8 +86,8 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>, fuel: u6
     let mut environment = environment(written.clone());
     environment.set_fuel(Some(fuel));
     let (all, key_prefix) = (keys.clone(), prefix.to_owned());
-    environment.add_function("instances", move |service: &str, options: Kwargs| {
-        instances(&all.values, &key_prefix, service, &wanted_tags(&options)?)
+    environment.add_function("instances", move |state: &State<'_, '_>, service: &str, options: Kwargs| {
+        instances(state, &all.values, &key_prefix, service, &wanted_tags(&options)?)
     });
 
     operators::render(environment, name, source, variables, written).map_err(|error| {
@@ -155,6 +155,7 @@ fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
 /// Returns the instances of a service in the order of their keys. Their names and addresses hold only letters that are
 /// safe in any configuration, since other programs chose them.
 fn instances(
+    state: &State<'_, '_>,
     keys: &BTreeMap<String, Value>,
     prefix: &str,
     service: &str,
@@ -171,6 +172,9 @@ fn instances(
     let below = keys
         .range(service_prefix.to_owned()..)
         .map_while(|(key, value)| Some((key.strip_prefix(service_prefix)?, value)));
+    let json_bytes = |value: &Value| value.as_str().map_or(0, str::len) as u64;
+    state.consume_fuel(below.clone().map(|(_, value)| INSTANCE_FUEL + JSON_BYTE_FUEL * json_bytes(value)).sum())?;
+
     let described = below.filter(|(name, _)| !name.is_empty()).filter_map(|(name, value)| {
         let Instance { host, port, metadata, tags, .. } = Instance::parse(value.as_str()?.as_bytes()).ok()?;
         let host = host?.to_string();
@@ -302,12 +306,41 @@ mod tests {
         assert_eq!(rendered(nested).as_deref(), Ok("124!7"));
     }
 
+    /// The test has a ten-thousandth of the real fuel.
+    #[test]
+    fn filters_and_instances_pay_for_the_size_of_their_input() {
+        for step in [
+            "digits | fromjson",
+            "digits | b64encode",
+            "base64 | b64decode",
+            "all | select('none')",
+            "all | reject",
+            "all | selectattr('a')",
+            "all | rejectattr('a')",
+            "all | map(attribute='a')",
+            "all | unique",
+            "instances('app/web')",
+        ] {
+            let run = |rounds: u32| {
+                let source = format!(
+                    "{{% set digits = '0.' ~ '0' * 4000 %}}{{% set base64 = 'YWFh' * 1000 %}}\
+                     {{% set all = ([{{'a': 1}}] * 200) | list %}}\
+                     {{% for _ in range({rounds}) %}}{{% set _ = {step} %}}{{% endfor %}}"
+                );
+                rendered_with(&source, limits::FUEL / 10_000)
+            };
+            assert_eq!(run(20).as_deref(), Ok(""), "{step}");
+            assert!(run(200).expect_err(step).contains("too much memory or time"), "{step}");
+        }
+    }
+
     #[test]
     fn a_template_without_bounds_is_refused() {
         let repeated =
             |step: &str| format!("{{% set n = namespace(a='x') %}}{{% for _ in range(99999) %}}{step}{{% endfor %}}");
         for (source, expected) in [
             (repeated("{% set n.a = n.a ~ n.a %}"), "a value has more than 128 MiB"),
+            ("x".repeat((4 << 20) + 1), "the template has more than 4 MiB"),
             (repeated("{% set n.a = [n.a] %}"), "nested more than 200 deep"),
             (repeated(&"x".repeat(100_000)), "the output has more than 128 MiB"),
             (repeated(&format!("{{{{ '{}' }}}}", "x".repeat(100_000))), "the output has more than 128 MiB"),

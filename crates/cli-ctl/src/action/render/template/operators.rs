@@ -12,7 +12,7 @@ use minijinja::machinery::{
 use minijinja::value::{Object, Rest, Value};
 use minijinja::{AutoEscape, Environment, Error, State};
 
-use super::limits::{ROUND_FUEL, Written, ensure_short, ensure_short_chains, ensure_small};
+use super::limits::{ROUND_FUEL, Written, ensure_short, ensure_short_chains, ensure_short_source, ensure_small};
 use super::values::{OperandUse, invalid, number};
 
 /// The filter of the trampolines.
@@ -30,6 +30,7 @@ impl Object for OperandUse {}
 
 /// Fails if a template has an error of syntax.
 pub(super) fn check(environment: &Environment<'_>, name: &str, source: &str) -> Result<(), Error> {
+    ensure_short_source(source)?;
     let tokens: Vec<_> = tokenize(source, false, environment.syntax().clone()).map_while(Result::ok).collect();
     ensure_short_chains(&tokens)?;
     environment.template_from_named_str(name, source).map(drop)
