@@ -251,7 +251,11 @@ func TestAutoFoundsNoEmptyClusterBesideItsBackup(t *testing.T) {
 	place := t.TempDir()
 	flags := []string{"--quorate-backup-to", place, "--initial-cluster-token=etcd-cluster"}
 	a := newAutomatic(t, 3, flags...)
-	a.found()
+	// With a well-known token, "auto" admits no first member that has missed the first election.
+	for _, s := range a.Members {
+		s.Start(a.first, "new")
+	}
+	a.AwaitReady()
 	Eventually(t, ReadyLimit, "the backup", func() error {
 		if text, code := control(t, a.Members[0], "backup", "status"); code != 0 || !strings.Contains(text, "Everything is uploaded") {
 			return Wanted("%s", text)
