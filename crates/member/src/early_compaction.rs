@@ -75,7 +75,8 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport, metrics: Arc<Met
     }
 }
 
-/// Returns the bytes that writes have added. What was deleted counts against them, so the records of a deletion are no growth.
+/// Returns how much the store has grown, minus the size of the deleted data. The tombstones of a large deletion therefore do not
+/// look like a burst of writes.
 fn growth(before: Space, now: Space) -> u64 {
     let deleted_bytes = before.current_bytes.saturating_sub(now.current_bytes);
     (now.current_bytes + now.history_bytes).saturating_sub(before.current_bytes + before.history_bytes + deleted_bytes)

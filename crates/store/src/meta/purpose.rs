@@ -22,7 +22,7 @@ const RESERVE_BYTES_MIN: u64 = 4 << 10;
 const CONTROL_PLANE_BYTES_MIN: u64 = 64 << 10;
 const CONTROL_PLANE_KEYS_MIN: u64 = 256;
 
-/// What a put is for, from the least to the most important.
+/// The purpose of a put. The variants are ordered from the least to the most important.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     /// The put is no maintenance write.

@@ -98,7 +98,7 @@ impl Member {
         self.store.install(sink.finish().unwrap()).unwrap();
     }
 
-    /// Asks one member twice for the broken records.
+    /// Asks one member twice for the corrupt records.
     pub(crate) fn borrow_records(&self, lender: &Self) {
         let reader = self.store.reader();
         for _ in 0..2 {
@@ -109,7 +109,7 @@ impl Member {
         }
     }
 
-    /// Borrows the broken records, and moves them to new files.
+    /// Fetches the corrupt records from another member, and moves them to new files.
     pub(crate) fn repair_from(&mut self, lender: &Self) {
         self.borrow_records(lender);
         self.store.rewrite_damaged_segments();

@@ -134,7 +134,8 @@ fn check_deletion(planned: &Planned, then: &Identity, refusal: &mut Refusal) {
     }
 }
 
-/// What the plan for one API server needs of the other objects. Its size depends on the plan, and not on those objects.
+/// The owners, addresses and revisions that a rollback must check against the other objects of one API server. Its size depends
+/// only on the number of planned changes.
 #[derive(Default)]
 struct Survey<'a> {
     prefix: &'a [u8],
