@@ -9,9 +9,11 @@ import (
 	. "quorate/tests/harness"
 )
 
+// click waits until a user could click, because a script can also click what is hidden.
 func (p *page) click(selector string) {
 	p.t.Helper()
-	p.awaitTrue(fmt.Sprintf("(button => (button?.click(), !!button))(document.querySelector(%q))", selector))
+	const ifUsable = "button => !!button?.checkVisibility() && !button.disabled && (button.click(), true)"
+	p.awaitTrue(fmt.Sprintf("(%s)(document.querySelector(%q))", ifUsable, selector))
 }
 
 func TestAClientIsFoundLimitedAndDisconnected(t *testing.T) {

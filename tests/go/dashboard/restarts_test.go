@@ -107,7 +107,6 @@ func TestEveryPageDuringARollingRestart(t *testing.T) {
 	shell(t, c.Members[0], "", "quorate ctl backup start "+t.TempDir())
 	p := open(t, c.Members[0], "#keys?prefix=config/shop/&key=config/shop/currency")
 	do(p, chromedp.Evaluate[bool]("window.errors = [], onerror = text => errors.push(text), onunhandledrejection = event => errors.push(event.reason.stack), true"))
-	p.awaitTrue("$('prefix').value === 'config/shop/'")
 	p.click("#watch-prefix")
 	p.await("#watch-note", "Watching")
 	p.edit("config/shop/timeout", "a draft")
