@@ -185,7 +185,7 @@ async fn send_in_time(
         match tokio::time::timeout(shorter, chunks.reserve()).await {
             Ok(slot) => break slot,
             Err(_) if is_disk_low() || started.elapsed() >= longer => {
-                tracing::warn!("a client takes nothing of its snapshot: given up");
+                tracing::warn!("cancelled a snapshot, because its client has stopped reading");
                 return false;
             }
             Err(_) => {}

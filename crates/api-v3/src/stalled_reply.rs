@@ -78,7 +78,7 @@ async fn abort_if_stalled(
         if taken == taken_before && pins_deleted_files() {
             *shared.stream.lock() = None;
             tracing::warn!(
-                "a client takes nothing of a large answer, which keeps files that the store has replaced: given up"
+                "cancelled a large response, because its client has stopped reading and it keeps old data files open"
             );
             return;
         }

@@ -99,7 +99,7 @@ fn upload_base(backup: &BackupService, runtime: &Handle, series: &BackupSeries) 
 fn prune(pruning: &PruneJob) -> Result<PruneReport, StorageError> {
     let pruned = pruning.execute(&open(&pruning.series.url, Purpose::Upload)?)?;
     if pruned.objects > 0 {
-        tracing::info!(objects = pruned.objects, "removed what need not be kept any more from the backup");
+        tracing::info!(objects = pruned.objects, "pruned the backup according to its retention");
     }
     Ok(pruned)
 }

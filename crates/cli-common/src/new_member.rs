@@ -62,7 +62,7 @@ pub fn fingerprint_note(cluster: &NewCluster, built: &Built) -> String {
         return String::new();
     }
     format!(
-        "Its seed is {:016x}. Members with different seeds (data fingerprints) refuse each other.\n",
+        "Its data fingerprint is {:016x}. Members with different fingerprints refuse each other.\n",
         built.checkpoint.fingerprint
     )
 }

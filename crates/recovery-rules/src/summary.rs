@@ -22,7 +22,7 @@ fn describe(data_summary: &DataSummary) -> String {
         text += &format!(", and {} more in its log", counted(data_summary.unapplied, "change"));
     }
     match data_summary.timeline.filter(|timeline| timeline.id != 0) {
-        Some(timeline) => format!("{text} (history {:016x}, entry {})", timeline.id, data_summary.index),
+        Some(timeline) => format!("{text} (timeline {:016x}, entry {})", timeline.id, data_summary.index),
         None => format!("{text} (entry {})", data_summary.index),
     }
 }

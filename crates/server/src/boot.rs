@@ -330,7 +330,7 @@ impl Server {
 
         tokio::spawn(async move {
             let signal = signals.next().await;
-            tracing::warn!(signal, "received another signal; leaving at once");
+            tracing::warn!(signal, "received another signal; exiting at once");
             std::process::exit(1);
         });
         tracing::info!("closing etcd server");

@@ -45,7 +45,7 @@ func (a *automatic) timeline() string {
 	own := a.Members[0]
 	said, _ := quorate(a.t, "recover", "--dry-run", "--name="+own.Name, "--initial-advertise-peer-urls="+own.PeerURL,
 		"--initial-cluster="+a.first, "--initial-cluster-token=recovery")
-	_, rest, found := strings.Cut(said, "(history ")
+	_, rest, found := strings.Cut(said, "(timeline ")
 	if !found {
 		a.t.Fatal(said)
 	}

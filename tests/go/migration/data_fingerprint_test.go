@@ -37,7 +37,7 @@ func TestMembersOfDifferentSeedsRefuseEachOther(t *testing.T) {
 				members, initial := newMembers(t)
 				fill := func(s *Server) {
 					if way == "import" {
-						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its seed is")
+						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its data fingerprint is")
 					} else {
 						restoreMember(t, Programs(t).Utility, Save(t, t.TempDir(), "s.db", old), s, initial)
 					}
@@ -152,7 +152,7 @@ func TestAnEmptyClusterRefusesAMemberWithData(t *testing.T) {
 	old := Single(t, Programs(t).Server)
 	PutKey(t, old, "k", "imported")
 	members, initial := newMembers(t)
-	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its seed is")
+	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its data fingerprint is")
 	for _, s := range members[1:] {
 		s.Start(initial, "new")
 	}

@@ -275,7 +275,7 @@ func TestAStartWaitsForEtcdsEnd(t *testing.T) {
 	ours := NewServer(t, Programs(t).Server, etcd.Name)
 	ours.DataDir = etcd.DataDir
 	ours.Start("", "new")
-	if !ours.Logs("waiting for its end") {
+	if !ours.Logs("waiting until it exits") {
 		t.Fatal("the member does not say that it waits")
 	}
 
@@ -286,7 +286,7 @@ func TestAStartWaitsForEtcdsEnd(t *testing.T) {
 	second := NewServer(t, Programs(t).Server, etcd.Name)
 	second.DataDir = etcd.DataDir
 	second.Start("", "new")
-	if !second.Logs("waiting for its end") {
+	if !second.Logs("waiting until it exits") {
 		t.Fatal("the member takes the folder of an etcd that runs")
 	}
 	second.Kill()

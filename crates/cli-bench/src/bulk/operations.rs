@@ -207,8 +207,8 @@ async fn compaction(fixture: &Fixture<'_>) -> anyhow::Result<Vec<Metric>> {
         .map_or(COMPACTION_OBSERVATION_TIME.as_secs_f64(), |(second, _)| *second);
     Ok(vec![
         metric("deleting", "s", deleting),
-        metric("data folder before", "MiB", mebibytes(disk_before)),
-        metric("data folder a minute after", "MiB", mebibytes(disk_after)),
+        metric("data directory before", "MiB", mebibytes(disk_before)),
+        metric("data directory a minute after", "MiB", mebibytes(disk_after)),
         metric("until it had mostly shrunk", "s", shrunk),
         metric("memory before", "MiB", mebibytes(resident_before)),
         metric("memory a minute after", "MiB", mebibytes(fixture.cluster.resident_bytes()?)),
@@ -235,6 +235,6 @@ async fn restart(fixture: &mut Fixture<'_>) -> anyhow::Result<Vec<Metric>> {
     Ok(vec![
         metric("until it answered a linearizable read", "s", took),
         metric("peak memory", "MiB", mebibytes(fixture.cluster.peak_memory_bytes()?)),
-        metric("data folder", "MiB", mebibytes(fixture.cluster.disk_bytes()?)),
+        metric("data directory", "MiB", mebibytes(fixture.cluster.disk_bytes()?)),
     ])
 }

@@ -117,7 +117,7 @@ fn configuration_lines(series: &BackupSeries, mark: &BackupMark) -> Vec<String> 
     let others: Vec<String> =
         mark.key_ids.iter().filter(|&&id| id != series.key_id).map(|&id| key::describe(id)).collect();
     if !others.is_empty() {
-        lines.push(format!("Kept moments also need: {}", others.join(", ")));
+        lines.push(format!("Older restore points also need: {}", others.join(", ")));
     }
     lines
 }
@@ -187,7 +187,7 @@ mod tests {
             "Backup to /backup: running since 1970-01-01T00:01:00Z, encrypted with key 0000000000000002
 Order: 1970-01-01T00-01-00.000-0000000000000005
 Kept: everything for 168h, each hour for 720h, each day for 8760h
-Kept moments also need: key 0000000000000001
+Older restore points also need: key 0000000000000001
 Uploaded: revision 7 of 1970-01-01T00:01:31Z, by member ab
 Can be restored: any moment since 1970-01-01T00:01:02Z (revision 2); checked at 1970-01-01T00:01:32Z
 Everything is uploaded.

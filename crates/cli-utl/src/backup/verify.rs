@@ -32,8 +32,11 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
         problems.check_series(&found, series)?;
     }
 
-    let verdict =
-        if checks_everything && problems.lines.is_empty() { "The backup is whole" } else { "That moment is sound" };
+    let verdict = if checks_everything && problems.lines.is_empty() {
+        "The backup is whole"
+    } else {
+        "That restore point is sound"
+    };
     println!(
         "{verdict}: restored revision {} with {}, and compared it with the members' data at {}.",
         outcome.reached.revision,

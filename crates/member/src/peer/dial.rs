@@ -35,7 +35,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 const HEADERS_MAX: usize = 64;
 /// The error if a peer closes the connection right after the TLS handshake. A peer does that if the certificate fails the
 /// checks that follow the handshake: the revocation list, and the address from which the certificate comes.
-const CLOSED_AFTER_HANDSHAKE: &str = "the peer ended the connection as soon as hands were shaken; its log says why";
+const CLOSED_AFTER_HANDSHAKE: &str = "the peer closed the connection right after the TLS handshake; its log says why";
 
 /// The reason why a connection to a peer could not be opened or upgraded.
 #[derive(Debug, Error)]

@@ -42,8 +42,8 @@ pub(super) enum Rejection {
     MemberMismatch,
     /// The sender started from other data. Raft would take both stores for equal, because their logs begin at the same index.
     #[error(
-        "seed mismatch: the two members were restored or imported from different data, or one began without any. \
-         Keep the members that have the right data. If they are a majority, replace each other one \
+        "data fingerprint mismatch: the two members were restored or imported from different data, or one began \
+         without any. Keep the members that have the right data. If they are a majority, replace each other one \
          (`quorate ctl member replace`). If not, stop the others, move their data directories aside, and run \
          `quorate recover`"
     )]

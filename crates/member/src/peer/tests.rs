@@ -573,7 +573,7 @@ fn members_are_judged_by_their_certificates() {
         assert_eq!(attempt(&named(&["one"], &one), &two).await, Err(refused.to_owned()), "judged by the dialer");
 
         let elsewhere = certificates.settings("elsewhere", &["10.9.8.7"]);
-        let closed = "the peer ended the connection as soon as hands were shaken; its log says why";
+        let closed = "the peer closed the connection right after the TLS handshake; its log says why";
         assert_eq!(attempt(&elsewhere, &two).await, Err(closed.to_owned()), "comes from another address");
         let unchecked = TlsSettings { skip_client_san_verification: true, ..two.clone() };
         assert_eq!(attempt(&elsewhere, &unchecked).await, Ok(()));

@@ -103,7 +103,7 @@ impl Exposure {
         match self {
             Self::SharedCa => {
                 "one CA signs for clients and members, so a client whose certificate names a member's host can act as a \
-                 member: set --peer-cert-allowed-cn to the members' common names, or give the members an authority of their own \
+                 member: set --peer-cert-allowed-cn to the members' common names, or give the members a CA of their own \
                  (\"Who may act as a member\" in docs/security.md)"
             }
             Self::NoCertificates => {

@@ -123,7 +123,7 @@ impl RunningMember {
         let transferred = newest.wait_for(|status| status.leader != status.id && status.leader != 0);
         tokio::select! {
             _ = transferred => tracing::info!("local-member-id" = member_id, "leadership transfer finished"),
-            () = self.no_voter_connected() => tracing::info!("no other voter is there to take the lead over"),
+            () = self.no_voter_connected() => tracing::info!("skipped leadership transfer: no other voter is connected"),
             () = sleep(LEADER_TRANSFER_TIMEOUT) => {
                 let error = "nobody took over in time";
                 tracing::warn!("local-member-id" = member_id, error, "leadership transfer failed");
@@ -148,7 +148,7 @@ impl RunningMember {
         let joined = tokio::task::spawn_blocking(move || threads.into_iter().all(|thread| thread.join().is_ok()));
         match timeout(deadline.saturating_duration_since(Instant::now()), joined).await {
             Ok(Ok(true)) => self.peers.stop(),
-            Ok(_) => die("a thread ended in disorder", &"see above"),
+            Ok(_) => die("a thread exited abnormally", &"see above"),
             Err(_) if self.handle.is_displaced() => {}
             Err(_) => {
                 tracing::warn!("saving the store takes too long: nothing is lost, but the next start takes longer");

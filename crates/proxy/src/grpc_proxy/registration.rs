@@ -129,7 +129,7 @@ pub(super) async fn deregister(proxy: &Proxy) {
     let (anonymous, revoke) = (HeaderMap::new(), LeaseRevokeRequest { id });
     let revocation = call::<_, LeaseRevokeResponse>(proxy, Method::LeaseRevoke, &anonymous, &revoke);
     if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(1), revocation).await {
-        tracing::warn!(error = &*status.message, "this proxy stays registered until its lease ends");
+        tracing::warn!(error = &*status.message, "this proxy stays registered until its lease expires");
     }
 }
 

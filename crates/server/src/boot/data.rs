@@ -142,8 +142,8 @@ fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
             has_logged = true;
             tracing::warn!(
                 "path" = directory.display().to_string(),
-                "another process uses this directory; waiting for its end. If two members are meant to run here, give each its own \
-                 --data-dir"
+                "another process uses this directory; waiting until it exits. If two members are meant to run here, \
+                 give each its own --data-dir"
             );
         }
         true

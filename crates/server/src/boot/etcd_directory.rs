@@ -28,7 +28,7 @@ pub(super) struct Adopted {
 pub(super) fn adopt(config: &Config, runtime: &Runtime, tls: &Tls) -> anyhow::Result<Option<Adopted>> {
     let directory = config.directories.data.display().to_string();
     let waiting =
-        || tracing::warn!(path = directory, "etcd or another member uses this directory; waiting for its end");
+        || tracing::warn!(path = directory, "etcd or another member uses this directory; waiting until it exits");
     let steps = || {
         let Some(adoption) = Adoption::begin(&config.directories, Timestamp::of(SystemTime::now()), waiting)? else {
             return Ok(None);

@@ -123,6 +123,6 @@ pub(super) fn log(config: &Config) {
         );
     }
     if config.unsafe_no_fsync {
-        tracing::warn!("syncs are left out (--unsafe-no-fsync): a crash of the machine loses acknowledged writes");
+        tracing::warn!("fsync is disabled (--unsafe-no-fsync): a crash of the machine loses acknowledged writes");
     }
 }

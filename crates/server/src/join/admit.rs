@@ -40,7 +40,7 @@ enum AdmissionError {
     )]
     Removed(String),
     /// The sender has only polled, and asks to be added once it knows that a cluster runs.
-    #[error("it leads, and is asked for a place next")]
+    #[error("it is the leader, and this member asks it to join next")]
     NotRequested,
     #[error("it is adding another member")]
     Busy,
@@ -182,7 +182,7 @@ impl Admitter {
             name = joiner.name,
             "added-peer-id" = format!("{:x}", joiner.id),
             "replaced-peer-ids" = predecessors.join(","),
-            "added a member that asked for a place"
+            "added a member that asked to join"
         );
         Ok(joiner.id)
     }

@@ -22,7 +22,7 @@ fn scrapes_and_certificates(out: &mut Exposition, server: &ServerState) {
     if !server.certificates.is_empty() {
         out.gauge(
             "quorate_certificate_not_after_seconds",
-            "When the certificate ends that this member shows to clients or peers, seconds since 1970.",
+            "Expiry of the certificate that this member shows to clients or peers, in seconds since 1970.",
         )
         .show_each(server.certificates.iter().map(|(side, tls)| (label("shown_to", side), tls.not_after())));
     }

@@ -36,10 +36,10 @@ pub(crate) async fn du(mut invocation: Invocation) -> Result<(), Failure> {
     let (total, entries) =
         (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&invocation, format))]);
     let omitted = reply.omitted + (reply.entries.len() - entries.len()) as u64;
-    let (noun, title) = if keys { ("key", "KEY") } else { ("folder", "PREFIX") };
+    let (noun, title) = if keys { ("key", "KEY") } else { ("row", "PREFIX") };
     let text = || {
         let name = |entry: &PrefixUsage| match !keys && entry.prefix == total.prefix {
-            true => "(keys in no further folder)".to_owned(),
+            true => "(keys without a further slash)".to_owned(),
             false => escape(&entry.prefix),
         };
         let rows = entries.iter().map(|entry| cells(entry, name(entry))).chain([cells(&total, "(total)".to_owned())]);
