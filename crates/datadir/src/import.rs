@@ -102,6 +102,9 @@ pub fn import(
     ensure_unused(&source.member())?;
     ensure_stopped(&file)?;
     let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
+    if wal.is_none() && matches!(wal_directory.try_exists(), Ok(false)) {
+        bail!("there is no log in {}: if etcd had a --wal-dir, name it with --etcd-wal-dir", wal_directory.display());
+    }
     EtcdFiles::open(&file, &source.snapshots(), &wal_directory)?.import(
         directories,
         cluster,

@@ -172,3 +172,23 @@ func TestAnImportNeedsNoSnapFiles(t *testing.T) {
 	ours.AwaitReady()
 	SameText(t, "the data", Account(t, ours), want)
 }
+
+func TestAnImportReadsALogOnAnotherDisk(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	wal := filepath.Join(t.TempDir(), "log")
+	s := Single(t, programs.Peer, "--wal-dir", wal, "--backend-batch-interval", "1h")
+	PutKey(t, s, "key", "only in the log")
+	want := Account(t, s)
+	s.Kill()
+
+	ours := NewServer(t, programs.Server, "restored")
+	words := append([]string{"import", s.DataDir}, RestoreFlags(ours)...)
+	if out := RunTool(t, t.TempDir(), programs.Utility, words...); out.Code == 0 || !strings.Contains(out.Stderr, "--etcd-wal-dir") {
+		t.Errorf("an import without the log: %+v", out)
+	}
+	if said := Succeed(t, t.TempDir(), programs.Utility, append(words, "--etcd-wal-dir", wal)...); strings.Contains(said, " 0 entries of its log") {
+		t.Errorf("nothing of the log was needed, so nothing was tried: %s", said)
+	}
+	SameText(t, "what was imported", Account(t, Begun(ours)), want)
+}
