@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,14 +21,20 @@ type place struct {
 	t       *testing.T
 	path    string
 	quorate string
+	// environment is added to that of the commands.
+	environment []string
+}
+
+func (p *place) run(words ...string) Output {
+	return RunTool(p.t, "", "env", slices.Concat(p.environment, []string{p.quorate}, words)...)
 }
 
 func (p *place) ctl(s *Server, words ...string) Output {
-	return RunTool(p.t, "", p.quorate, append([]string{"ctl", "--endpoints", s.ClientURL}, words...)...)
+	return p.run(append([]string{"ctl", "--endpoints", s.ClientURL}, words...)...)
 }
 
 func (p *place) backup(command string, words ...string) Output {
-	return RunTool(p.t, "", p.quorate, append([]string{"backup", command, p.path}, words...)...)
+	return p.run(append([]string{"backup", command, p.path}, words...)...)
 }
 
 func (p *place) expect(got Output, code int, words string) {
@@ -66,7 +73,7 @@ func (p *place) start(s *Server, flags ...string) {
 
 // value reads the key "k" from the backup.
 func (p *place) value(flags ...string) Output {
-	return RunTool(p.t, "", p.quorate, append([]string{"ctl", "get", "k", "--print-value-only", "--backup", p.path}, flags...)...)
+	return p.run(append([]string{"ctl", "get", "k", "--print-value-only", "--backup", p.path}, flags...)...)
 }
 
 func (p *place) objects(kind string) []string {

@@ -1,6 +1,9 @@
 package backup
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -55,4 +58,49 @@ func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
 	}
 	p.expect(p.value("--key-file", key, "--at", old), 0, "old")
 	p.expect(p.value("--key-file", key), 0, "new")
+}
+
+func TestAnOutageLeavesAGapOnlyBeyondTheHeldBytes(t *testing.T) {
+	// The outage outlasts two files of the log, of 16 MiB each.
+	for mebibytes, leavesGap := range map[int]bool{20: true, 1024: false} {
+		t.Run(fmt.Sprint(mebibytes, " MiB"), func(t *testing.T) {
+			p := newPlace(t)
+			s := Single(t, Programs(t).Server, fmt.Sprint("--quorate-backup-hold-bytes=", mebibytes<<20))
+			p.start(s)
+			before := p.write(s, "before")
+			Must(t, os.Rename(p.path, p.path+".away"))
+			wal := filepath.Join(s.DataDir, "member", "wal")
+			logFiles := func(pattern string) []string {
+				names, err := filepath.Glob(filepath.Join(wal, pattern))
+				Must(t, err)
+				return names
+			}
+			during := fmt.Sprint(PutKey(t, s, "k", "during"))
+			for puts := 0; len(logFiles("000000000000000[12].wal")) > 0; puts++ {
+				if puts == 400 {
+					t.Fatal("the log never drops its first two files")
+				}
+				PutKey(t, s, "filler", strings.Repeat("x", 1<<20))
+			}
+			// After a restart, the member has these entries nowhere else.
+			restart(s)
+			PutKey(t, s, "k", "after")
+
+			Must(t, os.Rename(p.path+".away", p.path))
+			p.await(s, 0, "Everything is uploaded.")
+			p.expect(p.value("--at", before), 0, "before")
+			p.expect(p.value(), 0, "after")
+			if leavesGap {
+				p.expect(p.value("--at", during), 1, "gap")
+			} else {
+				p.expect(p.value("--at", during), 0, "during")
+			}
+			Eventually(t, ReadyLimit, "the release of the uploaded files", func() error {
+				if held := logFiles("*.held"); len(held) > 0 {
+					return Wanted("%v", held)
+				}
+				return nil
+			})
+		})
+	}
 }

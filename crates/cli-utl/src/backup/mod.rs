@@ -4,6 +4,8 @@
 //! data directory at the wanted restore point, or none.
 
 mod prune;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod verify;
 
