@@ -189,6 +189,29 @@ pub(crate) fn repair_from_own_log(reader: &StoreReader, log: &Recovered) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::Message;
+    use quorate_proto::etcdserverpb::PutRequest;
+    use quorate_proto::quoratepb::{Command, CommandBatch, command::Operation};
+    use quorate_store::storage::revlog::RevLogConfig;
+    use quorate_store::store::{Bootstrap, Store, StoreConfig};
+    use quorate_testing::MemoryDisk;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scrub_reads_all_records_at_its_rate() {
+        let (disk, revlog) = (MemoryDisk::new().handle(), RevLogConfig { segment_bytes: 16 << 20, buffer_bytes: 4096 });
+        let mut store = Store::open(disk.clone(), "store", StoreConfig { revlog }, Bootstrap::default()).unwrap();
+        for id in 1..=4 {
+            let put = PutRequest { key: "k".into(), value: vec![0; 1 << 20].into(), ..PutRequest::default() };
+            let commands = vec![Command { id, operation: Some(Operation::Put(put)), ..Command::default() }];
+            store.apply_commands(id, 1, CommandBatch { commands }.encode_to_vec().into(), &|_| true).unwrap();
+        }
+
+        for (mebibytes_per_second, seconds) in [(1, 4), (4, 1)] {
+            let began = tokio::time::Instant::now();
+            let read = scrub_once(&store.reader(), &*disk, &Metrics::new(), mebibytes_per_second << 20).await.unwrap();
+            assert_eq!((read >> 20, began.elapsed().as_secs()), (4, seconds));
+        }
+    }
 
     #[test]
     fn the_scrub_of_a_large_store_rests_most_of_the_time() {

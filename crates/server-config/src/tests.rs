@@ -599,3 +599,47 @@ fn the_experimental_flags_of_older_manifests_have_their_effect() {
     assert_eq!(config.limits.progress_interval.as_secs(), 5);
     assert!(parse(&["--experimental-nonsense".to_owned()], &[]).is_err());
 }
+
+#[test]
+fn the_checks_for_corruption_follow_their_flags() {
+    let checks = |arguments: &[&str]| {
+        let integrity = config(arguments, &[]).integrity;
+        (integrity.digest_interval.as_secs(), integrity.scrub_bytes_per_second)
+    };
+    assert_eq!(checks(&[]), (10, 8 << 20));
+    assert_eq!(checks(&["--quorate-digest-interval=3s", "--quorate-scrub-rate=100"]), (3, 100 << 20));
+    assert_eq!(checks(&["--quorate-digest-interval=0", "--quorate-scrub-rate=0"]), (0, 0));
+
+    // Either of etcd's checks keeps the comparison on.
+    assert_eq!(checks(&["--quorate-digest-interval=0", "--corrupt-check-time=5m"]).0, 300);
+    assert_eq!(checks(&["--quorate-digest-interval=0", "--feature-gates=CompactHashCheck=true"]).0, 60);
+}
+
+#[test]
+fn the_images_retention_is_only_a_default_for_new_data() {
+    let image = [("QUORATE_DEFAULT_RETENTION", "24h")];
+    let of_flag = |flag: &str| config(&[flag], &[]).operations.new_data_compaction;
+    let in_image = |arguments: &[&str]| config(arguments, &image).operations;
+
+    assert!(in_image(&[]).auto_compaction.is_none() && in_image(&[]).new_data_compaction.is_some());
+    assert_eq!(in_image(&[]).new_data_compaction, of_flag("--quorate-new-data-retention=24h"));
+    let shorter = "--quorate-new-data-retention=1h";
+    assert_eq!(in_image(&[shorter]).new_data_compaction, of_flag(shorter));
+    assert_eq!(in_image(&["--auto-compaction-retention=0"]).new_data_compaction, None);
+}
+
+#[test]
+fn the_discovery_service_gets_its_timeouts() {
+    let timeouts = |flags: &[&str]| {
+        let arguments = [&["--discovery-token=t", "--discovery-endpoints=http://127.0.0.1:1"], flags].concat();
+        let DiscoveryMethod::Registry(registry) = config(&arguments, &[]).cluster.discovery else {
+            panic!("{flags:?}")
+        };
+        let pings = registry.keep_alive.map(|(interval, timeout)| (interval.as_secs(), timeout.as_secs()));
+        (registry.request_timeout.as_secs(), pings)
+    };
+    assert_eq!(timeouts(&[]), (5, Some((2, 6))));
+    let given = ["--discovery-request-timeout=7s", "--discovery-keepalive-time=8s", "--discovery-keepalive-timeout=9s"];
+    assert_eq!(timeouts(&given), (7, Some((8, 9))));
+    assert_eq!(timeouts(&["--discovery-keepalive-time=0"]), (5, None));
+}

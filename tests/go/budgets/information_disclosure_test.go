@@ -490,6 +490,22 @@ func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
 	check("root", logIn(t, s, "root"), http.StatusOK)
 }
 
+func TestThePagesOfSettingsAndOfTheBackupNeedRoot(t *testing.T) {
+	t.Parallel()
+	s := member(t, "--bcrypt-cost=4")
+	withUsers(t, s)
+	for who, token := range map[string]string{"no user": "", "a bad token": badToken, "alice": logIn(t, s, "alice"), "root": logIn(t, s, "root")} {
+		for _, path := range []string{"/quorate/settings", "/quorate/settings/given", "/dashboard/backup"} {
+			reply := page(t, t.Context(), "GET", s.ClientURL+path, token, "")
+			reply.Body.Close()
+			isRefused := reply.StatusCode == http.StatusUnauthorized || reply.StatusCode == http.StatusForbidden
+			if who == "root" && reply.StatusCode != http.StatusOK || who != "root" && !isRefused {
+				t.Errorf("%s at %s: status %d", who, path, reply.StatusCode)
+			}
+		}
+	}
+}
+
 // page makes an HTTP request. The body is JSON if it starts with a brace, and a form otherwise.
 func page(t *testing.T, ctx context.Context, method, url, authorization, body string) *http.Response {
 	t.Helper()

@@ -2,6 +2,7 @@ package clientcontrols
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
@@ -56,6 +57,34 @@ func TestARateDelaysAFlood(t *testing.T) {
 	d.await("du app/jobs/", `^2,000 `)
 	flood.Wait()
 	d.ends(1, "limit remove user:batch", "has no limit")
+}
+
+func TestTheLogCountsTheDelayOfARateAsTimeInQueue(t *testing.T) {
+	d := single(t, "--warning-unary-request-duration=1ns")
+	client := connect(t, d.server, "", "127.0.0.2")
+	d.run("limit set prefix:events/ --requests=2")
+
+	Eventually(t, ReadyLimit, "the line of a delayed put", func() error {
+		put(t, client, "events/1", "v")
+		for line := range strings.Lines(d.server.LogText()) {
+			var fields map[string]any
+			if json.Unmarshal([]byte(line), &fields) != nil || fields["response type"] != "/etcdserverpb.KV/Put" {
+				continue
+			}
+			spent := func(name string) time.Duration {
+				took, err := time.ParseDuration(fmt.Sprint(fields[name]))
+				if err != nil {
+					t.Fatalf("%q in %s: %v", name, line, err)
+				}
+				return took
+			}
+			queue, others := spent("time in queue"), spent("time in log")+spent("time to apply")+spent("time to answer")
+			if queue > 100*time.Millisecond && queue > others && (queue+others-spent("time spent")).Abs() < time.Millisecond {
+				return nil
+			}
+		}
+		return Wanted("a put that spent most of its time in the queue, and whose stages add up")
+	})
 }
 
 // A call that could not finish in time gets no turn, and is told that it was not made.

@@ -182,6 +182,35 @@ func TestARottenRecordIsRepaired(t *testing.T) {
 	equal(t, c)
 }
 
+// The first scan begins a minute after a member's start. The members start before t.Parallel, so other tests use that minute.
+func TestTheScanRepairsARecordThatNobodyReads(t *testing.T) {
+	needsQuorate(t)
+	c := start(t)
+	putAll(t, c.Members[0])
+	// The member without a scan starts first, so its scan would also come first.
+	without, scanning := c.Members[1], c.Members[2]
+	without.AddFlags("--quorate-scrub-rate=0")
+	for _, s := range []*Server{without, scanning} {
+		Must(t, Within(ReadyLimit, func() error { return read(t, s, rotKeys-1) }))
+		stopInOrder(s)
+		c.Start(s)
+		c.AwaitReady()
+	}
+	flip(t, scanning, 7)
+	t.Parallel()
+
+	Eventually(t, time.Minute+ReadyLimit, "a repair after a scan", func() error {
+		if metricOf(t, scanning, "quorate_scrub_broken_total") == 0 || repairMetric(t, scanning, "records_total") != 1 {
+			return Wanted("not yet")
+		}
+		return nil
+	})
+	Must(t, read(t, scanning, 7))
+	if scanned := metricOf(t, without, "quorate_scrub_bytes_total"); scanned != 0 {
+		t.Errorf("at the rate 0, a member has scanned %v bytes", scanned)
+	}
+}
+
 // repairMetric reads one of the figures about repairs.
 func repairMetric(t *testing.T, s *Server, name string) float64 {
 	t.Helper()

@@ -503,6 +503,23 @@ func TestGRPCProxysFlags(t *testing.T) {
 	}
 }
 
+func TestAProxyLogsCallsWithoutTheirDataAndHasAPortForMetrics(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	pages := "http://" + Address(t)
+	proxy := Single(t, Programs(t).Server).StartProxy("--experimental-enable-grpc-logging", "--metrics-addr="+pages)
+	_, err := Client(t, proxy).Put(within(t), "secret-key", "secret-value")
+	Must(t, err)
+	if !proxy.Logs("/etcdserverpb.KV/Put") || strings.Contains(proxy.LogText(), "secret-") {
+		t.Errorf("the proxy's log: %s", proxy.LogText())
+	}
+	for path, wanted := range map[string]string{"/metrics": "# TYPE ", "/health": `"health":"true"`} {
+		if code, text := Page(t, pages+path); code != 200 || !strings.Contains(text, wanted) {
+			t.Errorf("%s: %d %s", path, code, text)
+		}
+	}
+}
+
 func TestLocksAndElectionsStayInTheNamespace(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)

@@ -358,3 +358,17 @@ func TestALockedCommandsCodeIsItsOwn(t *testing.T) {
 		holds(t, shown, fmt.Sprintf("code %d\n", code), 1)
 	}
 }
+
+func TestEachHolderOfALockGetsAHigherToken(t *testing.T) {
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	for range 2 {
+		earlier, err := Client(t, s).Put(t.Context(), "guarded", "")
+		Must(t, err)
+		shown, err := exec.Command(Programs(t).Control, "--endpoints", s.ClientURL, "lock", "--ttl=60", "job", "--", "printenv", "ETCD_LOCK_REV").Output()
+		Must(t, err)
+		if want := fmt.Sprintln(earlier.Header.Revision + 1); string(shown) != want {
+			t.Errorf("the token is %q, not %q", shown, want)
+		}
+	}
+}

@@ -162,6 +162,15 @@ func TestSlowNamesTheFollowerWhoseDiskWasSlow(t *testing.T) {
 		}
 		return report(follower.Name + ` .* Put .* it waited \S+ for this member's disk$`)
 	})
+	Eventually(t, ReadyLimit, "the cause in the log", func() error {
+		if _, err := client.Put(limited(t), "k", "v"); err != nil {
+			return err
+		}
+		if !regexp.MustCompile(`"time in log":"([3-9]\d\d[.\d]*ms|[.\d]+s)"`).MatchString(follower.LogText()) {
+			return Wanted("a request with a long time in the log")
+		}
+		return nil
+	})
 
 	f.disks[follower].syncTime.Store(0)
 	f.writesAgain("the slow disk", follower)

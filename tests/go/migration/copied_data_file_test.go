@@ -67,6 +67,34 @@ func TestACopyOfTheDataFileRestoresAfterAMigration(t *testing.T) {
 	}
 }
 
+func TestADataFileThatCannotBeRefreshedDoesNotPassForCurrent(t *testing.T) {
+	t.Parallel()
+	s := migrated(t)
+	// A directory in the place of the temporary file fails every refresh.
+	obstacle := filepath.Join(s.DataDir, "member", "snapshot.new")
+	Stop(s)
+	Must(t, os.Mkdir(obstacle, 0o700))
+	become(s, Programs(t).Server).AwaitReady()
+	PutKey(t, s, "/later", "value")
+
+	quorate := filepath.Join(filepath.Dir(Programs(t).Control), "quorate")
+	Eventually(t, ReadyLimit, "the warning", func() error {
+		if out := RunTool(t, "", quorate, "ctl", "--endpoints", s.ClientURL, "health"); !strings.Contains(out.Stderr, "cannot refresh member/snap/db") {
+			return Wanted("%+v", out)
+		}
+		return nil
+	})
+	if !s.Logs("cannot refresh member/snap/db") {
+		t.Error("the log has no warning")
+	}
+	if info, err := os.Stat(dataFile(s)); err != nil || info.Size() > 4096 {
+		t.Errorf("the old snapshot is still there: %v, %v", info, err)
+	}
+
+	Must(t, os.Remove(obstacle))
+	awaitCopyWith(t, s, "/later")
+}
+
 func TestARestoreOfTheDataFileInItsPlaceHasEveryWrite(t *testing.T) {
 	t.Parallel()
 	s := migrated(t)

@@ -114,6 +114,15 @@ func TestAnExistingCASigns(t *testing.T) {
 	}
 }
 
+func TestAnExistingCASignsForThePeerPort(t *testing.T) {
+	onlyOnQuorate(t)
+	own := directory{t, t.TempDir()}
+	own.shell("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt -subj /CN=members")
+	d := newDirectory(t, "--peer-ca-cert="+own.path+"/ca.crt", "--peer-ca-key="+own.path+"/ca.key", "m1=10.0.0.1")
+	d.shell("openssl verify -CAfile " + own.path + "/ca.crt m1/peer.crt && cmp m1/peer-ca.crt " + own.path + "/ca.crt")
+	d.shell("! openssl verify -CAfile " + own.path + "/ca.crt m1/server.crt")
+}
+
 // refuses wants that `quorate init` fails with this reason, and changes no file.
 func (d directory) refuses(reason string) {
 	d.t.Helper()

@@ -105,6 +105,9 @@ fn tracing_flags_reach_the_settings() {
         server: ("localhost".to_owned(), 2379),
     };
     assert_eq!(settings.tracing, Some(expected));
+
+    let named = operations(&["--enable-distributed-tracing", "--distributed-tracing-service-name=kv"]);
+    assert_eq!(named.tracing.unwrap().service_name, "kv");
 }
 
 #[test]
