@@ -82,7 +82,7 @@ fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
 
 /// Describes what is overdue, although no member reports a failure.
 fn delay(series: &BackupSeries, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
-    const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
+    const ADVICE: &str = "check the members' logs, their connection to the destination, and that they have a leader";
     let checked_s = latest_past([mark.checked_unix_s, series.unix_s], now_s);
     if now_s - checked_s > CHECKED_S_MAX {
         Some(format!("no member has checked the storage since {}: {ADVICE}", format_time(checked_s)))

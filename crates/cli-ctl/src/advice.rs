@@ -68,6 +68,9 @@ const READ_TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or
 /// The same for any other command.
 const TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
      --endpoints shows which are up, and whether one leads. A write may still have been applied";
+/// The same for a command that takes a lock. A member holds that request back while locks are paused.
+const LOCK_TIMED_OUT: &str = "the cluster has no quorum, or it pauses new locks after a restore or a recovery. `quorate ctl health` shows \
+     which of the two it is";
 /// The error of a member whose own timeout has expired.
 const REQUEST_TIMED_OUT: &str = "request timed out";
 
@@ -188,6 +191,7 @@ pub(super) struct CommandTraits {
     names_revision: bool,
     /// Whether the command is known to change nothing in the cluster.
     only_reads: bool,
+    takes_lock: bool,
 }
 
 impl CommandTraits {
@@ -198,7 +202,8 @@ impl CommandTraits {
             ["elect"] => values.is_set("listen"),
             _ => READ_COMMANDS.contains(&names.join(" ").as_str()),
         };
-        Self { names_revision: ["rev", "at"].iter().any(|name| values.is_given(name)), only_reads }
+        let takes_lock = matches!(names, ["lock" | "elect"]) && !only_reads;
+        Self { names_revision: ["rev", "at"].iter().any(|name| values.is_given(name)), only_reads, takes_lock }
     }
 }
 
@@ -211,7 +216,11 @@ pub(super) fn advice(message: &str, command: CommandTraits) -> Option<&'static s
         return Some(known.map_or(NO_RESPONSE, |&(_, advice)| advice));
     }
     if message.ends_with("context deadline exceeded") {
-        return Some(if command.only_reads { READ_TIMED_OUT } else { TIMED_OUT });
+        return Some(match command {
+            CommandTraits { only_reads: true, .. } => READ_TIMED_OUT,
+            CommandTraits { takes_lock: true, .. } => LOCK_TIMED_OUT,
+            _ => TIMED_OUT,
+        });
     }
     if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
         return Some(NOT_A_MEMBER);

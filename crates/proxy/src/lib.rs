@@ -27,7 +27,8 @@ static GATEWAY_FLAGS: [Flag; 7] = [
     Flag::new("endpoints", Kind::Texts, "comma separated etcd cluster endpoints").or("127.0.0.1:2379"),
     Flag::new("insecure-discovery", Kind::Bool, "accept insecure SRV records"),
     Flag::new("listen-addr", Kind::Text, "listen address").or("127.0.0.1:23790"),
-    Flag::new("retry-delay", Kind::Duration, "duration of delay before retrying failed endpoints").or("1m0s"),
+    Flag::new("retry-delay", Kind::Duration, "how long a test connection to an endpoint may wait for its answer")
+        .or("1m0s"),
     Flag::new(
         "trusted-ca-file",
         Kind::Text,

@@ -161,7 +161,8 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     }
 
     let ranges = found.all_series.iter().flat_map(|series| series.restorable_ranges());
-    let origin = format!("It is order {}, of {}.", found.plan.series.directory, describe_owner(&found.plan.series));
+    let origin =
+        format!("It is the backup series {}, of {}.", found.plan.series.directory, describe_owner(&found.plan.series));
     let ended = manifest.filter(|manifest| manifest.has_ended);
     let ended =
         ended.map(|_| "It was stopped or moved then. If it continued at another destination, name that with --from.");

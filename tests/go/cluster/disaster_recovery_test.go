@@ -338,7 +338,7 @@ func TestARecoveryPausesLocksButNoRegistrations(t *testing.T) {
 	own.CloseConn()
 	registered(first)
 
-	if said, code := control(t, own, "lock", "--wait=1s", "job", "true"); code == 0 {
-		t.Errorf("a lock is granted during the pause: %s", said)
+	if said, code := control(t, own, "lock", "--wait=1s", "job", "true"); code == 0 || !strings.Contains(said, "pauses new locks") {
+		t.Errorf("a lock is granted during the pause, or refused without the reason: %s", said)
 	}
 }

@@ -41,10 +41,10 @@ pub enum UploadError {
     )]
     OtherKey { own: u64, needed: Option<u64> },
     /// The series' directory has no manifest, or an old one.
-    #[error("the backup is not in its place")]
+    #[error("the destination lacks this backup series, or has an old copy of it")]
     NotOwned,
     /// The uploader finds its manifest missing or outdated although it writes it.
-    #[error("the storage does not keep what is written to it")]
+    #[error("the destination does not keep what is written to it")]
     ManifestLost,
     /// A member on standby finds the uploader's manifest missing or outdated.
     #[error(
@@ -76,7 +76,7 @@ pub enum UploadError {
     #[error("old objects cannot be removed: {0}")]
     Pruning(StorageError),
     /// The storage lists objects that it fails to return. `first` is the error of the first of them.
-    #[error("the storage does not give {}, so some older restore points cannot be restored now: {first}", counted(*count, "object"))]
+    #[error("the destination does not return {}, so some older restore points cannot be restored now: {first}", counted(*count, "object"))]
     UnreadableObjects { count: u64, first: StorageError },
 }
 
