@@ -3,6 +3,9 @@ package backup
 import (
 	"encoding/json"
 	"fmt"
+	"io"
+	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +27,74 @@ func TestARollbackBringsBackAValueOfTheLargestSize(t *testing.T) {
 	p.expect(p.ctl(s, "del", "app/", "--prefix"), 0, "2")
 	p.expect(p.ctl(s, "rollback", "app/", "--to", fmt.Sprint(good)), 0, "Rolled back 2 keys")
 	p.expect(p.ctl(s, "get", "app/a"), 0, large)
+}
+
+// deleteAmongWrites deletes the prefix "web/", and then writes there again. It returns the revision of the deletion.
+func deleteAmongWrites(p *place, s *Server) int64 {
+	PutKey(p.t, s, "web/lost", "old")
+	deletion := PutKey(p.t, s, "web/rewritten", "old") + 1
+	p.expect(p.ctl(s, "del", "web/", "--prefix"), 0, "2")
+	PutKey(p.t, s, "web/rewritten", "new")
+	PutKey(p.t, s, "web/created", "new")
+	return deletion
+}
+
+func undoOnly(p *place, s *Server, deletion int64, flags ...string) {
+	line := append([]string{"rollback", "web/", fmt.Sprint("--to=", deletion-1), fmt.Sprint("--until=", deletion)}, flags...)
+	p.expect(p.ctl(s, line...), 0, `keep    "web/rewritten"`)
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/created\nnew\nweb/lost\nold\nweb/rewritten\nnew\n")
+}
+
+func TestADeletionThatWasCompactedIsUndoneWithoutTheLaterWrites(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	deletion := deleteAmongWrites(p, s)
+	p.expect(p.ctl(s, "compaction", p.write(s, "later")), 0, "compacted")
+
+	undoOnly(p, s, deletion, "--backup", p.path)
+}
+
+func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	deletion := deleteAmongWrites(p, s)
+
+	got := p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", deletion-1))
+	p.expect(got, 0, "deletes 1 newer key and overwrites 1 newer value")
+	flags := regexp.MustCompile(`repeat it with (\S+) (\S+),`).FindStringSubmatch(got.Stderr)
+	if flags == nil {
+		t.Fatal(got.Stderr)
+	}
+	p.expect(p.ctl(s, "rollback", "web/", flags[1], flags[2]), 0, "Rolled back 3 keys")
+	undoOnly(p, s, deletion)
+}
+
+func TestARollbackSkipsAKeyThatChangesWhileItRuns(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	// There are more keys than one list of comparisons holds, and their plan is larger than a pipe's buffer.
+	name := func(number int) string { return fmt.Sprintf("app/%04000d", number) }
+	var good int64
+	for number := range 300 {
+		good = PutKey(t, s, name(number), "old")
+	}
+	p.expect(p.ctl(s, "del", "app/", "--prefix"), 0, "300")
+
+	command := exec.CommandContext(t.Context(), p.quorate, "ctl", "--endpoints", s.ClientURL, "rollback", "app/", fmt.Sprint("--to=", good))
+	plan, err := command.StdoutPipe()
+	Must(t, err)
+	Must(t, command.Start())
+	_, err = plan.Read(make([]byte, 1))
+	Must(t, err)
+	PutKey(t, s, name(200), "meanwhile")
+
+	rest, err := io.ReadAll(plan)
+	Must(t, err)
+	if err := command.Wait(); err == nil || !strings.Contains(string(rest), "Rolled back 299 keys") {
+		t.Errorf("%v: %s", err, rest[max(0, len(rest)-200):])
+	}
+	p.expect(p.ctl(s, "get", name(200)), 0, "meanwhile")
 }
 
 func TestARollbackTakesNoOtherClustersValuesUnasked(t *testing.T) {

@@ -93,10 +93,14 @@ func TestRollback(t *testing.T) {
 			expect(strings.Join(lines[:3], ""), "change  \"config/a\": \"2\\nline\" -> \"1\"\nrestore \"config/b\": \"1\"\ndelete  \"config/c\": \""+
 				strings.Repeat("x", 64)+"\"... (100 bytes)\n")
 			end := fmt.Sprintf("303 keys to write for revision %d%%s.\nLeft as they are, because on leases: 1 key.\n", good)
-			expect(strings.Join(lines[303:], ""), fmt.Sprintf(end, "; nothing was written"))
+			beforeHint := func(text string) string {
+				before, _, _ := strings.Cut(text, "Besides restoring deleted keys")
+				return before
+			}
+			expect(beforeHint(strings.Join(lines[303:], "")), fmt.Sprintf(end, "; nothing was written"))
 			expect(ctl("get", "config/a", "--print-value-only"), "2\nline\n")
 
-			written := ctl("rollback", "config/", to)
+			written := beforeHint(ctl("rollback", "config/", to))
 			expect(written[strings.Index(written, "303 keys"):], fmt.Sprintf(end, "")+"Rolled back 303 keys in 1 transaction.\n")
 			then, err := client.Get(t.Context(), "config/", clientv3.WithPrefix(), clientv3.WithRev(good))
 			Must(t, err)
@@ -114,12 +118,12 @@ func TestRollback(t *testing.T) {
 			expect(ctl("get", "other", "--print-value-only"), "2\n")
 			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
 
-			// A key that has changed after --until is a conflict, also among more keys than one list of comparisons holds.
+			// A key that has changed after --until is kept.
 			deleted, err := client.Delete(t.Context(), "config/many/", clientv3.WithPrefix())
 			Must(t, err)
 			put("config/many/200", "later")
-			if said := ctl("rollback", "config/many/", to, fmt.Sprint("--until=", deleted.Header.Revision)); !strings.Contains(said, "Rolled back 299 keys") ||
-				!strings.Contains(said, `so not written: "config/many/200"`) {
+			if said := ctl("rollback", "config/many/", to, fmt.Sprint("--until=", deleted.Header.Revision)); !strings.Contains(said, "Rolled back 299 keys in 1 transaction") ||
+				!strings.Contains(said, `keep    "config/many/200"`) {
 				t.Error(said)
 			}
 			expect(ctl("get", "config/many/200", "--print-value-only"), "later\n")

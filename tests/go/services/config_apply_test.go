@@ -35,7 +35,7 @@ func TestThePrintedUndoKeepsLaterChanges(t *testing.T) {
 	_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml"), "quorate ctl ")
 	s.put("app/port", "2", "app/later", "kept")
 
-	s.run(1, `so not written: "app/port"`, strings.Fields(command)...)
+	s.run(0, `keep    "app/port"`, strings.Fields(command)...)
 	s.prints("app/later\nkept\napp/port\n2\n", "get", "app/", "--prefix")
 }
 

@@ -65,19 +65,24 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
 
     let (revision, mut earlier) = match invocation.values.text("backup") {
         "" => from_cluster(&mut client, point).await?,
-        _ => from_backup(&invocation, &mut client, point).await?,
+        _ => from_backup(&invocation, &mut client, point, "The values are those").await?,
     };
     if until != 0 && until < revision {
         return Err(Failure::arguments(format!("--until is before the revision to restore, which is {revision}")));
     }
 
-    // Each write is guarded by the key's revision at `until`, so a key that has changed since is a conflict.
     let (mut difference, mut newest) = (Difference::default(), State::Cluster { revision: until });
+    if until != 0 && matches!(earlier, State::Backup(_)) && is_compacted(&mut client, &selections[0], until).await {
+        newest = from_backup(&invocation, &mut client, Point::Revision(until), "The changes end with those").await?.1;
+    }
     for selection in &selections {
         difference.read(&mut client, selection, &mut earlier, &mut newest).await?;
     }
-    // A key that has changed since `until` keeps its present value, so the hazards depend on that.
-    let mut present = if until == 0 { newest } else { State::Cluster { revision: 0 } };
+    let mut present = newest;
+    if until != 0 {
+        present = State::Cluster { revision: 0 };
+        difference.keep_later_changes(&mut client, &selections, &mut present).await?;
+    }
     let mut refusal = Refusal::new(&invocation.values);
     hazards::find(&mut client, &difference, (&mut earlier, &mut present), &mut refusal).await?;
     drop(earlier);
@@ -113,6 +118,9 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         let (keys, transactions) =
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
+    }
+    if until == 0 && !invocation.values.is_given("kubernetes-namespace") {
+        eprint!("{}", later_writes_text(&difference, &progress.revisions));
     }
     if difference
         .changes()
@@ -176,9 +184,33 @@ fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_val
         0 => String::new(),
         count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
     };
+    let kept: String =
+        difference.kept.iter().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
     let total = counted(difference.changes().count() as u64, "key");
     let end = if is_dry_run { "; nothing was written" } else { "" };
-    format!("{lines}{total} to write for revision {revision}{end}.\n{left}")
+    format!("{lines}{kept}{total} to write for revision {revision}{end}.\n{left}")
+}
+
+/// Tells a user who may have meant to undo only a deletion that other writes are undone too. `written` are the rollback's revisions.
+fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
+    let count = |verb| difference.changes().filter(|change| change.verb(RESTORE) == verb).count() as u64;
+    let (deleted, changed) = (count("delete"), count("change"));
+    if count(RESTORE) == 0 || deleted + changed == 0 {
+        return String::new();
+    }
+
+    let take_back = written.first().zip(written.last()).map_or_else(String::new, |(first, last)| {
+        format!(
+            " Before that, undo this rollback: repeat it with --to={} --until={last}, and without --backup.",
+            first - 1
+        )
+    });
+    format!(
+        "Besides restoring deleted keys, this deletes {} and overwrites {}. To undo only a deletion, add --until with its revision, \
+         which `quorate ctl history KEY` shows.{take_back}\n",
+        counted(deleted, "newer key"),
+        counted(changed, "newer value")
+    )
 }
 
 fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress, shows_values: bool) -> Value {
@@ -194,6 +226,7 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
         "revision": revision,
         "changes": difference.changes().map(object).collect::<Value>(),
         "on_leases": difference.on_leases.iter().map(name).collect::<Value>(),
+        "kept": difference.kept.iter().map(name).collect::<Value>(),
         "written": progress.keys.len(),
         "written_revisions": progress.revisions,
         "conflicts": progress.conflicts.iter().map(name).collect::<Value>(),
@@ -217,9 +250,19 @@ async fn from_cluster(client: &mut Client, point: Point) -> Result<(i64, State),
     Ok((revision, State::Cluster { revision }))
 }
 
-/// Reads the earlier values from a backup. A rollback deletes the keys that a restore point lacks, so the restore point
-/// must be exactly the wanted one.
-async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point) -> Result<(i64, State), Failure> {
+async fn is_compacted(client: &mut Client, selection: &Selection, revision: i64) -> bool {
+    let read = pb::RangeRequest { key: selection.range().0, revision, keys_only: true, ..Default::default() };
+    client.call_with_timeout(read).await.is_err_and(|error| error.is_compacted())
+}
+
+/// Reads the values of one point from a backup, and reports it after the words `subject`. A rollback deletes the keys that a restore
+/// point lacks, so the restore point must be exactly the wanted one.
+async fn from_backup(
+    invocation: &Invocation,
+    client: &mut Client,
+    point: Point,
+    subject: &str,
+) -> Result<(i64, State), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &invocation.values).await?;
     if let (Point::Time { .. }, Some(warning)) = (point, &outcome.plan.warning) {
         return Err(Failure::failed(format!(
@@ -244,6 +287,6 @@ async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point)
     }
 
     quorate_cli_common::restored::print_notes(&outcome);
-    eprintln!("The values are those of {}.", outcome.restore_point());
+    eprintln!("{subject} of {}.", outcome.restore_point());
     Ok((outcome.reached.revision, State::Backup(Box::new(restored))))
 }

@@ -171,8 +171,11 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
     "Does a point-in-time restore of keys, to an earlier revision or time, and shows what it changes. A name that could mean
 one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
-Keys that did not exist then are deleted. The command skips and reports keys that have leases, and keys that another
-client changes at the same time. `history` shows the revisions of a key. For compacted revisions, use --backup.
+All later changes of these keys are undone, and keys that did not exist then are deleted. To undo one mistake and keep the
+writes after it, give its revision in --until, and the revision before it in --to. `history` shows the revisions of a key.
+
+The command skips and reports keys that have leases, and keys that another client changes at the same time. For compacted
+revisions, use --backup.
 ",
 )
 .flags(&[
@@ -191,7 +194,8 @@ client changes at the same time. `history` shows the revisions of a key. For com
     KEY_FILE,
     BACKUP_SERIES,
 ])
-.example("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234\n\
+.example("PROGRAM rollback web/ --to=971 --until=972\n\
+     PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234\n\
      PROGRAM rollback /registry --kubernetes-namespace=shop --to=\"10m ago\"");
 
 /// `watch`; also a line of its own interactive form.
