@@ -181,6 +181,52 @@ func TestNoBackupBeginsInAMountPointThatFstabLists(t *testing.T) {
 	v.staysBare()
 }
 
+func TestAWipedMemberWaitsForTheBindMountOfItsBackup(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	table := filepath.Join(t.TempDir(), "fstab")
+	Must(t, os.WriteFile(table, []byte(v.path+" "+v.point+" none bind 0 0\n"), 0o600))
+	mounting := func(script string) []string {
+		return []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/fstab; ` + script + `; shift; exec "$@"`, table, v.point}
+	}
+	s.Wrapper = mounting(`mount "$1"`)
+	v.write(Begun(s), "mounted")
+	s.Kill()
+	Must(t, os.RemoveAll(s.DataDir))
+
+	// The sandbox of a service binds the bare directory onto itself.
+	s.Wrapper = mounting(`mount --bind "$1" "$1"`)
+	s.Start("", "new")
+	s.AwaitLog("this member has no data, and waits for a place in its cluster")
+	if !strings.Contains(s.LogText(), v.point+" is not mounted") {
+		t.Error("the log does not name the missing mount")
+	}
+	v.staysBare()
+}
+
+func TestWhichLinesOfFstabStopANewBackup(t *testing.T) {
+	for name, c := range map[string]struct {
+		table, mounts string
+		code          int
+	}{
+		"a link to the directory":   {"nas:/b DIR/link nfs defaults", "true", 1},
+		"a bound bare mount point":  {"nas:/b DIR/nas nfs nofail\nDIR/nas DIR/backup none bind", "mount DIR/backup", 1},
+		"noauto on the directory":   {"nas:/b DIR/backup nfs noauto", "true", 1},
+		"noauto above it":           {"/dev/sr0 DIR auto noauto", "true", 0},
+		"a source that is hidden":   {"DIR/nas/b DIR/backup none bind", "mkdir DIR/nas/b; mount DIR/backup; mount -t tmpfs none DIR/nas", 0},
+		"a volume of its container": {"/dev/absent DIR/backup ext4 defaults", "mount --bind DIR/nas DIR/backup", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v := newVolume(t)
+			placed := strings.NewReplacer("DIR", v.point).Replace
+			Succeed(t, v.point, "sh", "-ec", `mkdir nas backup; ln -s backup link; echo "$0" > fstab`, placed(c.table))
+			s := NewServer(t, Programs(t).Server, "m")
+			s.Wrapper = []string{"unshare", "--mount", "sh", "-ec", placed("mount --bind DIR/fstab /etc/fstab; " + c.mounts + `; exec "$@"`), "sh"}
+			v.expect(v.ctl(Begun(s), "backup", "start", placed("DIR/backup")), c.code, []string{"running since", "is not mounted"}[c.code])
+		})
+	}
+}
+
 // restoredOn returns a member that is restored from the volume's backup, has the mount point in its flag, and starts without the mount.
 func restoredOn(v *volume, restore func(original *Server) []string) *Server {
 	original := NewServer(v.t, Programs(v.t).Server, "m", "--quorate-backup-to", v.point)
