@@ -424,7 +424,11 @@ async fn announcing<T>(what: &str, work: impl Future<Output = T>) -> T {
 fn restore_point(target: Target) -> Option<String> {
     match target {
         Target::Revision(revision) => Some(format!("Restore point: revision {revision}")),
-        Target::Time(unix_s) => Some(format!("Restore point: {}", format_time(unix_s))),
+        Target::Time(unix_s) => Some(format!(
+            "Restore point: {}\n  Its revision is shown before the confirmation, but not in a dry run. The line `{BACKUP}:` above \
+             shows where the backup ends",
+            format_time(unix_s)
+        )),
         Target::End => None,
     }
 }

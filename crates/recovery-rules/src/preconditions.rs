@@ -54,7 +54,8 @@ pub fn choose_action<'a>(reports: &'a [MemberReport], flags: &RecoveryFlags) -> 
 
     let may_stop = |foreign: &&MemberReport| !foreign.has_leader() || flags.fences(foreign.fence_id());
     if !is_unfinished && foreign_members.is_empty() {
-        Err(Refusal::Serves(name))
+        let is_empty = serving.data_summary().is_some_and(|data_summary| data_summary.revision == 1);
+        Err(if is_empty { Refusal::ServesEmpty(name) } else { Refusal::ServesData(name) })
     } else if !is_unfinished || !foreign_members.iter().all(may_stop) {
         Err(Refusal::TwoClusters { serving: name, others })
     } else {

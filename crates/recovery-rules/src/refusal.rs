@@ -3,6 +3,11 @@
 use crate::DRILL_ADVICE;
 use thiserror::Error;
 
+/// Members that have lost all their data may know of no backup, and clients may have written to their new cluster. So the command
+/// cannot tell that cluster from the real one, and the operator must.
+const BOOTSTRAP_ADVICE: &str = "If the members have lost their data and bootstrapped a new cluster, add --from with the old \
+                                cluster's backup destination or snapshot file";
+
 /// No member can read the backup or the snapshot file at `destination`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{destination} cannot be used")]
@@ -26,6 +31,10 @@ pub enum SignOfLife {
 pub enum Refusal {
     #[error("{0} has a leader, so a quorum serves and needs no recovery. Nothing was changed")]
     Serves(String),
+    #[error("{0} has a leader, so a quorum serves and needs no recovery. {BOOTSTRAP_ADVICE}. Nothing was changed")]
+    ServesData(String),
+    #[error("{0} has a leader, but its cluster is empty. {BOOTSTRAP_ADVICE}. Nothing was changed")]
+    ServesEmpty(String),
     #[error(
         "{name} has a leader, so its cluster serves. To stop it and replace its data, add --fence={id:016x}. Nothing was changed"
     )]

@@ -71,6 +71,30 @@ func TestAVolumeThatReturnsToAnEmptyClusterKeepsItsData(t *testing.T) {
 	}
 }
 
+func TestTheRefusalsLeadFromAnAccidentalBootstrapToTheBackup(t *testing.T) {
+	a, place := newAutomatic(t, 1, "--initial-cluster-token=recovery"), t.TempDir()
+	own := a.Members[0]
+	a.found()
+	a.put(own, "real/1")
+	_, err := quorate(t, "ctl", "--endpoints", own.ClientURL, "backup", "start", place)
+	Must(t, err)
+	awaitBackup(t, own)
+	a.recovers("Its revision is shown before the confirmation", "--dry-run", "--to=0s ago")
+
+	a.wipe(own)
+	a.found()
+	a.recovers("its cluster is empty. If the members have lost their data and bootstrapped a new cluster, add --from", "--yes")
+	a.put(own, "new/1")
+	a.recovers("needs no recovery. If the members have lost their data and bootstrapped a new cluster, add --from", "--yes")
+
+	fence := "--fence=" + a.timeline()
+	a.recovers(fence, "--yes", "--from="+place)
+	a.recoverOnce("--yes", "--from="+place, fence)
+	if real, other := a.count(own, "real/"), a.count(own, "new/"); real != 1 || other != 0 {
+		t.Errorf("%d real keys, and %d of the new cluster", real, other)
+	}
+}
+
 func TestARecoveryTakesTheNewestSurvivorAndTheOthersGiveWay(t *testing.T) {
 	a := newAutomatic(t, 5, "--initial-cluster-token=recovery")
 	older, newer := a.Members[0], a.Members[1]

@@ -61,7 +61,8 @@ func TestDisasters(t *testing.T) {
 	section := func(heading string) { s.followSection("disaster-recovery.md", heading) }
 
 	s.write("first")
-	if said := s.run("ssh 10.0.0.1 quorate recover --yes; echo $?"); !strings.HasSuffix(said, "needs no recovery. Nothing was changed\n1\n\n") {
+	if said := s.run("ssh 10.0.0.1 quorate recover --yes; echo $?"); !strings.Contains(said, "needs no recovery") ||
+		!strings.HasSuffix(said, "Nothing was changed\n1\n\n") {
 		t.Errorf("while a quorum serves: %q", said)
 	}
 
