@@ -78,12 +78,16 @@ func TestABusyLockDoesNotExtendTheQuietPeriod(t *testing.T) {
 func TestAServiceDoesNotInheritTheLogin(t *testing.T) {
 	s := newScene(t)
 	s.put("app/v", "1")
+	own := NewAuthority(t, "clients").Issue("root", nil)
+	login := fmt.Sprintf("[root r token %s %s]", own.CertFile, own.KeyFile)
 	for line, expected := range map[string]string{
 		"config run app": "[]", "config run app --restart": "[]", "register services/web a 127.0.0.1:1": "[]",
-		"config run app --pass-login": "[root r]", "register services/web a 127.0.0.1:1 --pass-login": "[root r]",
+		"config run app --pass-login": login, "register services/web a 127.0.0.1:1 --pass-login": login,
 	} {
-		p := s.prepare(append(strings.Fields(line), "--", "sh", "-c", `echo [$ETCDCTL_USER${ETCDCTL_PASSWORD:+ $ETCDCTL_PASSWORD}]`)...)
-		p.Env = append(os.Environ(), "ETCDCTL_USER=root", "ETCDCTL_PASSWORD=r")
+		p := s.prepare(append(strings.Fields(line), "--", "sh", "-c",
+			`set -- $ETCDCTL_USER $ETCDCTL_PASSWORD $ETCDCTL_AUTH_JWT_TOKEN $ETCDCTL_CERT $ETCDCTL_KEY; echo "[$*]"`)...)
+		p.Env = append(os.Environ(), "ETCDCTL_USER=root", "ETCDCTL_PASSWORD=r", "ETCDCTL_AUTH_JWT_TOKEN=token",
+			"ETCDCTL_CERT="+own.CertFile, "ETCDCTL_KEY="+own.KeyFile)
 		p.launch().endsWith(0, expected)
 	}
 }
