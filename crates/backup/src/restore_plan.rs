@@ -198,9 +198,13 @@ impl Selector {
         }
 
         let plan = found.ok_or_else(|| self.explain(&all_series))?;
-        let other = all_series.iter().rfind(|series| series.lineage() != lineage && series.manifest.is_some());
-        let other_cluster_note = other.map(|series| {
-            format!("The destination also holds series {}, {}.", series.directory, describe_owner(series))
+        let mut others = all_series.iter().filter(|series| series.lineage() != lineage && series.manifest.is_some());
+        let other_cluster_note = others.next_back().map(|series| {
+            let more = match others.count() {
+                0 => String::new(),
+                count => format!(" `quorate backup list` shows it and {count} more."),
+            };
+            format!("The destination also holds series {}, {}.{more}", series.directory, describe_owner(series))
         });
         Ok(RestorePlan { other_cluster_note, ..plan })
     }
@@ -527,6 +531,9 @@ mod tests {
 
         let plan = Selector::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
         assert!(plan.base.index == 50 && plan.other_cluster_note.is_some());
+        let oldest = with_manifest(series_in("2026-11-20T14-30-01.000-0000000000000003", &[base(5)]), 3, 100);
+        let plan = Selector::new(Target::End, 10_000).plan(&[oldest, first(400), second.clone()]).unwrap();
+        assert!(plan.other_cluster_note.unwrap().ends_with("shows it and 1 more."));
 
         let restored = [
             first(400),

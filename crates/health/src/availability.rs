@@ -169,7 +169,9 @@ fn problem(member: &Member, is_outage: bool) -> Option<String> {
     let has_leader = member.report.as_ref().is_some_and(|report| report.leader != 0);
     let problem = match (&member.state, member.role, lag) {
         (State::NotStarted, Role::Voter, _) => {
-            "has never started, and counts toward the quorum. Start it or remove it".into()
+            "has never started, or still runs etcd, and counts toward the quorum. Kill any etcd there and start Quorate, or remove \
+             the member"
+                .into()
         }
         (State::NotStarted, ..) => return None,
         (State::Unreachable, ..) => "is unreachable. Check that it runs, and read its log".into(),

@@ -36,6 +36,7 @@ func TestTheHistoryInABackupCrossesCompactionsAndSeries(t *testing.T) {
 	compact()
 	p.write(s, "c")
 	history(`"a" "b" deleted "c"`)
+	p.expect(p.ctl(s, "history", "absent", "--backup", p.path), 0, "add --at=TIME or --backup-order=NAME")
 
 	uploaded := p.objects("log")
 	p.expect(p.ctl(s, "backup", "stop"), 0, "")

@@ -210,6 +210,7 @@ func TestAMemberThatHasRunDoesNotJoinAgainEmpty(t *testing.T) {
 	s := c.Members[2]
 	Stop(s)
 	goBack(t, s, "")
+	refuses(t, c, s, Programs(t).Server, "a Quorate cluster that still runs, replace the member")
 	Must(t, os.Remove(filepath.Join(s.DataDir, "member", "returned-to-etcd")))
 	refuses(t, c, s, Programs(t).Server, "has already run with the Quorate cluster")
 	Must(t, os.RemoveAll(s.DataDir))

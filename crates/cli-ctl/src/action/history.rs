@@ -73,14 +73,22 @@ async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failu
 
     // The versions are printed as they are found, because a backup may hold more of them than fit into memory.
     let (sender, mut versions) = mpsc::channel(1);
-    let wanted = key.clone();
+    let (wanted, series) = (key.clone(), found.plan.series.directory.clone());
     let reading = std::thread::spawn(move || backup::read(&found, &wanted, &sender));
+    let mut needs_advice = printer.format == Format::Simple;
     let mut output = Output::new(printer, &invocation.values);
     while let Some(version) = versions.recv().await {
+        needs_advice = false;
         output.add(version).await?;
     }
 
     let revision = reading.join().map_err(|_| Failure::failed("the backup was not read to its end"))??;
+    if needs_advice {
+        eprintln!(
+            "No change of this key up to revision {revision} of series {series}. Each recovery or restore begins a new series. \
+             To read an earlier one, add --at=TIME or --backup-order=NAME."
+        );
+    }
     output.finish(&key, Some(pb::ResponseHeader { revision, ..Default::default() }))
 }
 

@@ -121,7 +121,8 @@ pub(super) fn ensure_etcd_has_run(directories: &DataDirectories) -> anyhow::Resu
     ensure!(
         times.is_none_or(|(returned, written)| returned < written),
         "it was returned to etcd, which has not run on it since. Make the service start etcd's own program again. To migrate \
-         again instead, delete {}",
+         again instead, delete {}. But if this member has served in a Quorate cluster that still runs, replace the member \
+         (`quorate ctl member replace`)",
         marker.display()
     );
     Ok(())
