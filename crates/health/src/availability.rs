@@ -169,8 +169,8 @@ fn problem(member: &Member, is_outage: bool) -> Option<String> {
     let has_leader = member.report.as_ref().is_some_and(|report| report.leader != 0);
     let problem = match (&member.state, member.role, lag) {
         (State::NotStarted, Role::Voter, _) => {
-            "has never started, or still runs etcd, and counts toward the quorum. Kill any etcd there and start Quorate, or remove \
-             the member"
+            "has never started, and counts toward the quorum. Start it or remove it. If a migration has left etcd running there, \
+             kill that etcd first"
                 .into()
         }
         (State::NotStarted, ..) => return None,

@@ -35,5 +35,5 @@ func TestHealthCountsAVoterThatHasNeverStarted(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3)
 	s.server = c.Members[0]
 	s.awaitOutput("a fourth voter", "added to cluster", []string{"member", "add", "late", "--peer-urls", NewServer(t, Programs(t).Server, "late").PeerURL})
-	s.run(1, "has never started, or still runs etcd, and counts toward the quorum", "health", "--cluster")
+	s.run(1, "If a migration has left etcd running there", "health", "--cluster")
 }
