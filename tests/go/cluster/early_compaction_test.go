@@ -227,18 +227,24 @@ func TestADeletionInAStoreWithRoomCanBeUndone(t *testing.T) {
 		_, err := client.Put(within(t), fmt.Sprint("app/", number), strings.Repeat("v", 100_000))
 		Must(t, err)
 	}
+
+	// The leader looks at its store several times before a lease ends.
+	awaitChecks := func() {
+		lease, err := client.Grant(within(t), 1)
+		Must(t, err)
+		Eventually(t, ReadyLimit, "the end of the lease", func() error {
+			if left, err := client.TimeToLive(within(t), lease.ID); err != nil || left.TTL >= 0 {
+				return Wanted("%v, %v", left, err)
+			}
+			return nil
+		})
+	}
+
+	// Data that comes and goes between two checks is a burst of history, and does get compacted.
+	awaitChecks()
 	deleted, err := client.Delete(within(t), "app/", clientv3.WithPrefix())
 	Must(t, err)
-
-	// The leader looks at its store several times before this lease ends.
-	lease, err := client.Grant(within(t), 1)
-	Must(t, err)
-	Eventually(t, ReadyLimit, "the end of the lease", func() error {
-		if left, err := client.TimeToLive(within(t), lease.ID); err != nil || left.TTL >= 0 {
-			return Wanted("%v, %v", left, err)
-		}
-		return nil
-	})
+	awaitChecks()
 	_, err = client.Get(within(t), "app/", clientv3.WithPrefix(), clientv3.WithCountOnly(), clientv3.WithRev(deleted.Header.Revision-1))
 	Must(t, err)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
 
@@ -130,9 +131,16 @@ func TestReadsAtAProxyAvoidAConnectionThatIsFull(t *testing.T) {
 	t.Parallel()
 	proxy := NewSide(withLargeAnswers(t, false).Server.StartProxy(streamingBudget))
 	list := lister(t, proxy)
-	for range 8 {
+	for range 4 {
 		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
 		Must(t, list())
+	}
+
+	// Further lists fill the member's whole budget, and it closes connections. etcd's client repeats a read that this interrupts.
+	client := Client(t, proxy.Server)
+	for range 4 {
+		Must(t, only(leaveUnread(t, proxy, rangePath, longKeys())))
+		Must(t, only(client.Get(timeout(t, ReadyLimit), "long/", clientv3.WithPrefix(), clientv3.WithKeysOnly())))
 	}
 }
 
