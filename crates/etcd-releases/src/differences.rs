@@ -62,7 +62,7 @@ pub static DIFFERENCES: &[Difference] = &[
         "Set `QUORATE_ETCD_VERSION` to your release in scripts."),
     difference(V3_5, Condition::V2WithAuthentication,
         "If authentication is enabled only for v3, the v2 API refuses everybody but root.",
-        "Enable v2 authentication, whose role `guest` keeps the keys open."),
+        "Enable v2 authentication too. Its role `guest` lets clients without a user access all v2 keys."),
     difference(V3_5, Condition::Always,
         "`endpoint status`, `endpoint hashkv` and `snapshot status` have more columns.",
         "Set `QUORATE_ETCD_VERSION` to your release in scripts."),
