@@ -48,9 +48,8 @@ impl Directory {
             return Err(StorageError::SeriesDirectory { parent: parent.to_owned(), series: last.to_owned() });
         }
 
-        if !has_series(&names)
-            && let Some(mount_point) = fstab::missing_mount(Path::new(path))
-        {
+        // A series does not disprove this. It may be an old one, from before the storage was mounted there.
+        if let Some(mount_point) = fstab::missing_mount(Path::new(path)) {
             return Err(StorageError::NotMounted { mount_point: mount_point.display().to_string() });
         }
 

@@ -209,7 +209,7 @@ func TestWhichLinesOfFstabStopANewBackup(t *testing.T) {
 		table, mounts string
 		code          int
 	}{
-		"a link to the directory":   {"nas:/b DIR/link nfs defaults", "true", 1},
+		"an old series in it":       {"nas:/b DIR/backup nfs defaults", "mkdir DIR/backup/2026-11-20T14-30-01.000-0000000000000003", 1},
 		"a bound bare mount point":  {"nas:/b DIR/nas nfs nofail\nDIR/nas DIR/backup none bind", "mount DIR/backup", 1},
 		"noauto on the directory":   {"nas:/b DIR/backup nfs noauto", "true", 1},
 		"noauto above it":           {"/dev/sr0 DIR auto noauto", "true", 0},

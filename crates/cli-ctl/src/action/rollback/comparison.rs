@@ -34,20 +34,6 @@ impl State {
         pages.next_with(fetch).await.map_err(explain)
     }
 
-    /// Calls `visit` with each key of a range, without its value.
-    pub(super) async fn list(
-        &mut self,
-        client: &mut Client,
-        range: (Bytes, Bytes),
-        mut visit: impl FnMut(KeyValue),
-    ) -> Result<(), Failure> {
-        let mut pages = Pages::of_range(range, 0);
-        while let Some(kv) = self.next_key(&mut pages, client).await? {
-            visit(kv);
-        }
-        Ok(())
-    }
-
     async fn range(&mut self, client: &mut Client, range: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
         match self {
             Self::Cluster { revision } => {

@@ -19,8 +19,6 @@ pub(super) struct Difference {
     changes: BTreeMap<Bytes, Planned>,
     /// Keys that differ, too, but are or were on a lease.
     pub(super) on_leases: BTreeSet<Bytes>,
-    /// Keys that differ, too, but have changed again after the compared points.
-    pub(super) kept: Vec<Bytes>,
 }
 
 impl Difference {
@@ -51,32 +49,6 @@ impl Difference {
 
         if !is_any_selected {
             eprintln!("{}", selection.emptiness());
-        }
-        Ok(())
-    }
-
-    /// Takes the keys out of the plan that are no longer as they were at the later one of the compared points.
-    pub(super) async fn keep_later_changes(
-        &mut self,
-        client: &mut Client,
-        selections: &[Selection],
-        present: &mut State,
-    ) -> Result<(), Failure> {
-        let mut revisions: BTreeMap<Bytes, i64> = self.changes.keys().map(|key| (key.clone(), 0)).collect();
-        for selection in selections {
-            let record = |kv: KeyValue| {
-                if let Some(revision) = revisions.get_mut(&kv.key) {
-                    *revision = kv.mod_revision;
-                }
-            };
-            present.list(client, selection.range(), record).await?;
-        }
-
-        for (key, revision) in revisions {
-            if self.changes[&key].change.revision != revision {
-                self.changes.remove(&key);
-                self.kept.push(key);
-            }
         }
         Ok(())
     }
