@@ -33,7 +33,7 @@ pub enum Refusal {
     Serves(String),
     #[error("{0} has a leader, so a quorum serves and needs no recovery. {BOOTSTRAP_ADVICE}. Nothing was changed")]
     ServesData(String),
-    #[error("{0} has a leader, but its cluster is empty. {BOOTSTRAP_ADVICE}. Nothing was changed")]
+    #[error("{0} has a leader, but its cluster is still at revision 1. {BOOTSTRAP_ADVICE}. Nothing was changed")]
     ServesEmpty(String),
     #[error(
         "{name} has a leader, so its cluster serves. To stop it and replace its data, add --fence={id:016x}. Nothing was changed"

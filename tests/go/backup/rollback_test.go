@@ -61,13 +61,28 @@ func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
 	deletion := deleteAmongWrites(p, s)
 
 	got := p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", deletion-1))
-	p.expect(got, 0, "deletes 1 newer key and overwrites 1 newer value")
-	flags := regexp.MustCompile(`repeat it with (\S+) (\S+),`).FindStringSubmatch(got.Stderr)
+	p.expect(got, 0, "undoes the later writes of 2 keys")
+	flags := regexp.MustCompile(`with (--to=\d+) (--until=\d+)`).FindStringSubmatch(got.Stderr)
 	if flags == nil {
 		t.Fatal(got.Stderr)
 	}
 	p.expect(p.ctl(s, "rollback", "web/", flags[1], flags[2]), 0, "Rolled back 3 keys")
 	undoOnly(p, s, deletion)
+}
+
+func TestUntilTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
+	p := newPlace(t)
+	other := Single(t, Programs(t).Server)
+	p.start(other)
+	deletion := deleteAmongWrites(p, other)
+	p.write(other, "uploaded")
+	series := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(other, 0, "Order:"))[1]
+
+	s := Single(t, Programs(t).Server)
+	for _, key := range []string{"web/created", "web/rewritten", "elsewhere"} {
+		PutKey(t, s, key, "new")
+	}
+	undoOnly(p, s, deletion, "--backup", p.path, "--backup-order", series)
 }
 
 func TestARollbackSkipsAKeyThatChangesWhileItRuns(t *testing.T) {

@@ -83,7 +83,7 @@ func TestTheRefusalsLeadFromAnAccidentalBootstrapToTheBackup(t *testing.T) {
 
 	a.wipe(own)
 	a.found()
-	a.recovers("its cluster is empty. If the members have lost their data and bootstrapped a new cluster, add --from", "--yes")
+	a.recovers("its cluster is still at revision 1. If the members have lost their data and bootstrapped a new cluster, add --from", "--yes")
 	a.put(own, "new/1")
 	a.recovers("needs no recovery. If the members have lost their data and bootstrapped a new cluster, add --from", "--yes")
 

@@ -145,6 +145,19 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 		})
 	}
 
+	t.Run("a namespace that --until keeps", func(t *testing.T) {
+		put := func(key, value string) int64 {
+			reply, err := client.Put(t.Context(), "/kept/"+key, value)
+			Must(t, err)
+			return reply.Header.Revision
+		}
+		good, until := put("namespaces/shop", object("n.1")), put("namespaces/shop", object("n.2"))
+		put("namespaces/shop", object("n.3"))
+		if said, err := rollBack(t, server, fmt.Sprint("/kept/ --to=", good, " --until=", until)); err == nil || !strings.Contains(said, "may not fit") {
+			t.Errorf("%v: %s", err, said)
+		}
+	})
+
 	t.Run("a dependent that --until keeps", func(t *testing.T) {
 		put := func(key, value string) int64 {
 			reply, err := client.Put(t.Context(), "/until/"+key, value)

@@ -39,6 +39,20 @@ func TestThePrintedUndoKeepsLaterChanges(t *testing.T) {
 	s.prints("app/later\nkept\napp/port\n2\n", "get", "app/", "--prefix")
 }
 
+func TestSeveralAppliesAreUndoneInReverseOrder(t *testing.T) {
+	s := newScene(t)
+	var commands []string
+	for _, port := range []string{"1", "2", "3"} {
+		s.write("app.yaml", "port: "+port+"\n")
+		_, command, _ := strings.Cut(s.output("config", "apply", "app", "app.yaml"), "quorate ctl ")
+		commands = append(commands, command)
+	}
+
+	s.run(0, "Rolled back 1 key", strings.Fields(commands[2])...)
+	s.run(0, "Rolled back 1 key", strings.Fields(commands[1])...)
+	s.prints("app/port\n1\n", "get", "app/", "--prefix")
+}
+
 func TestApplyWritesTheDifferenceInOneRevision(t *testing.T) {
 	s := newScene(t)
 	s.put("app/same", "010", "app/db/host", "old", "app/extra", "\xff\x00", "apple", "other")

@@ -24,7 +24,7 @@ use self::comparison::State;
 use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
 use self::order::Step;
-use self::refusal::{CONTROLLERS_STOPPED, Refusal};
+use self::refusal::{CONTROLLERS_STOPPED, Reason, Refusal};
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
@@ -71,19 +71,28 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         return Err(Failure::arguments(format!("--until is before the revision to restore, which is {revision}")));
     }
 
-    let (mut difference, mut newest) = (Difference::default(), State::Cluster { revision: until });
-    if until != 0 && matches!(earlier, State::Backup(_)) && is_compacted(&mut client, &selections[0], until).await {
-        newest = from_backup(&invocation, &mut client, Point::Revision(until), "The changes end with those").await?.1;
-    }
+    // A backup may be that of another timeline, whose revisions mean something else. So both points come from one source.
+    let mut left = match (until, &earlier) {
+        (0, _) => None,
+        (_, State::Cluster { .. }) => Some(State::Cluster { revision: until }),
+        _ => Some(from_backup(&invocation, &mut client, Point::Revision(until), "The changes end with those").await?.1),
+    };
+    let (mut difference, mut present) = (Difference::default(), State::Cluster { revision: 0 });
     for selection in &selections {
-        difference.read(&mut client, selection, &mut earlier, &mut newest).await?;
+        match &mut left {
+            Some(left) => difference.read(&mut client, selection, &mut earlier, left, Some(&mut present)).await?,
+            None => difference.read(&mut client, selection, &mut earlier, &mut present, None).await?,
+        }
     }
-    let mut present = newest;
-    if until != 0 {
-        present = State::Cluster { revision: 0 };
-        difference.keep_later_changes(&mut client, &selections, &mut present).await?;
-    }
+    drop(left);
+
     let mut refusal = Refusal::new(&invocation.values);
+    for (key, _) in difference.kept.iter().filter(|(_, is_kubernetes)| **is_kubernetes) {
+        refusal.add(
+            Reason::Unknown,
+            format!("{} has changed after --until, and may not fit the restored objects", quote(key)),
+        );
+    }
     hazards::find(&mut client, &difference, (&mut earlier, &mut present), &mut refusal).await?;
     drop(earlier);
 
@@ -119,7 +128,7 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if until == 0 && !invocation.values.is_given("kubernetes-namespace") {
+    if until == 0 && (is_dry_run || !progress.keys.is_empty()) && !invocation.values.is_given("kubernetes-namespace") {
         eprint!("{}", later_writes_text(&difference, &progress.revisions));
     }
     if difference
@@ -185,7 +194,7 @@ fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_val
         count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
     };
     let kept: String =
-        difference.kept.iter().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
+        difference.kept.keys().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
     let total = counted(difference.changes().count() as u64, "key");
     let end = if is_dry_run { "; nothing was written" } else { "" };
     format!("{lines}{kept}{total} to write for revision {revision}{end}.\n{left}")
@@ -193,24 +202,30 @@ fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_val
 
 /// Tells a user who may have meant to undo only a deletion that other writes are undone too. `written` are the rollback's revisions.
 fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
-    let count = |verb| difference.changes().filter(|change| change.verb(RESTORE) == verb).count() as u64;
-    let (deleted, changed) = (count("delete"), count("change"));
-    if count(RESTORE) == 0 || deleted + changed == 0 {
+    let overwritten = difference.changes().filter(|change| change.revision != 0).count() as u64;
+    if overwritten == 0 || difference.changes().all(|change| change.revision != 0) {
         return String::new();
     }
 
-    let take_back = written.first().zip(written.last()).map_or_else(String::new, |(first, last)| {
-        format!(
-            " Before that, undo this rollback: repeat it with --to={} --until={last}, and without --backup.",
-            first - 1
-        )
-    });
+    let undo_flags: Vec<String> = undo_flags(written).collect();
+    let take_back = match undo_flags.is_empty() {
+        true => String::new(),
+        false => format!(
+            " Before that, undo this rollback: repeat it without --backup, with {}.",
+            undo_flags.join(", then with ")
+        ),
+    };
     format!(
-        "Besides restoring deleted keys, this deletes {} and overwrites {}. To undo only a deletion, add --until with its revision, \
+        "Besides restoring deleted keys, this undoes the later writes of {}. To undo only a deletion, add --until with its revision, \
          which `quorate ctl history KEY` shows.{take_back}\n",
-        counted(deleted, "newer key"),
-        counted(changed, "newer value")
+        counted(overwritten, "key")
     )
+}
+
+/// Returns the flags of the rollbacks that undo these revisions, newest first. They leave out the revisions of other clients.
+pub(super) fn undo_flags(revisions: &[i64]) -> impl Iterator<Item = String> {
+    let runs = revisions.chunk_by(|earlier, later| earlier + 1 == *later).rev();
+    runs.map(|run| format!("--to={} --until={}", run[0] - 1, run[run.len() - 1]))
 }
 
 fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress, shows_values: bool) -> Value {
@@ -226,7 +241,7 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
         "revision": revision,
         "changes": difference.changes().map(object).collect::<Value>(),
         "on_leases": difference.on_leases.iter().map(name).collect::<Value>(),
-        "kept": difference.kept.iter().map(name).collect::<Value>(),
+        "kept": difference.kept.keys().map(name).collect::<Value>(),
         "written": progress.keys.len(),
         "written_revisions": progress.revisions,
         "conflicts": progress.conflicts.iter().map(name).collect::<Value>(),
@@ -248,11 +263,6 @@ async fn from_cluster(client: &mut Client, point: Point) -> Result<(i64, State),
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
     eprintln!("The values are those of revision {revision}{when}{whose}.");
     Ok((revision, State::Cluster { revision }))
-}
-
-async fn is_compacted(client: &mut Client, selection: &Selection, revision: i64) -> bool {
-    let read = pb::RangeRequest { key: selection.range().0, revision, keys_only: true, ..Default::default() };
-    client.call_with_timeout(read).await.is_err_and(|error| error.is_compacted())
 }
 
 /// Reads the values of one point from a backup, and reports it after the words `subject`. A rollback deletes the keys that a restore
@@ -289,4 +299,12 @@ async fn from_backup(
     quorate_cli_common::restored::print_notes(&outcome);
     eprintln!("{subject} of {}.", outcome.restore_point());
     Ok((outcome.reached.revision, State::Backup(Box::new(restored))))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_undo_leaves_out_the_revisions_of_other_clients() {
+        assert_eq!(Vec::from_iter(super::undo_flags(&[5, 6, 8])), ["--to=7 --until=8", "--to=4 --until=6"]);
+    }
 }

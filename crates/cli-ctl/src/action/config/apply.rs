@@ -19,6 +19,7 @@ use super::{is_configuration, read_stored, warn};
 use crate::action::change::{Change, shows_values, transaction};
 use crate::action::only_cluster::{ensure_cluster, flag_for};
 use crate::action::pages::{range_of, with_slash};
+use crate::action::rollback::undo_flags;
 use crate::action::server_error;
 use crate::client::Client;
 use crate::invocation::{Invocation, QUORATE_PROGRAM};
@@ -345,22 +346,19 @@ impl WriteProgress {
     }
 
     fn summary(&self, connection: &str, prefix: &str) -> String {
-        let (first, last, revisions) = match self.revisions[..] {
+        let revisions = match self.revisions[..] {
             [] => return String::new(),
-            [only] => (only, only, format!("revision {only}")),
-            [first, .., last] => (first, last, format!("{} revisions from {first} to {last}", self.revisions.len())),
+            [only] => format!("revision {only}"),
+            [first, .., last] => format!("{} revisions from {first} to {last}", self.revisions.len()),
         };
 
-        let (word, to) = (shell_word(prefix), format!("--prefix --to={} --until={last}", first - 1));
-        let words = if prefix.starts_with('-') {
-            format!("{to}{connection} -- {word}")
-        } else {
-            format!("{word} {to}{connection}")
+        let word = shell_word(prefix);
+        let command = |flags| match prefix.starts_with('-') {
+            true => format!("  {QUORATE_PROGRAM} rollback --prefix {flags}{connection} -- {word}\n"),
+            false => format!("  {QUORATE_PROGRAM} rollback {word} --prefix {flags}{connection}\n"),
         };
-        format!(
-            "Changed {} in {revisions}. To undo it:\n  {QUORATE_PROGRAM} rollback {words}\n",
-            counted(self.keys, "key")
-        )
+        let commands: String = undo_flags(&self.revisions).map(command).collect();
+        format!("Changed {} in {revisions}. To undo it:\n{commands}", counted(self.keys, "key"))
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::comparison::{Comparison, Pair, State, VALUES_MAX};
-use super::kubernetes::{Identity, is_being_deleted, is_replaced};
+use super::kubernetes::{Identity, is_being_deleted, is_object, is_replaced};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
@@ -19,16 +19,20 @@ pub(super) struct Difference {
     changes: BTreeMap<Bytes, Planned>,
     /// Keys that differ, too, but are or were on a lease.
     pub(super) on_leases: BTreeSet<Bytes>,
+    /// Keys that differ, too, but have got yet another value since, each with whether it is a lasting object of Kubernetes.
+    pub(super) kept: BTreeMap<Bytes, bool>,
 }
 
 impl Difference {
-    /// Adds the changes of one selection.
+    /// Adds the changes of one selection. `present` is given if `newest` lies in the past. As in the revert of a commit, a change
+    /// is then undone only where the present value is still the one that it left.
     pub(super) async fn read(
         &mut self,
         client: &mut Client,
         selection: &Selection,
         earlier: &mut State,
         newest: &mut State,
+        mut present: Option<&mut State>,
     ) -> Result<(), Failure> {
         let mut comparison = Comparison::start(client, selection.range(), earlier, newest).await?;
         // Such a key sorts before all others that begin with the name.
@@ -40,7 +44,12 @@ impl Difference {
             is_any_selected |= is_selected;
             may_differ && (is_selected || selection.may_be_ambiguous())
         };
-        while let Some(pairs) = comparison.next(client, &mut is_wanted).await? {
+        while let Some(mut pairs) = comparison.next(client, &mut is_wanted).await? {
+            if let Some(present) = &mut present {
+                pairs = self
+                    .without_later_changes(client, pairs, present, |key| selection.includes(key, is_name_a_key))
+                    .await?;
+            }
             for Pair { key, then, now } in pairs {
                 let is_selected = selection.includes(&key, is_name_a_key);
                 self.add(key, then, now, is_selected).map_err(|key| selection.ambiguity(&key))?;
@@ -53,6 +62,30 @@ impl Difference {
         Ok(())
     }
 
+    /// Returns the pairs whose later value is still there, with the present entry in its place. It notes the others as kept.
+    async fn without_later_changes(
+        &mut self,
+        client: &mut Client,
+        mut pairs: Vec<Pair>,
+        present: &mut State,
+        is_selected: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Pair>, CallError> {
+        pairs.retain(|pair| value(&pair.then) != value(&pair.now));
+        let keys: Vec<Bytes> = pairs.iter().map(|pair| pair.key.clone()).collect();
+        let entries = if keys.is_empty() { Vec::new() } else { present.values(client, &keys).await? };
+
+        let mut unchanged = Vec::new();
+        for (Pair { key, then, now: left }, now) in pairs.into_iter().zip(entries) {
+            if value(&now) == value(&left) {
+                unchanged.push(Pair { key, then, now });
+            } else if value(&now) != value(&then) && is_selected(&key) {
+                let is_kubernetes = then.iter().chain(&left).any(|kv| kv.lease == 0 && is_object(&kv.value));
+                self.kept.insert(key, is_kubernetes);
+            }
+        }
+        Ok(unchanged)
+    }
+
     /// Returns the key as an error if it would have to be written, but is not selected.
     fn add(
         &mut self,
@@ -61,7 +94,7 @@ impl Difference {
         now: Option<KeyValue>,
         is_selected: bool,
     ) -> Result<(), Bytes> {
-        if then.as_ref().map(|kv| &kv.value) == now.as_ref().map(|kv| &kv.value) {
+        if value(&then) == value(&now) {
             return Ok(());
         }
         if then.iter().chain(&now).any(|kv| kv.lease != 0) {
@@ -104,6 +137,10 @@ impl Difference {
     pub(super) fn steps(&self) -> Vec<Step> {
         order::steps(self.changes.values().collect())
     }
+}
+
+fn value(entry: &Option<KeyValue>) -> Option<&Bytes> {
+    entry.as_ref().map(|kv| &kv.value)
 }
 
 /// Returns the keys that were deleted after these changes had written them, at the given revisions.
