@@ -32,6 +32,14 @@ pub(crate) struct Directory {
     progress: AtomicU64,
 }
 
+/// A series in the directory does not show that its storage is there. It may be from before that was mounted.
+fn ensure_mounted(directory: &Path) -> Result<(), StorageError> {
+    match fstab::missing_mount(directory) {
+        Some(mount_point) => Err(StorageError::NotMounted { mount_point: mount_point.display().to_string() }),
+        None => Ok(()),
+    }
+}
+
 impl Directory {
     /// To write, the directory must be empty or hold backups: a user who may start a backup must not fill any other directory.
     pub(crate) fn open(
@@ -48,10 +56,7 @@ impl Directory {
             return Err(StorageError::SeriesDirectory { parent: parent.to_owned(), series: last.to_owned() });
         }
 
-        // A series does not disprove this. It may be an old one, from before the storage was mounted there.
-        if let Some(mount_point) = fstab::missing_mount(Path::new(path)) {
-            return Err(StorageError::NotMounted { mount_point: mount_point.display().to_string() });
-        }
+        ensure_mounted(Path::new(path))?;
 
         let is_ours = |name: &String| name == "lost+found" || name == NOTICES || series_id_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
@@ -68,6 +73,7 @@ impl Directory {
         if self.contents == Contents::Backup && !has_series(&names) {
             return Err(StorageError::NoBackup { path: self.root.display().to_string() });
         }
+        ensure_mounted(&self.root)?;
         Ok(names)
     }
 

@@ -15,9 +15,8 @@ pub(crate) fn missing_mount(directory: &Path) -> Option<PathBuf> {
     let mounts = Mounts(read("/proc/self/mountinfo").unwrap_or_default());
 
     let is_missing = |line: &Line| {
-        // The table may name a mount point through a symbolic link. Only the path's own ancestors are resolved, because any
-        // other mount may hang.
-        let may_resolve = directory.starts_with(&line.point);
+        // The table may name a mount point through a symbolic link. Other file systems are left alone, because they may hang.
+        let may_resolve = directory.starts_with(&line.point) || mounts.is_on_root_device(&line.point);
         let point = may_resolve.then(|| line.point.canonicalize().ok()).flatten().unwrap_or_else(|| line.point.clone());
 
         // A subvolume of Btrfs may be mounted at its own path. Only its device then tells it from a bare directory.
@@ -66,6 +65,10 @@ impl Mounts {
         });
         // The last of several mounts on one directory is the visible one. Inside a chroot, the root may have no line.
         holders.max_by_key(|(depth, _)| *depth).map_or_else(|| ("", path.to_owned()), |(_, location)| location)
+    }
+
+    fn is_on_root_device(&self, path: &Path) -> bool {
+        self.locate(path).0 == self.locate(Path::new("/")).0
     }
 
     /// Returns whether `directory` is stored in the directory that a mount on `point` covers.

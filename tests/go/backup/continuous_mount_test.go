@@ -204,11 +204,30 @@ func TestAWipedMemberWaitsForTheBindMountOfItsBackup(t *testing.T) {
 	v.staysBare()
 }
 
+func TestACopyOfTheSeriesInTheMountPointGetsNoUploads(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	table := filepath.Join(t.TempDir(), "fstab")
+	Must(t, os.WriteFile(table, []byte(v.path+" "+v.point+" none bind 0 0\n"), 0o600))
+	s.Wrapper = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/fstab; mount "$1"; shift; exec "$@"`, table, v.point}
+	v.write(Begun(s), "mounted")
+	// A file that is being uploaded may vanish during the copy.
+	RunTool(t, "", "cp", "--archive", v.path+"/.", v.point)
+
+	v.unmount(s)
+	PutKey(t, s, "k", "unmounted")
+	v.await(s, 1, "is not mounted")
+	v.mount(s)
+	v.write(s, "mounted again")
+	v.hasNoGap()
+}
+
 func TestWhichLinesOfFstabStopANewBackup(t *testing.T) {
 	for name, c := range map[string]struct {
 		table, mounts string
 		code          int
 	}{
+		"a link to the directory":   {"nas:/b DIR/link nfs defaults", "true", 1},
 		"an old series in it":       {"nas:/b DIR/backup nfs defaults", "mkdir DIR/backup/2026-11-20T14-30-01.000-0000000000000003", 1},
 		"a bound bare mount point":  {"nas:/b DIR/nas nfs nofail\nDIR/nas DIR/backup none bind", "mount DIR/backup", 1},
 		"noauto on the directory":   {"nas:/b DIR/backup nfs noauto", "true", 1},
