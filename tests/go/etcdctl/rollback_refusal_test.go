@@ -66,6 +66,7 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 		"an adoption":                      {[2]keys{{claim: object("c")}, adopted[1]}, shop, "other owners"},
 		"an orphan":                        {[2]keys{adopted[0], {set: gone, claim: object("c")}}, shop, "other owners"},
 		"an owner that has stayed":         {[2]keys{adopted[0], {claim: gone}}, claim, ""},
+		"a namespace that is left out":     {[2]keys{{namespace: object("n"), secret: object("s")}, {namespace: terminating(object("n")), secret: gone}}, secret, "which is terminating"},
 		"an owner that was gone":           {[2]keys{{claim: object("c", "db.1")}, {claim: gone}}, shop, "had already lost"},
 		"two owners": {[2]keys{{set: object("db.1"), otherSet: object("other.1"), claim: object("c", "db.1", "other.1")},
 			{set: gone, otherSet: gone, claim: gone}}, shop, "several owners"},
@@ -144,19 +145,6 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 			}
 		})
 	}
-
-	t.Run("a namespace that --until keeps", func(t *testing.T) {
-		put := func(key, value string) int64 {
-			reply, err := client.Put(t.Context(), "/kept/"+key, value)
-			Must(t, err)
-			return reply.Header.Revision
-		}
-		good, until := put("namespaces/shop", object("n.1")), put("namespaces/shop", object("n.2"))
-		put("namespaces/shop", object("n.3"))
-		if said, err := rollBack(t, server, fmt.Sprint("/kept/ --to=", good, " --until=", until)); err == nil || !strings.Contains(said, "may not fit") {
-			t.Errorf("%v: %s", err, said)
-		}
-	})
 
 	t.Run("a dependent that --until keeps", func(t *testing.T) {
 		put := func(key, value string) int64 {

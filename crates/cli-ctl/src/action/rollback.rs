@@ -24,7 +24,7 @@ use self::comparison::State;
 use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
 use self::order::Step;
-use self::refusal::{CONTROLLERS_STOPPED, Reason, Refusal};
+use self::refusal::{CONTROLLERS_STOPPED, Refusal};
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
@@ -87,12 +87,6 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     drop(left);
 
     let mut refusal = Refusal::new(&invocation.values);
-    for (key, _) in difference.kept.iter().filter(|(_, is_kubernetes)| **is_kubernetes) {
-        refusal.add(
-            Reason::Unknown,
-            format!("{} has changed after --until, and may not fit the restored objects", quote(key)),
-        );
-    }
     hazards::find(&mut client, &difference, (&mut earlier, &mut present), &mut refusal).await?;
     drop(earlier);
 
@@ -194,7 +188,7 @@ fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_val
         count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
     };
     let kept: String =
-        difference.kept.keys().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
+        difference.kept.iter().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
     let total = counted(difference.changes().count() as u64, "key");
     let end = if is_dry_run { "; nothing was written" } else { "" };
     format!("{lines}{kept}{total} to write for revision {revision}{end}.\n{left}")
@@ -241,7 +235,7 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
         "revision": revision,
         "changes": difference.changes().map(object).collect::<Value>(),
         "on_leases": difference.on_leases.iter().map(name).collect::<Value>(),
-        "kept": difference.kept.keys().map(name).collect::<Value>(),
+        "kept": difference.kept.iter().map(name).collect::<Value>(),
         "written": progress.keys.len(),
         "written_revisions": progress.revisions,
         "conflicts": progress.conflicts.iter().map(name).collect::<Value>(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::comparison::{Comparison, Pair, State, VALUES_MAX};
-use super::kubernetes::{Identity, is_being_deleted, is_object, is_replaced};
+use super::kubernetes::{Identity, is_being_deleted, is_replaced};
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
@@ -19,8 +19,8 @@ pub(super) struct Difference {
     changes: BTreeMap<Bytes, Planned>,
     /// Keys that differ, too, but are or were on a lease.
     pub(super) on_leases: BTreeSet<Bytes>,
-    /// Keys that differ, too, but have got yet another value since, each with whether it is a lasting object of Kubernetes.
-    pub(super) kept: BTreeMap<Bytes, bool>,
+    /// Keys that differ, too, but have got yet another value since.
+    pub(super) kept: BTreeSet<Bytes>,
 }
 
 impl Difference {
@@ -77,10 +77,10 @@ impl Difference {
         let mut unchanged = Vec::new();
         for (Pair { key, then, now: left }, now) in pairs.into_iter().zip(entries) {
             if value(&now) == value(&left) {
-                unchanged.push(Pair { key, then, now });
+                // A key that had a lease is left alone, even if it has none by now.
+                unchanged.push(Pair { key, then, now: left.filter(|kv| kv.lease != 0).or(now) });
             } else if value(&now) != value(&then) && is_selected(&key) {
-                let is_kubernetes = then.iter().chain(&left).any(|kv| kv.lease == 0 && is_object(&kv.value));
-                self.kept.insert(key, is_kubernetes);
+                self.kept.insert(key);
             }
         }
         Ok(unchanged)

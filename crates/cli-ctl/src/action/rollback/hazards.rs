@@ -38,6 +38,7 @@ pub(super) async fn find(
     }
 
     for (prefix, plan) in &servers {
+        check_namespaces(client, prefix, plan, present, refusal).await?;
         let mut survey = Survey::new(prefix, plan, refusal);
         if survey.has_questions() {
             match survey.read(client, earlier, present, refusal).await {
@@ -47,6 +48,38 @@ pub(super) async fn find(
                 }
                 Err(failure) => refusal.add(Reason::Unknown, format!("below {}: {}", quote(prefix), failure.message)),
             }
+        }
+    }
+    Ok(())
+}
+
+/// Reports the objects that would come back into a namespace that goes on terminating.
+async fn check_namespaces(
+    client: &mut Client,
+    prefix: &[u8],
+    plan: &[&Planned],
+    present: &mut State,
+    refusal: &mut Refusal,
+) -> Result<(), Failure> {
+    let mut samples: BTreeMap<Bytes, &Bytes> = BTreeMap::new();
+    for Planned { change, .. } in plan.iter().filter(|planned| planned.now.is_none()) {
+        if let Some(name) = scope(&change.key, prefix) {
+            samples.insert([prefix, b"namespaces/", name].concat().into(), &change.key);
+        }
+    }
+    for planned in plan {
+        samples.remove(&planned.change.key);
+    }
+
+    for (namespace, key) in samples {
+        let is_terminating = match present.values(client, std::slice::from_ref(&namespace)).await {
+            Ok(found) => found.iter().flatten().any(|kv| is_being_deleted(&kv.value)),
+            // A user who may write only some objects is still told afterwards if they have vanished.
+            Err(error) if server_error::is_access_denied(&error) => false,
+            Err(error) => return Err(error.into()),
+        };
+        if is_terminating {
+            refusal.add(Reason::Owner, format!("{} lies in {}, which is terminating", quote(key), quote(&namespace)));
         }
     }
     Ok(())
