@@ -282,7 +282,7 @@ mod tests {
     fn a_flag_that_was_not_given_is_not_to_be_left_out() {
         let message = "etcdserver: mvcc: required revision has been compacted";
         let names_flag = |names_revision| {
-            advice(message, CommandTraits { names_revision, only_reads: false }).expect("advice").contains("--rev")
+            advice(message, CommandTraits { names_revision, ..Default::default() }).expect("advice").contains("--rev")
         };
         assert!(names_flag(true) && !names_flag(false));
     }

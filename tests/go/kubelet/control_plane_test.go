@@ -284,9 +284,10 @@ func (p *controlPlane) resetAndJoin() {
 	p.expectImage(p.quorate)
 }
 
-// upgradeKubernetes upgrades to the same version, which rewrites the manifests, renews the certificates and restarts the members.
+// upgradeKubernetes upgrades to the same version. kubeadm then restarts a member only if it would write another manifest for it, as
+// it does for a node that has joined.
 func (p *controlPlane) upgradeKubernetes() {
-	before := p.memberProcess("node1")
+	before := p.memberProcess("node2")
 	p.run(`ssh node1 kubeadm upgrade apply "$(kubeadm version -o short)" --yes --ignore-preflight-errors=all`)
 	p.run("ssh node2 kubeadm upgrade node --ignore-preflight-errors=all")
 	p.awaitHealthy()
@@ -295,7 +296,7 @@ func (p *controlPlane) upgradeKubernetes() {
 	if manifest := p.run("ssh node1 cat /etc/kubernetes/manifests/etcd.yaml"); strings.Contains(manifest, "uid:") {
 		p.t.Errorf("the manifest still has a UID:\n%s", manifest)
 	}
-	if p.memberProcess("node1") == before {
+	if p.memberProcess("node2") == before {
 		p.t.Error("kubeadm has not restarted the member")
 	}
 }
