@@ -33,9 +33,10 @@ pub enum JoinConflict {
     HasVote(u64),
 }
 
-/// A member that was added by hand has no name until it has run.
+/// Until a member has run, it has no name if it was added by hand, and only a number if the others found it in DNS.
 fn is_predecessor_of(member: &Member, joiner: &Member) -> bool {
-    member.name == joiner.name || member.name.is_empty() && share_url(member, joiner)
+    let is_numbered = member.client_urls.is_empty() && member.name.parse::<u32>().is_ok();
+    member.name == joiner.name || (member.name.is_empty() || is_numbered) && share_url(member, joiner)
 }
 
 impl Membership {
@@ -158,6 +159,17 @@ mod tests {
         assert_eq!(changes(&three(), &member(9, "x", "X")), [(Action::Add, 9, 0, false)]);
         assert_eq!(three().plan_join(&member(9, "x", "B"), 1), Err(JoinConflict::UrlTaken(2)));
         assert_eq!(three().plan_join(&member(9, "a", "B"), 1), Err(JoinConflict::UrlTaken(2)));
+    }
+
+    #[test]
+    fn a_first_member_from_dns_that_has_missed_the_bootstrap_replaces_its_number() {
+        let with = |third| Membership::new([member(1, "a", "A"), member(2, "b", "B"), third]);
+        let (numbered, joiner) = (member(3, "0", "C"), member(9, "c", "C"));
+        let addition = with(numbered.clone()).plan_join(&joiner, 1).unwrap().changes.remove(0);
+        assert_eq!((addition.replaces, with(numbered.clone()).check(&addition)), (3, Ok(())));
+
+        let has_run = Member { client_urls: vec!["client".to_owned()], ..numbered };
+        assert_eq!(with(has_run).plan_join(&joiner, 1), Err(JoinConflict::UrlTaken(3)));
     }
 
     #[test]
