@@ -79,9 +79,9 @@ func TestANewMemberReceivesTheFilesAsTheyAreStored(t *testing.T) {
 	}
 }
 
-// withholdFirstSnapshot puts a relay before a member, which swallows all but the beginning of the first snapshot. The channel tells
-// that this has begun, and then whether it was the sender that ended the transfer.
-func withholdFirstSnapshot(t *testing.T, s *Server) <-chan bool {
+// withholdFirstSnapshot puts a relay before a member, which swallows all but the beginning of the first snapshot. The channel is
+// closed when that has begun. Only the sender can end this transfer.
+func withholdFirstSnapshot(t *testing.T, s *Server) <-chan struct{} {
 	listening := s.PeerURL
 	listener, err := net.Listen("tcp", Address(t))
 	Must(t, err)
@@ -89,7 +89,7 @@ func withholdFirstSnapshot(t *testing.T, s *Server) <-chan bool {
 	s.PeerURL = "http://" + listener.Addr().String()
 	s.AddFlags("--listen-peer-urls=" + listening)
 
-	events := make(chan bool, 3)
+	withheld := make(chan struct{})
 	var isTaken atomic.Bool
 	pass := func(sender net.Conn) {
 		defer sender.Close()
@@ -104,26 +104,24 @@ func withholdFirstSnapshot(t *testing.T, s *Server) <-chan bool {
 		isWithheld := bytes.Contains(head, []byte("/quorate/snapshot")) && !isTaken.Swap(true)
 		go func() {
 			io.Copy(sender, receiver)
-			if isWithheld {
-				events <- false
+			if !isWithheld {
+				sender.Close()
 			}
-			sender.Close()
 		}()
 		if !isWithheld {
 			io.Copy(receiver, incoming)
 			return
 		}
 		io.CopyN(receiver, incoming, 1<<20)
-		events <- true
+		close(withheld)
 		io.Copy(io.Discard, incoming)
-		events <- true
 	}
 	go func() {
 		for sender, err := listener.Accept(); err == nil; sender, err = listener.Accept() {
 			go pass(sender)
 		}
 	}()
-	return events
+	return withheld
 }
 
 // A member takes one snapshot at a time, and would discard that of a former leader.
@@ -141,7 +139,7 @@ func TestAFormerLeaderStopsSendingItsSnapshot(t *testing.T) {
 	Must(t, err)
 
 	learner := NewServer(t, Programs(t).Server, "learner")
-	events := withholdFirstSnapshot(t, learner)
+	withheld := withholdFirstSnapshot(t, learner)
 	Eventually(t, ReadyLimit, "the addition", func() error {
 		_, err := client.MemberAddAsLearner(within(t), []string{learner.PeerURL})
 		return err
@@ -152,12 +150,10 @@ func TestAFormerLeaderStopsSendingItsSnapshot(t *testing.T) {
 	}
 	learner.Start(initial, "existing")
 
-	<-events
+	<-withheld
 	_, err = client.MoveLeader(within(t), status.Header.MemberId)
 	Must(t, err)
-	if isEndedBySender := <-events; !isEndedBySender {
-		t.Error("the former leader held the learner until that gave up")
-	}
+	leader.AwaitLog("stopped sending database snapshot, because this member is no longer the leader")
 	learner.AwaitLog("received and saved database snapshot")
 	successor.AwaitLog("sent database snapshot")
 }
