@@ -70,6 +70,24 @@ func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
 	undoOnly(p, s, deletion)
 }
 
+func TestAMistakeAmongGoodWritesIsUndoneRevisionByRevision(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	PutKey(t, s, "web/a", "old")
+	PutKey(t, s, "web/b", "old")
+	bad := []int64{PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "bad")}
+	PutKey(t, s, "web/a", "good")
+	PutKey(t, s, "web/c", "good")
+	bad = append(bad, PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "worse"))
+
+	for _, revision := range slices.Backward(bad) {
+		before, until := fmt.Sprint("--to=", revision-1), fmt.Sprint("--until=", revision)
+		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", revision), until), 128, "give "+before)
+		p.expect(p.ctl(s, "rollback", "web/", before, until), 0, "to write")
+	}
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/a\ngood\nweb/b\nold\nweb/c\ngood\n")
+}
+
 func TestUntilTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
 	p := newPlace(t)
 	other := Single(t, Programs(t).Server)

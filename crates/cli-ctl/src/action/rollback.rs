@@ -67,8 +67,11 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         "" => from_cluster(&mut client, point).await?,
         _ => from_backup(&invocation, &mut client, point, "The values are those").await?,
     };
-    if until != 0 && until < revision {
-        return Err(Failure::arguments(format!("--until is before the revision to restore, which is {revision}")));
+    if until != 0 && until <= revision {
+        return Err(Failure::arguments(format!(
+            "--until must be after the revision to restore, which is {revision}. To undo only revision {until}, give --to={}",
+            until - 1
+        )));
     }
 
     // A backup may be that of another timeline, whose revisions mean something else. So both points come from one source.

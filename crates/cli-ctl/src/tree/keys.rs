@@ -184,7 +184,7 @@ revisions, use --backup.
     Flag::new("exact", Kind::Bool, "restore only the key with this name"),
     Flag::new("pattern", Kind::Bool, "read * in a name as any text without a slash; a final slash includes all keys below"),
     Flag::new("kubernetes-namespace", Kind::Text, "restore this namespace; the name is the API server's --etcd-prefix (repeatable)"),
-    Flag::new("until", Kind::Int, "undo only the changes up to this revision, and keep later ones"),
+    Flag::new("until", Kind::Int, "undo the changes of all clients up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     Flag::new("controllers-stopped", Kind::Bool, "confirm that Kubernetes' controllers are stopped, so that objects may get their old UIDs and owners"),
     Flag::new("force", Kind::Bool, "write even if Kubernetes objects cannot be checked, a restored one has lost its owner or encryption key, or a quota is too small"),
