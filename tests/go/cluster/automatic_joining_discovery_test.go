@@ -65,3 +65,36 @@ func TestAutoWithEachWayOfFindingMembers(t *testing.T) {
 		})
 	}
 }
+
+func TestAFirstMemberInDNSJoinsAfterTheBootstrap(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	var members []*Server
+	var zone []string
+	for _, name := range []string{"m0", "m1", "m2"} {
+		s := finder(t, Programs(t).Server, name, "--initial-cluster-token=secret", "--discovery-srv", strings.TrimSuffix(domain, "."))
+		address := strings.TrimPrefix(s.PeerURL, "http://")
+		members, zone = append(members, s), append(zone, at(name, address), service("_etcd-server._tcp", 0, 0, name, address))
+	}
+	wrapper := newNames(t, zone...).wrapper
+	for _, s := range members {
+		s.Wrapper = wrapper
+	}
+
+	// With "auto", a member misses the bootstrap only if it stalls at the wrong moment. With "new", two members need no third.
+	for _, state := range []string{"new", "auto"} {
+		for _, s := range members[:2] {
+			s.Start("", state)
+		}
+		ClusterOf(t, members[:2]...).AwaitReady()
+		if state == "new" {
+			members[0].Kill()
+			members[1].Kill()
+		}
+	}
+
+	a := &automatic{ClusterOf(t, members...), t, ""}
+	a.start(members[2])
+	members[2].AwaitReady()
+	a.awaitVoters(members[0], "m0", "m1", "m2")
+}
