@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/fixtures"
@@ -149,13 +150,19 @@ func TestADivergedMemberWithTheNewestLogClosesNothing(t *testing.T) {
 }
 
 // withoutThirdVoter changes a member, writes a key that this member lacks, and then changes a second member while the third is down.
-// The second member's data file gets an edit before that.
-func withoutThirdVoter(t *testing.T, edit func(*bbolt.Tx) error) (c *Cluster, third *Server, want string) {
-	c = StartCluster(t, Programs(t).Peer, 3, quickElections...)
+// The second member's data file gets an edit before that. The third one has the key in its data file, or only in its log.
+func withoutThirdVoter(t *testing.T, isInDataFile bool, edit func(*bbolt.Tx) error) (c *Cluster, third *Server, want string) {
+	c = StartCluster(t, Programs(t).Peer, 3, slices.Concat(quickElections, []string{"--backend-batch-interval=1h"})...)
 	first, second, third := c.Followers()[0], c.Followers()[1], c.Leader()
 	waits(t, c, first)
 	PutKey(t, second, "key", "right")
 	want = state(t, second)
+	if isInDataFile {
+		// The read awaits the write, and etcd commits its data file before it hashes it.
+		SameText(t, "the data", state(t, third), want)
+		_, err := pb.NewMaintenanceClient(third.Conn()).Hash(t.Context(), &pb.HashRequest{})
+		Must(t, err)
+	}
 
 	Stop(second)
 	third.Kill()
@@ -174,9 +181,9 @@ func withoutThirdVoter(t *testing.T, edit func(*bbolt.Tx) error) (c *Cluster, th
 
 func TestADivergedMemberDoesNotWinWhileTheSoundOneIsDown(t *testing.T) {
 	t.Parallel()
-	c, sound, want := withoutThirdVoter(t, changeLastValue)
+	c, sound, want := withoutThirdVoter(t, true, changeLastValue)
 
-	// Two logs have the write, with different values, so no majority can tell which one is right.
+	// Two data files have the write, with different values, so no majority can tell which one is right.
 	change(t, c, sound)
 	for _, s := range c.Members {
 		if !s.Logs("the members' data differs") || strings.Contains(s.LogText(), closedMessage) {
@@ -190,9 +197,21 @@ func TestADivergedMemberDoesNotWinWhileTheSoundOneIsDown(t *testing.T) {
 	SameText(t, "the data", state(t, sound), want)
 }
 
+func TestASoundMemberWinsIfTheDisputedWriteIsOnlyInItsLog(t *testing.T) {
+	t.Parallel()
+	c, sound, want := withoutThirdVoter(t, false, changeLastValue)
+
+	// The first member confirms the sound one's whole data file, and the write follows from the log.
+	change(t, c, sound)
+	c.AwaitReady()
+	for _, s := range c.Members {
+		SameText(t, "the data", state(t, s), want)
+	}
+}
+
 func TestATakeoverGoesOnWithoutAVoterThatIsNamedAsLost(t *testing.T) {
 	t.Parallel()
-	c, lost, want := withoutThirdVoter(t, func(*bbolt.Tx) error { return nil })
+	c, lost, want := withoutThirdVoter(t, true, func(*bbolt.Tx) error { return nil })
 
 	remaining := slices.DeleteFunc(slices.Clone(c.Members), func(s *Server) bool { return s == lost })
 	for _, s := range remaining {
