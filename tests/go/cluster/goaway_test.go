@@ -3,54 +3,25 @@ package cluster
 // A load balancer that reloads refuses the next call with GOAWAY, and accepts it on a new connection.
 
 import (
-	"encoding/binary"
-	"io"
 	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"golang.org/x/net/http2"
 
 	. "quorate/tests/harness"
 )
 
 // reloadingRelay passes HTTP/2 on to a member. If `reloads` is set, it clears it, and refuses the next call unprocessed.
 func reloadingRelay(t *testing.T, member *Server, reloads *atomic.Bool) string {
-	const prefaceBytes, headBytes, headersFrame = 24, 9, 1
-	relay := func(client net.Conn) {
-		defer client.Close()
-		server, err := net.Dial("tcp", member.Endpoint())
-		if err != nil {
-			return
+	return frameRelay(t, member, func(client net.Conn, head http2.FrameHeader) bool {
+		if head.Type != http2.FrameHeaders || !reloads.CompareAndSwap(true, false) {
+			return true
 		}
-		defer server.Close()
-		go func() { _, _ = io.Copy(client, server) }()
-
-		_, err = io.CopyN(server, client, prefaceBytes)
-		for head := make([]byte, headBytes); err == nil; {
-			if _, err = io.ReadFull(client, head); err != nil {
-				return
-			}
-			if head[3] == headersFrame && reloads.CompareAndSwap(true, false) {
-				lastProcessed := max(binary.BigEndian.Uint32(head[5:]), 2) - 2
-				goAway := binary.BigEndian.AppendUint32([]byte{0, 0, 8, 7, 0, 0, 0, 0, 0}, lastProcessed)
-				_, _ = client.Write(append(goAway, 0, 0, 0, 0))
-				_, _ = io.Copy(io.Discard, client)
-				return
-			}
-			_, _ = server.Write(head)
-			_, err = io.CopyN(server, client, int64(binary.BigEndian.Uint32(head)>>8))
-		}
-	}
-
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	Must(t, err)
-	t.Cleanup(func() { _ = listener.Close() })
-	go func() {
-		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
-			go relay(client)
-		}
-	}()
-	return "http://" + listener.Addr().String()
+		_ = http2.NewFramer(client, nil).WriteGoAway(max(head.StreamID, 2)-2, http2.ErrCodeNo, nil)
+		return false
+	})
 }
 
 func TestAnUnprocessedWriteIsSentAgainByCtlAndByTheProxy(t *testing.T) {

@@ -177,6 +177,18 @@ func TestSlowNamesTheFollowerWhoseDiskWasSlow(t *testing.T) {
 	Must(t, report(`^`+follower.Name+` +\S+Z +\S+Z +\d+ +\S+ +([4-9]\d\dms|[\d.]+s)$`))
 }
 
+func TestASyncOfMoreThanASecondIsLogged(t *testing.T) {
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{disks: true})
+	follower := f.others(f.Leader())[0]
+
+	f.disks[follower].syncTime.Store(int64(1100 * time.Millisecond))
+	f.writesAgain("the slow disk", f.others(follower)...)
+	if !follower.Logs("slow fdatasync") {
+		t.Error("the member does not report its slow disk")
+	}
+}
+
 // Writes wait for the disks, and the members say so. Renewals through every member go on, in the release check for several TTLs.
 func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	t.Parallel()

@@ -477,6 +477,20 @@ func TestAMountedFileIsOverwritten(t *testing.T) {
 	}
 }
 
+func TestTheCopyForTheCheckIsInSharedMemoryIfTMPDIRIsUnfit(t *testing.T) {
+	s := newScene(t)
+	s.write("out/foreign", "mine")
+	elsewhere := t.TempDir()
+
+	for temporary, place := range map[string]string{elsewhere: elsewhere, s.path("absent"): "/dev/shm", s.path("out"): "/dev/shm"} {
+		s.put("app/a", temporary)
+		p := s.prepare("render", "app", "--once", "--to-folder=out", `--check=case $RENDERED in "$PLACE"/*) ;; *) false;; esac`)
+		p.Env = append(os.Environ(), "TMPDIR="+temporary, "PLACE="+place)
+		p.launch().endsWith(0, "wrote")
+		s.holds("out/a", temporary)
+	}
+}
+
 func TestAMountedFileSurvivesAFullDisk(t *testing.T) {
 	s := newScene(t)
 	s.write("t.j2", "{{ keys.a }}")

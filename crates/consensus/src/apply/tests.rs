@@ -79,6 +79,20 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
 }
 
 #[test]
+fn at_most_a_gibibyte_of_entries_waits_for_a_repair() {
+    let mut apply_loop = apply_loop(3);
+    apply_loop.handle_corruption("a bit turned over".to_owned());
+    apply_loop.take_events();
+
+    let mebibyte = Bytes::from(vec![0; 1 << 20]);
+    let entry = |index| CommittedEntry { index, term: 1, payload: Payload::Commands(mebibyte.clone()) };
+    apply_loop.admit(Task::Entries((1..=1024).map(entry).collect()));
+    assert_eq!(reported(&mut apply_loop), [""; 0]);
+    apply_loop.admit(Task::Entries(vec![put(1025)]));
+    assert_eq!(reported(&mut apply_loop), ["BacklogOverflow"]);
+}
+
+#[test]
 fn a_single_node_keeps_serving_a_damaged_store() {
     let mut apply_loop = apply_loop(1);
     apply_loop.handle_corruption("a bit turned over".to_owned());
