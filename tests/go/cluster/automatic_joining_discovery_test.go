@@ -76,6 +76,8 @@ func TestAFirstMemberInDNSJoinsAfterTheBootstrap(t *testing.T) {
 		address := strings.TrimPrefix(s.PeerURL, "http://")
 		members, zone = append(members, s), append(zone, at(name, address), service("_etcd-server._tcp", 0, 0, name, address))
 	}
+	// The late member's record is between the others, which therefore count differently up to it.
+	members[1], members[2] = members[2], members[1]
 	wrapper := newNames(t, zone...).wrapper
 	for _, s := range members {
 		s.Wrapper = wrapper
@@ -91,6 +93,16 @@ func TestAFirstMemberInDNSJoinsAfterTheBootstrap(t *testing.T) {
 			members[0].Kill()
 			members[1].Kill()
 		}
+	}
+
+	// The member list is part of the digest, so a difference would count as corruption after the next membership change.
+	list := func(s *Server) string {
+		reply, err := Client(t, s).MemberList(within(t))
+		Must(t, err)
+		return fmt.Sprint(reply.Members)
+	}
+	if one, other := list(members[0]), list(members[1]); one != other {
+		t.Errorf("the member lists differ:\n%s\n%s", one, other)
 	}
 
 	a := &automatic{ClusterOf(t, members...), t, ""}

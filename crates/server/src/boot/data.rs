@@ -20,6 +20,7 @@ use quorate_recovery_rules::start::{ForceRecord, HeldData, InitialData, LocalDat
 use quorate_server_config::{Config, DiscoveryMethod, InitialClusterState};
 use quorate_store::auth::AuthAction;
 use quorate_store::error::{DiskError, advice};
+use quorate_store::meta::members::provisional_name;
 use quorate_store::meta::timeline::{self, TimelineId, TimelineStart};
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
@@ -413,9 +414,12 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 
 /// The start of a member that the settings name as one of the first.
 fn as_initial_member(config: &Config, initial_data: InitialData) -> (wal::Identity, Bootstrap) {
-    let (members, cluster_id) = config.cluster.initial_members();
+    let (mut members, cluster_id) = config.cluster.initial_members();
     let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
+    if matches!(config.cluster.discovery, DiscoveryMethod::Dns { .. }) {
+        members.iter_mut().for_each(|member| member.name = provisional_name(member.id));
+    }
 
     let mut conf_state = ConfState::default();
     if initial_data == InitialData::Empty {

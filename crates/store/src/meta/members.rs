@@ -6,7 +6,7 @@
 
 mod rejoin;
 
-pub use rejoin::{JoinConflict, JoinPlan};
+pub use rejoin::{JoinConflict, JoinPlan, provisional_name};
 
 use crate::error::Error;
 use bytes::Bytes;

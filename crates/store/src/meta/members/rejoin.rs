@@ -33,10 +33,16 @@ pub enum JoinConflict {
     HasVote(u64),
 }
 
-/// Until a member has run, it has no name if it was added by hand, and only a number if the others found it in DNS.
+/// Returns the name that a first member from DNS has until it publishes its own. DNS records have no names, and all members must
+/// begin with the same table, because the table is part of the digest.
+pub fn provisional_name(id: u64) -> String {
+    format!("{id:x}")
+}
+
+/// Until a member has run, it has no name if it was added by hand, and a provisional one if it was found in DNS.
 fn is_predecessor_of(member: &Member, joiner: &Member) -> bool {
-    let is_numbered = member.client_urls.is_empty() && member.name.parse::<u32>().is_ok();
-    member.name == joiner.name || (member.name.is_empty() || is_numbered) && share_url(member, joiner)
+    let is_unnamed = member.name.is_empty() || member.name == provisional_name(member.id);
+    member.name == joiner.name || is_unnamed && share_url(member, joiner)
 }
 
 impl Membership {
@@ -162,14 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn a_first_member_from_dns_that_has_missed_the_bootstrap_replaces_its_number() {
+    fn a_first_member_from_dns_that_has_missed_the_bootstrap_replaces_its_provisional_entry() {
         let with = |third| Membership::new([member(1, "a", "A"), member(2, "b", "B"), third]);
-        let (numbered, joiner) = (member(3, "0", "C"), member(9, "c", "C"));
-        let addition = with(numbered.clone()).plan_join(&joiner, 1).unwrap().changes.remove(0);
-        assert_eq!((addition.replaces, with(numbered.clone()).check(&addition)), (3, Ok(())));
+        let (late, joiner) = (with(member(3, &provisional_name(3), "C")), member(9, "c", "C"));
+        let addition = late.plan_join(&joiner, 1).unwrap().changes.remove(0);
+        assert_eq!((addition.replaces, late.check(&addition)), (3, Ok(())));
 
-        let has_run = Member { client_urls: vec!["client".to_owned()], ..numbered };
-        assert_eq!(with(has_run).plan_join(&joiner, 1), Err(JoinConflict::UrlTaken(3)));
+        assert_eq!(with(member(3, "0", "C")).plan_join(&joiner, 1), Err(JoinConflict::UrlTaken(3)));
     }
 
     #[test]
