@@ -48,7 +48,8 @@ impl Takeover {
         let needed = voters / 2 + 1;
         if changed < needed {
             format!(
-                "Quorate runs on {changed} of {voters} voters, and takes over with {needed}: change the next member"
+                "Quorate runs on {changed} of {voters} voters, and takes over with {needed}: change the next member. When that gives \
+                 Quorate a majority, change all the others with it, since their clients would get stale reads"
             )
         } else {
             format!("Quorate runs on {changed} of {voters} voters, {}", self.election_state())
