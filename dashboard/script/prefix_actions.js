@@ -131,8 +131,8 @@ async function exportPrefix(prefix) {
  * @param {Int64} [deletedAt] The revision of the deletion, if it is known.
  */
 function showDeletion(outcome, prefix, before, deletedAt) {
-  const until = deletedAt ? [`--until=${deletedAt}`] : [];
-  const command = prefixCommand("rollback", prefix, { flags: ["--prefix", `--to=${before}`, ...until] });
+  const point = deletedAt ? `--undo=${deletedAt}` : `--to=${before}`;
+  const command = prefixCommand("rollback", prefix, { flags: ["--prefix", point] });
   const later = deletedAt ? "" : " It also undoes later changes under the prefix.";
   const undo = command
     ? `Until the next compaction, this command restores the deleted keys, except for keys with a lease.${later}`

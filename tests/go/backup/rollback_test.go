@@ -40,7 +40,7 @@ func deleteAmongWrites(p *place, s *Server) int64 {
 }
 
 func undoOnly(p *place, s *Server, deletion int64, flags ...string) {
-	line := append([]string{"rollback", "web/", fmt.Sprint("--to=", deletion-1), fmt.Sprint("--until=", deletion)}, flags...)
+	line := append([]string{"rollback", "web/", fmt.Sprint("--undo=", deletion)}, flags...)
 	p.expect(p.ctl(s, line...), 0, `keep    "web/rewritten"`)
 	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/created\nnew\nweb/lost\nold\nweb/rewritten\nnew\n")
 }
@@ -62,11 +62,11 @@ func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
 
 	got := p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", deletion-1))
 	p.expect(got, 0, "undoes the later writes of 2 keys")
-	flags := regexp.MustCompile(`with (--to=\d+) (--until=\d+)`).FindStringSubmatch(got.Stderr)
+	flags := regexp.MustCompile(`with (--undo=\d+)`).FindStringSubmatch(got.Stderr)
 	if flags == nil {
 		t.Fatal(got.Stderr)
 	}
-	p.expect(p.ctl(s, "rollback", "web/", flags[1], flags[2]), 0, "Rolled back 3 keys")
+	p.expect(p.ctl(s, "rollback", "web/", flags[1]), 0, "Rolled back 3 keys")
 	undoOnly(p, s, deletion)
 }
 
@@ -81,14 +81,32 @@ func TestAMistakeAmongGoodWritesIsUndoneRevisionByRevision(t *testing.T) {
 	bad = append(bad, PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "worse"))
 
 	for _, revision := range slices.Backward(bad) {
-		before, until := fmt.Sprint("--to=", revision-1), fmt.Sprint("--until=", revision)
-		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", revision), until), 128, "give "+before)
-		p.expect(p.ctl(s, "rollback", "web/", before, until), 0, "to write")
+		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", revision)), 0, "to write")
 	}
 	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/a\ngood\nweb/b\nold\nweb/c\ngood\n")
 }
 
-func TestUntilTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
+func TestUndoTakesOneRevisionOrARangeAndNoOtherPoint(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	for _, key := range []string{"web/2", "web/3", "web/4", "web/5"} {
+		PutKey(t, s, key, "")
+	}
+
+	for _, value := range []string{"0", "1", "-3", "3-", "4-3", "3,4", "10m ago"} {
+		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 128, "--undo takes")
+	}
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=4", "--to=2"), 128, "give either")
+	p.expect(p.ctl(s, "rollback", "web/"), 128, "give either")
+	for _, value := range []string{"6", "5-6"} {
+		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 1, "future revision")
+	}
+
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=3-4"), 0, "Rolled back 2 keys")
+	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/2\n\nweb/5\n")
+}
+
+func TestUndoTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
 	p := newPlace(t)
 	other := Single(t, Programs(t).Server)
 	p.start(other)

@@ -146,15 +146,16 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 		})
 	}
 
-	t.Run("a dependent that --until keeps", func(t *testing.T) {
+	t.Run("a dependent that --undo keeps", func(t *testing.T) {
 		put := func(key, value string) int64 {
-			reply, err := client.Put(t.Context(), "/until/"+key, value)
+			reply, err := client.Put(t.Context(), "/undo/"+key, value)
 			Must(t, err)
 			return reply.Header.Revision
 		}
-		good, until := put("namespaces/shop", object("n")), put(set, object("db.2"))
+		put("namespaces/shop", object("n"))
+		mistake := put(set, object("db.2"))
 		put(claim, object("c", "db.2"))
-		if said, err := rollBack(t, server, fmt.Sprint("/until/ --to=", good, " --until=", until)); err == nil || !strings.Contains(said, "belongs to the present") {
+		if said, err := rollBack(t, server, fmt.Sprint("/undo/ --undo=", mistake)); err == nil || !strings.Contains(said, "belongs to the present") {
 			t.Errorf("%v: %s", err, said)
 		}
 	})

@@ -118,11 +118,11 @@ func TestRollback(t *testing.T) {
 			expect(ctl("get", "other", "--print-value-only"), "2\n")
 			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
 
-			// A key that has changed after --until is kept.
+			// A key that has changed after the mistake is kept.
 			deleted, err := client.Delete(t.Context(), "config/many/", clientv3.WithPrefix())
 			Must(t, err)
 			put("config/many/200", "later")
-			if said := ctl("rollback", "config/many/", to, fmt.Sprint("--until=", deleted.Header.Revision)); !strings.Contains(said, "Rolled back 299 keys in 1 transaction") ||
+			if said := ctl("rollback", "config/many/", fmt.Sprint("--undo=", deleted.Header.Revision)); !strings.Contains(said, "Rolled back 299 keys in 1 transaction") ||
 				!strings.Contains(said, `keep    "config/many/200"`) {
 				t.Error(said)
 			}

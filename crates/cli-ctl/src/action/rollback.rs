@@ -55,11 +55,12 @@ const KEEP_STOPPED: &str =
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
     let selections = Selection::read_all(&invocation.values)?;
-    let until = invocation.values.int("until");
-    if invocation.values.is_given("until") && until <= 0 {
-        return Err(Failure::arguments("--until must be a revision above zero"));
-    }
-    let (point, is_dry_run) = (point(invocation.values.text("to"))?, invocation.values.is_set("dry-run"));
+    let (point, last_undone) = match (invocation.values.given("to"), invocation.values.given("undo")) {
+        (Some(to), None) => (point(to)?, None),
+        (None, Some(undo)) => undone_revisions(undo).map(|(first, last)| (Point::Revision(first - 1), Some(last)))?,
+        _ => return Err(Failure::arguments("give either --undo=REVISION, or --to with a revision or a time")),
+    };
+    let is_dry_run = invocation.values.is_set("dry-run");
     let (mut client, printer) = invocation.client().await?;
     ensure_cluster(&mut client, &invocation.values).await?;
 
@@ -67,18 +68,14 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
         "" => from_cluster(&mut client, point).await?,
         _ => from_backup(&invocation, &mut client, point, "The values are those").await?,
     };
-    if until != 0 && until <= revision {
-        return Err(Failure::arguments(format!(
-            "--until must be after the revision to restore, which is {revision}. To undo only revision {until}, give --to={}",
-            until - 1
-        )));
-    }
 
     // A backup may be that of another timeline, whose revisions mean something else. So both points come from one source.
-    let mut left = match (until, &earlier) {
-        (0, _) => None,
-        (_, State::Cluster { .. }) => Some(State::Cluster { revision: until }),
-        _ => Some(from_backup(&invocation, &mut client, Point::Revision(until), "The changes end with those").await?.1),
+    let mut left = match (last_undone, &earlier) {
+        (None, _) => None,
+        (Some(last), State::Cluster { .. }) => Some(State::Cluster { revision: last }),
+        (Some(last), _) => {
+            Some(from_backup(&invocation, &mut client, Point::Revision(last), "The changes end with those").await?.1)
+        }
     };
     let (mut difference, mut present) = (Difference::default(), State::Cluster { revision: 0 });
     for selection in &selections {
@@ -125,7 +122,10 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if until == 0 && (is_dry_run || !progress.keys.is_empty()) && !invocation.values.is_given("kubernetes-namespace") {
+    if last_undone.is_none()
+        && (is_dry_run || !progress.keys.is_empty())
+        && !invocation.values.is_given("kubernetes-namespace")
+    {
         eprint!("{}", later_writes_text(&difference, &progress.revisions));
     }
     if difference
@@ -191,7 +191,7 @@ fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_val
         count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
     };
     let kept: String =
-        difference.kept.iter().map(|key| format!("keep    {}: changed after --until\n", quote(key))).collect();
+        difference.kept.iter().map(|key| format!("keep    {}: changed again since\n", quote(key))).collect();
     let total = counted(difference.changes().count() as u64, "key");
     let end = if is_dry_run { "; nothing was written" } else { "" };
     format!("{lines}{kept}{total} to write for revision {revision}{end}.\n{left}")
@@ -208,13 +208,13 @@ fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
     let take_back = match undo_flags.is_empty() {
         true => String::new(),
         false => format!(
-            " Before that, undo this rollback: repeat it without --backup, with {}.",
+            " Before that, undo this rollback: repeat it without --to and --backup, with {}.",
             undo_flags.join(", then with ")
         ),
     };
     format!(
-        "Besides restoring deleted keys, this undoes the later writes of {}. To undo only a deletion, add --until with its revision, \
-         which `quorate ctl history KEY` shows.{take_back}\n",
+        "Besides restoring deleted keys, this undoes the later writes of {}. To undo only a deletion, replace --to with \
+         --undo=REVISION. `quorate ctl history KEY` shows the deletion's revision.{take_back}\n",
         counted(overwritten, "key")
     )
 }
@@ -222,7 +222,20 @@ fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
 /// Returns the flags of the rollbacks that undo these revisions, newest first. They leave out the revisions of other clients.
 pub(super) fn undo_flags(revisions: &[i64]) -> impl Iterator<Item = String> {
     let runs = revisions.chunk_by(|earlier, later| earlier + 1 == *later).rev();
-    runs.map(|run| format!("--to={} --until={}", run[0] - 1, run[run.len() - 1]))
+    runs.map(|run| match run {
+        [first, .., last] => format!("--undo={first}-{last}"),
+        _ => format!("--undo={}", run[0]),
+    })
+}
+
+/// Reads the value of `--undo`, and returns its first and its last revision.
+fn undone_revisions(text: &str) -> Result<(i64, i64), Failure> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        // Revision 1 is the empty store, and no write.
+        (Ok(first), Ok(last)) if 1 < first && first <= last => Ok((first, last)),
+        _ => Err(Failure::arguments("--undo takes the revision of a write, such as 972, or a range, such as 972-980")),
+    }
 }
 
 fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress, shows_values: bool) -> Value {
@@ -302,6 +315,6 @@ async fn from_backup(
 mod tests {
     #[test]
     fn an_undo_leaves_out_the_revisions_of_other_clients() {
-        assert_eq!(Vec::from_iter(super::undo_flags(&[5, 6, 8])), ["--to=7 --until=8", "--to=4 --until=6"]);
+        assert_eq!(Vec::from_iter(super::undo_flags(&[5, 6, 8])), ["--undo=8", "--undo=5-6"]);
     }
 }

@@ -160,7 +160,7 @@ pub(super) const REVISION: Command<Action> =
         .example("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
 pub(super) const ROLLBACK: Command<Action> = leaf(
-    "rollback <key or prefix>... --to=<revision or time>",
+    "rollback <key or prefix>... (--undo=<revision> | --to=<revision or time>)",
     "Restores a key, or the keys below a prefix, to an earlier point in time",
     &rollback::rollback,
 )
@@ -171,20 +171,20 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
     "Does a point-in-time restore of keys, to an earlier revision or time, and shows what it changes. A name that could mean
 one key as well as a prefix needs --exact or --prefix. The keys of all names are written in one transaction if they fit.
 
-All later changes of these keys are undone, and keys that did not exist then are deleted. To undo one mistake and keep the
-writes after it, give its revision in --until, and the revision before it in --to. `history` shows the revisions of a key.
+--undo undoes one mistake, and keeps all other writes. `history` shows the revisions of a key. --to undoes all later changes
+of these keys, and deletes the keys that did not exist then.
 
 The command skips and reports keys that have leases, and keys that another client changes at the same time. For compacted
 revisions, use --backup.
 ",
 )
 .flags(&[
+    Flag::new("undo", Kind::Text, "revision of the mistake to undo; a range such as 972-980 undoes every client's writes in it"),
     Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
     Flag::new("prefix", Kind::Bool, "restore all keys that begin with the name"),
     Flag::new("exact", Kind::Bool, "restore only the key with this name"),
     Flag::new("pattern", Kind::Bool, "read * in a name as any text without a slash; a final slash includes all keys below"),
     Flag::new("kubernetes-namespace", Kind::Text, "restore this namespace; the name is the API server's --etcd-prefix (repeatable)"),
-    Flag::new("until", Kind::Int, "undo the changes of all clients up to this revision, and keep later ones"),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     Flag::new("controllers-stopped", Kind::Bool, "confirm that Kubernetes' controllers are stopped, so that objects may get their old UIDs and owners"),
     Flag::new("force", Kind::Bool, "write even if Kubernetes objects cannot be checked, a restored one has lost its owner or encryption key, or a quota is too small"),
@@ -194,7 +194,7 @@ revisions, use --backup.
     KEY_FILE,
     BACKUP_SERIES,
 ])
-.example("PROGRAM rollback web/ --to=971 --until=972\n\
+.example("PROGRAM rollback web/ --undo=972\n\
      PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/db --exact --to=1234\n\
      PROGRAM rollback /registry --kubernetes-namespace=shop --to=\"10m ago\"");
 
