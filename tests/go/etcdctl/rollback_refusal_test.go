@@ -67,6 +67,8 @@ func TestRollbackRefusesWhatKubernetesWouldAnswerWithALoss(t *testing.T) {
 		"an orphan":                        {[2]keys{adopted[0], {set: gone, claim: object("c")}}, shop, "other owners"},
 		"an owner that has stayed":         {[2]keys{adopted[0], {claim: gone}}, claim, ""},
 		"a namespace that is left out":     {[2]keys{{namespace: object("n"), secret: object("s")}, {namespace: terminating(object("n")), secret: gone}}, secret, "which is terminating"},
+		"a finalizer in such a namespace":  {[2]keys{{secret: object("s")}, {namespace: terminating(object("n")), secret: terminating(object("s"))}}, secret, "which is terminating"},
+		"an encrypted namespace left out":  {[2]keys{{namespace: "k8s:enc:1", secret: "k8s:enc:1"}, {secret: gone}}, secret + stopped, "may be terminating"},
 		"an owner that was gone":           {[2]keys{{claim: object("c", "db.1")}, {claim: gone}}, shop, "had already lost"},
 		"two owners": {[2]keys{{set: object("db.1"), otherSet: object("other.1"), claim: object("c", "db.1", "other.1")},
 			{set: gone, otherSet: gone, claim: gone}}, shop, "several owners"},

@@ -61,8 +61,10 @@ async fn check_namespaces(
     present: &mut State,
     refusal: &mut Refusal,
 ) -> Result<(), Failure> {
+    let comes_back =
+        |planned: &Planned| planned.then.is_some() && planned.now.as_ref().is_none_or(|now| now.is_being_deleted);
     let mut samples: BTreeMap<Bytes, &Bytes> = BTreeMap::new();
-    for Planned { change, .. } in plan.iter().filter(|planned| planned.now.is_none()) {
+    for Planned { change, .. } in plan.iter().filter(|planned| comes_back(planned)) {
         if let Some(name) = scope(&change.key, prefix) {
             samples.insert([prefix, b"namespaces/", name].concat().into(), &change.key);
         }
@@ -72,15 +74,16 @@ async fn check_namespaces(
     }
 
     for (namespace, key) in samples {
-        let is_terminating = match present.values(client, std::slice::from_ref(&namespace)).await {
-            Ok(found) => found.iter().flatten().any(|kv| is_being_deleted(&kv.value)),
-            // A user who may write only some objects is still told afterwards if they have vanished.
-            Err(error) if server_error::is_access_denied(&error) => false,
+        let (reason, state) = match present.values(client, std::slice::from_ref(&namespace)).await {
+            Ok(found) => match found.into_iter().flatten().next() {
+                Some(kv) if is_being_deleted(&kv.value) => (Reason::Owner, "is terminating"),
+                Some(kv) if is_encrypted(&kv.value) => (Reason::Unknown, "is encrypted, and may be terminating"),
+                _ => continue,
+            },
+            Err(error) if server_error::is_access_denied(&error) => (Reason::Unknown, "you may not read"),
             Err(error) => return Err(error.into()),
         };
-        if is_terminating {
-            refusal.add(Reason::Owner, format!("{} lies in {}, which is terminating", quote(key), quote(&namespace)));
-        }
+        refusal.add(reason, format!("{} lies in {}, which {state}", quote(key), quote(&namespace)));
     }
     Ok(())
 }
