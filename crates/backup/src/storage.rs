@@ -45,7 +45,7 @@ pub enum StorageError {
     #[error("{path} holds no backup; if it is a mount point, mount its file system")]
     NoBackup { path: String },
     /// A directory lies on a file system that is configured, but not mounted.
-    #[error("{mount_point} is not mounted, although /etc/fstab lists it")]
+    #[error("{mount_point} is not mounted, although /etc/fstab lists it. Mount it, or remove that line if it is stale")]
     NotMounted { mount_point: String },
     /// The path names one series instead of the destination that holds it.
     #[error("{parent}/{series} is one series of a backup: name the directory {parent}, and add --order={series}")]
