@@ -106,7 +106,7 @@ mod tests {
         change(&mut mark, &mut reports);
 
         let series = Some(BackupSeries { series_id: 5, ..BackupSeries::default() });
-        let state = BackupState { series, mark: Some(mark), reports, preflight: None };
+        let state = BackupState { series, mark: Some(mark), reports, ..BackupState::default() };
         Health::of(&BackupView { state, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
     }
 

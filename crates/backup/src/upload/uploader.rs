@@ -18,7 +18,7 @@ use crate::object::{PART_BYTES, ReadBack};
 use crate::retention::{self, PruneJob, PruneReport};
 use crate::storage::StorageError;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention, BackupSeries};
-use quorate_store::meta::backup::{record_set_back, record_unwatched};
+use quorate_store::meta::backup::{drop_suspect_base, record_set_back, record_unwatched};
 use quorate_store::store::EMPTY_FINGERPRINT;
 use rand::Rng;
 
@@ -145,6 +145,7 @@ impl Uploader {
             *self = Self::new(context.member, mark, context.input);
         }
 
+        drop_suspect_base(&mut self.progress, context.view.state.diverged_index);
         self.detect_clock_jumps(context);
         self.current_unix_s = context.input.stale_since_s.unwrap_or(context.input.unix_s);
         let (problem, is_behind) = match context.check_key().map(|()| self.step(context, mark)) {
@@ -424,6 +425,7 @@ impl Uploader {
         } else if let Some(verified_base) = verified_base.filter(|_| !is_reading).or(has_shrunk.then_some(range.from)) {
             self.progress.verified_base = Some(copy(verified_base));
         }
+        drop_suspect_base(&mut self.progress, context.view.state.diverged_index);
         if verified_base.is_some() && self.bases.problem.is_none() && !self.needs_base() {
             self.bases = Backoff::default();
         }

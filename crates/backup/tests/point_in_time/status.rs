@@ -10,7 +10,8 @@ use quorate_backup::names::{LogName, ObjectName, directory};
 use quorate_backup::retention::PruneJob;
 use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_backup::target::Target;
-use quorate_proto::quoratepb::{BackupRetention, BackupSeries};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupRetention, BackupSeries, DigestCheck, DigestReport, FeatureLevelSet};
 use quorate_testing::SeededRandom;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -285,4 +286,29 @@ fn an_uploader_with_a_gap_in_its_log_gives_way_to_a_member_without() {
         (cluster.mark().member, cluster.stored_series().restorable_ranges().len(), cluster.health()),
         (2, 1, Default::default())
     );
+}
+
+#[test]
+fn a_copy_from_a_member_that_had_diverged_is_replaced() {
+    let (mut cluster, mut random) = running(1, false);
+    cluster.commit(vec![Operation::FeatureLevelSet(FeatureLevelSet { level: 6, timeline: 1 })]);
+    let mut diverged = cluster.cloned();
+    diverged.change(&mut random);
+    diverged.copy();
+    write_changes(&mut cluster, &mut random, 8);
+    assert!(cluster.restore(Target::End).unwrap_err().to_string().contains("differs"));
+
+    cluster.commit(vec![Operation::DigestCheck(DigestCheck::default())]);
+    let index = cluster.entries.len() as u64;
+    let report = |member_id| Operation::DigestReport(DigestReport { index, member_id, digest: member_id });
+    cluster.commit(vec![report(1), report(2)]);
+    assert!(cluster.health().problem.is_some());
+
+    cluster.advance(NOTICE_S, &mut random);
+    assert_eq!(cluster.health(), Default::default());
+    cluster.assert_restored("after the check");
+
+    let copies = cluster.stored_series().bases;
+    cluster.advance(NOTICE_S, &mut random);
+    assert_eq!(cluster.stored_series().bases, copies, "the copying ends");
 }

@@ -1317,6 +1317,9 @@ pub struct BackupState {
     /// The newest preflight check.
     #[prost(message, optional, tag = "4")]
     pub preflight: ::core::option::Option<BackupPreflight>,
+    /// The last entry of this series at which a member's data was found to differ, from feature level 6 on. 0: none.
+    #[prost(uint64, tag = "5")]
+    pub diverged_index: u64,
 }
 /// Asks a member for the state of the backup, or changes it first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -338,6 +338,9 @@ impl<'a> Applier<'a> {
             let alarm = Alarm { member_id: member, kind: AlarmType::Corrupt as i32 };
             if self.state.alarms.insert(alarm) {
                 self.state.automatic_alarms.insert(alarm);
+                if self.state.feature_level >= FeatureLevel::V0_8 {
+                    self.state.backup.note_divergence(self.index);
+                }
             }
             self.outcome.differing.push(member);
         }

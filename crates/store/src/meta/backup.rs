@@ -51,6 +51,14 @@ pub fn record_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
     }
 }
 
+/// Takes a base out of a mark unless it is newer than the last divergence. The diverged member may have uploaded that base, or its
+/// own digests with the log after it, and a restore refuses both.
+pub fn drop_suspect_base(mark: &mut BackupMark, diverged_index: u64) {
+    if diverged_index != 0 && mark.base_index <= diverged_index {
+        (mark.base_index, mark.verified_base) = (0, None);
+    }
+}
+
 /// The series after `last`, in the same lineage if `last` names one. A restore takes the series with the latest time, so that
 /// must rise even if the clocks were set back.
 pub fn successor(last: &BackupSeries, series_id: u64, unix_s: i64) -> BackupSeries {
@@ -144,6 +152,7 @@ impl BackupTracker {
             }
             self.0.mark = Some(BackupMark { series_id: series.series_id, index, unwatched, ..BackupMark::default() });
             self.0.reports.clear();
+            self.0.diverged_index = 0;
         }
         self.0.series = Some(series.clone());
     }
@@ -161,7 +170,16 @@ impl BackupTracker {
             current.index <= mark.index && (current.sequence == 0 || current.sequence < mark.sequence)
         };
         if is_of_series && current.as_ref().is_none_or(follows) {
-            self.0.mark = Some(BackupMark { series: None, ..mark.clone() });
+            let accepted = self.0.mark.insert(BackupMark { series: None, ..mark.clone() });
+            drop_suspect_base(accepted, self.0.diverged_index);
+        }
+    }
+
+    /// Records that the entry `index` has found a member whose data differs, so that the series gets a new base.
+    pub(crate) fn note_divergence(&mut self, index: u64) {
+        if let Some(mark) = &mut self.0.mark {
+            self.0.diverged_index = index;
+            drop_suspect_base(mark, index);
         }
     }
 
