@@ -97,6 +97,7 @@ func TestUndoTakesOneRevisionOrARangeAndNoOtherPoint(t *testing.T) {
 		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 128, "--undo takes")
 	}
 	p.expect(p.ctl(s, "rollback", "web/", "--undo=4", "--to=2"), 128, "give either")
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=3", "--undo=4"), 128, "newest first")
 	p.expect(p.ctl(s, "rollback", "web/"), 128, "give either")
 	for _, value := range []string{"6", "5-6"} {
 		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 1, "future revision")

@@ -234,7 +234,10 @@ fn undone_revisions(text: &str) -> Result<(i64, i64), Failure> {
     match (first.parse(), last.parse()) {
         // Revision 1 is the empty store, and no write.
         (Ok(first), Ok(last)) if 1 < first && first <= last => Ok((first, last)),
-        _ => Err(Failure::arguments("--undo takes the revision of a write, such as 972, or a range, such as 972-980")),
+        _ => Err(Failure::arguments(
+            "--undo takes the revision of a write, such as 972, or a range, such as 972-980. Undo separate revisions \
+             one at a time, newest first",
+        )),
     }
 }
 
