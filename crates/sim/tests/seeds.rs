@@ -181,8 +181,7 @@ fn members_outlast_full_disks_and_displaced_directories() {
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
 /// the same, while a member stays dead or hung. A member catches up over a narrow link.
 ///
-/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a stalled
-/// leader transfers leadership to a member whose store is not known to move.
+/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers.
 #[test]
 fn slow_clusters_make_progress() {
     let (mut leases_expired, mut renewals, mut leader_changes, mut narrow_links) = (0, 0, 0, 0);
@@ -297,7 +296,7 @@ fn stores_that_differ_are_found_and_repaired() {
 #[test]
 fn stores_that_rot_are_repaired() {
     let (mut repairs, mut records) = (0, 0);
-    for seed in seeds(0..600) {
+    for seed in seeds(0..900) {
         let report = run(seed, Options { integrity: true, rot: true, ..Options::default() });
         green(&report, " --integrity --rot");
         repairs += report.counts.repairs;

@@ -1,4 +1,5 @@
-//! The disk's turn: the queued writes to the log are made durable together.
+//! The disk's turn: the queued writes to the log are made durable together. As in a member's disk thread, the latest
+//! truncation follows them.
 
 use super::super::{Event, World};
 use super::{DiskJob, StopReason};
@@ -6,7 +7,7 @@ use crate::plant::Plant;
 use crate::scenario::DISK_DELAY_US_MAX;
 use quorate_consensus::api::Input;
 
-/// Writes to the log that one sync makes durable, at the most.
+/// The maximum number of jobs in one turn.
 const GROUP_MAX: usize = 32;
 
 impl World {
@@ -16,9 +17,7 @@ impl World {
         if !process.disk_jobs.is_empty() || process.disk_queue.is_empty() {
             return;
         }
-        let truncation = matches!(process.disk_queue[0], DiskJob::Truncate(_));
-        let same = process.disk_queue.iter().take_while(|job| matches!(job, DiskJob::Truncate(_)) == truncation);
-        let count = if truncation { 1 } else { same.count().min(GROUP_MAX) };
+        let count = process.disk_queue.len().min(GROUP_MAX);
         process.disk_jobs = process.disk_queue.drain(..count).collect();
         let delay_us = self.disk_delay_us(member, self.scenario.disk_us) + self.scenario.profile_of(member).sync_us;
         self.schedule_after(delay_us, Event::DiskDone { member, generation });
@@ -32,20 +31,19 @@ impl World {
     pub(in crate::world) fn disk_done(&mut self, member: usize) {
         let held = self.log_to_retain(member);
         let process = self.process(member);
-        let mut persists = Vec::new();
-        let mut result = Ok(());
+        let (mut persists, mut truncation) = (Vec::new(), None);
         for job in std::mem::take(&mut process.disk_jobs) {
             match job {
                 DiskJob::Persist(persist) => persists.push(persist),
-                DiskJob::Truncate(up_to) => {
-                    let holding = held.map_or(Ok(()), |(from, bytes_max)| process.wal.hold(from, bytes_max));
-                    result = holding.and_then(|()| process.wal.truncate(up_to));
-                }
+                DiskJob::Truncate(up_to) => truncation = Some(up_to),
             }
         }
         let last = persists.last().map(|persist| persist.number);
-        if !persists.is_empty() {
-            result = process.wal.append(&persists);
+        let mut result = if persists.is_empty() { Ok(()) } else { process.wal.append(&persists) };
+        if let Some(up_to) = truncation {
+            let holding =
+                result.and_then(|()| held.map_or(Ok(()), |(from, bytes_max)| process.wal.hold(from, bytes_max)));
+            result = holding.and_then(|()| process.wal.truncate(up_to));
         }
         self.trace.record(self.now_us, "disk", &[member as u64 + 1, persists.len() as u64, last.unwrap_or(0)]);
         if let Err(error) = result {
