@@ -49,6 +49,13 @@ func putAll(t *testing.T, s *Server) {
 	}
 }
 
+// putAllEverywhere also waits for the followers, which may lag behind an acknowledged write.
+func putAllEverywhere(t *testing.T, c *Cluster) {
+	t.Helper()
+	putAll(t, c.Members[0])
+	equal(t, c)
+}
+
 // find returns the data file of a member that holds a value, its content, and the value's offset.
 func find(t *testing.T, s *Server, number int) (string, []byte, int) {
 	t.Helper()
@@ -152,7 +159,7 @@ func TestARottenRecordIsRepaired(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
-	putAll(t, c.Members[0])
+	putAllEverywhere(t, c)
 	for round, victim := range []*Server{c.Followers()[0], c.Leader()} {
 		// A checkpoint brings all records to the file.
 		victim.Signal(syscall.SIGTERM)
@@ -186,12 +193,11 @@ func TestARottenRecordIsRepaired(t *testing.T) {
 func TestTheScanRepairsARecordThatNobodyReads(t *testing.T) {
 	needsQuorate(t)
 	c := start(t)
-	putAll(t, c.Members[0])
+	putAllEverywhere(t, c)
 	// The member without a scan starts first, so its scan would also come first.
 	without, scanning := c.Members[1], c.Members[2]
 	without.AddFlags("--quorate-scrub-rate=0")
 	for _, s := range []*Server{without, scanning} {
-		Must(t, Within(ReadyLimit, func() error { return read(t, s, rotKeys-1) }))
 		stopInOrder(s)
 		c.Start(s)
 		c.AwaitReady()
@@ -350,7 +356,7 @@ func TestARottenSegmentIsRepairedAtTheStart(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
-	putAll(t, c.Members[0])
+	putAllEverywhere(t, c)
 	victim := c.Followers()[0]
 	victim.Signal(syscall.SIGTERM)
 	victim.AwaitExit(ReadyLimit)

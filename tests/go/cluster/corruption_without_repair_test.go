@@ -83,8 +83,7 @@ func TestTwoDamagedMembersServeWhileTheThirdIsDown(t *testing.T) {
 	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
-	putAll(t, c.Members[0])
-	equal(t, c)
+	putAllEverywhere(t, c)
 	down, up := c.Followers()[0], []*Server{c.Leader(), c.Followers()[1]}
 	stopCleanly(t, down)
 
