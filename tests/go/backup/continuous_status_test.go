@@ -2,7 +2,6 @@ package backup
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -35,13 +34,13 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 		return nil
 	})
 
-	// The place goes in one step, since the member may write to it meanwhile.
-	Must(t, os.Rename(p.path, filepath.Join(t.TempDir(), "gone")))
+	MoveAway(t, p.path)
 	PutKey(t, s, "k", "fourth")
 	p.await(s, 1, "No such file")
 	if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_backup_problem 1\n") {
 		t.Error("the metric shows no problem")
 	}
+	Must(t, os.Remove(p.path))
 	Must(t, os.Mkdir(p.path, 0o700))
 	p.await(s, 1, lacksBackup)
 	p.start(s, "--new-destination")
@@ -53,7 +52,7 @@ func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3)
 	leader, lagging := c.Leader(), c.Followers()[0]
 	p.start(leader)
-	Must(t, os.Rename(p.path, p.path+".away"))
+	bringBack := MoveAway(t, p.path)
 	PutKey(t, leader, "k", "old")
 	p.expect(p.ctl(lagging, "get", "k"), 0, "old")
 	nextSecond(t, 2)
@@ -64,7 +63,7 @@ func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {
 	for _, s := range c.Members {
 		s.Kill()
 	}
-	Must(t, os.Rename(p.path+".away", p.path))
+	bringBack()
 	c.Start(lagging)
 	lagging.AwaitLog("there is no leader: clients are served what this member has, which may be old")
 	p.expect(p.ctl(lagging, "revision", "--at", moment, "--command-timeout=1s"), 1, "")

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -68,7 +67,7 @@ func TestAnOutageLeavesAGapOnlyBeyondTheHeldBytes(t *testing.T) {
 			s := Single(t, Programs(t).Server, fmt.Sprint("--quorate-backup-hold-bytes=", mebibytes<<20))
 			p.start(s)
 			before := p.write(s, "before")
-			Must(t, os.Rename(p.path, p.path+".away"))
+			bringBack := MoveAway(t, p.path)
 			wal := filepath.Join(s.DataDir, "member", "wal")
 			logFiles := func(pattern string) []string {
 				names, err := filepath.Glob(filepath.Join(wal, pattern))
@@ -86,7 +85,7 @@ func TestAnOutageLeavesAGapOnlyBeyondTheHeldBytes(t *testing.T) {
 			restart(s)
 			PutKey(t, s, "k", "after")
 
-			Must(t, os.Rename(p.path+".away", p.path))
+			bringBack()
 			p.await(s, 0, "Everything is uploaded.")
 			p.expect(p.value("--at", before), 0, "before")
 			p.expect(p.value(), 0, "after")

@@ -72,7 +72,7 @@ func TestTheBackup(t *testing.T) {
 	p.press("Latest")
 	p.await("#restore-cluster", "quorate recover")
 
-	Must(t, os.Rename(directory, directory+".away"))
+	bringBack := MoveAway(t, directory)
 	put(t, client, "app/a", "not uploaded")
 	p.await("#backup-facts", "State failing")
 	p.await("#failure", "cannot upload", "--new-destination")
@@ -81,7 +81,7 @@ func TestTheBackup(t *testing.T) {
 	}
 	p.awaitTrue("$('axis-box').hidden && $('restore').hidden")
 	p.photograph("backup-failing")
-	Must(t, os.Rename(directory+".away", directory))
+	bringBack()
 	p.await("#backup-facts", "State running", "Upload lag none")
 	shell(t, s, "", "quorate ctl backup stop")
 	p.await("#backup-facts", "State stopped")

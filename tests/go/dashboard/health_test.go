@@ -62,11 +62,12 @@ func TestTheHeaderOffersRemedies(t *testing.T) {
 	shell(t, s, "", "quorate ctl backup start "+directory)
 	p.press("Backup")
 	p.await("#restore", "quorate recover")
-	Must(t, os.Rename(directory, directory+".away"))
+	MoveAway(t, directory)
 	put(t, client, "small", "not uploaded")
 	p.await("#state.bad", "backup failing")
 	p.await("#failure", "backup start")
 	p.photograph("backup-failing")
+	Must(t, os.Remove(directory))
 	follow("#failure")
 }
 

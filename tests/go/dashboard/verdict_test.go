@@ -145,12 +145,13 @@ func TestTheRemediesForABackupMakeItRunAgain(t *testing.T) {
 	}
 	awaitUploads()
 
-	Must(t, os.Rename(directory, directory+".away"))
+	MoveAway(t, directory)
 	put(t, Client(t, s), "key", "not uploaded")
 	h := agree(t, s, "backup failing", "cannot upload")
 	if h.Tone != "bad" {
 		t.Errorf("%+v", h)
 	}
+	Must(t, os.Remove(directory))
 	follow(h)
 
 	shell(t, s, "", "quorate ctl backup stop")
