@@ -61,6 +61,8 @@ func TestTheChart(t *testing.T) {
 	r.step("ContinuousBackup", r.restoreFromTheBackup)
 	r.step("RenewTheCertificate", r.renewCertificate)
 	r.step("SnapshotFile", r.restoreAFile)
+	r.step("AddAUser", r.addUser)
+	r.step("KeepTheSecrets", r.keepSecrets)
 
 	r.step("InstallTheLastRelease", r.reinstallLastRelease)
 	r.startWriter()
@@ -244,4 +246,35 @@ func (r *release) restoreAFile() {
 	if left := r.run(asRoot + "get mistake"); left != "" {
 		r.t.Errorf("a key that is newer than the file: %s", left)
 	}
+}
+
+func (r *release) addUser() {
+	patch := helmPage.block(r.t, "Users and passwords", "patch secret")
+	r.run("%s", strings.NewReplacer("USER", "app", "PASSWORD", "chosen").Replace(patch))
+	r.run("change --set 'auth.users.app.readwrite={app/}'")
+	r.awaitMembers(3)
+
+	asApp := "kubectl exec quorate-0 -c quorate -- quorate ctl --user app:chosen "
+	r.expect("OK", asApp+"put app/key 1")
+	if _, err := r.try("%s", asApp+"put web/key 1"); err == nil || !strings.Contains(err.Error(), "permission denied") {
+		r.t.Errorf("a write outside the user's prefix: %v", err)
+	}
+}
+
+// keepSecrets names the generated Secrets in the values. They must keep their certificates, and the annotation against pruning.
+func (r *release) keepSecrets() {
+	get := "kubectl get secret quorate-peer-tls quorate-tls -o "
+	before := r.run("%s", get+"'jsonpath={.items[*].data}'")
+
+	r.follow(helmPage, "Keep generated Secrets", "annotate")
+	r.run("change --set %s,%s", helmPage.inline(r.t, "peerTls.secretName="), helmPage.inline(r.t, "tls.secretName="))
+	r.awaitMembers(3)
+
+	if r.run("%s", get+"'jsonpath={.items[*].data}'") != before {
+		r.t.Error("the certificates have changed")
+	}
+	if annotations := r.run("%s", get+"'jsonpath={.items[*].metadata.annotations}'"); strings.Count(annotations, "Prune=false") != 2 {
+		r.t.Errorf("a Secret may be pruned: %s", annotations)
+	}
+	r.writer.expectKeys(r.t, r.writer.acknowledged)
 }
