@@ -25,7 +25,7 @@ jobs:
       SHARED_MACHINE: "1"
     # The tests make network namespaces, mount file systems and boot systemd. They compare with Debian's etcd 3.4.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v7
@@ -36,6 +36,12 @@ jobs:
         with:
           go-version-file: tests/go/go.mod
       - uses: mamba-org/setup-micromamba@v3
+      - name: Install the languages of the client tests, which are too old in Debian
+        run: |
+          micromamba create -y -q -p /opt/languages -c conda-forge python=3.15 nodejs=26 openjdk=25
+          curl -fsS https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xz -C /opt
+          ln -s /opt/languages/bin/python3 /opt/languages/bin/node /opt/languages/bin/npm /opt/languages/bin/java \
+            /opt/languages/bin/javac /opt/apache-maven-3.10.3/bin/mvn /usr/local/bin
       - uses: actions/cache@v6
         with:
           path: |

@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 240
     # buildah needs the privileges to mount the layers of an image.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v7

@@ -1,4 +1,4 @@
-"""Requests and leases for the programs in this folder. They need Python 3.11 and `pip install etcd3gw`."""
+"""Requests and leases for the programs in this folder. They need Python 3.15 and `pip install etcd3gw`."""
 
 import base64
 import contextlib
@@ -9,14 +9,12 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Self, TypeVar
+from typing import Self
 from urllib.parse import urlsplit
 
 from etcd3gw.client import Etcd3Client
 from etcd3gw.exceptions import Etcd3Exception
 from requests import RequestException
-
-T = TypeVar("T")
 
 TTL = int(os.environ.get("LEASE_TTL") or 10)
 REQUEST_ERRORS = (Etcd3Exception, RequestException)
@@ -67,7 +65,7 @@ def report_failure(endpoint: str, error: Exception) -> None:
     endpoints[:] = sorted(endpoints, key=lambda other: other == endpoint)
 
 
-def call(request: Callable[[Etcd3Client], T]) -> T:
+def call[T](request: Callable[[Etcd3Client], T]) -> T:
     """Tries each member once. The request must be safe to repeat."""
     for endpoint in endpoints.copy():
         try:
@@ -121,7 +119,7 @@ class Lease:
             time.sleep(0.05)
             self.check()
 
-    def wait_for(self, function: Callable[[], T]) -> T:
+    def wait_for[T](self, function: Callable[[], T]) -> T:
         """Returns the function's result, but raises Failure as soon as the lease may be lost. The function runs on."""
         result: Future[T] = Future()
 

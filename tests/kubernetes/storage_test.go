@@ -113,7 +113,7 @@ func newBench(t *testing.T, binary string, spareSeconds int64) *bench {
 	leases := etcd3.NewDefaultLeaseManagerConfig()
 	leases.ReuseDurationSeconds = spareSeconds
 	made, err := etcd3.New(client, compactor, codec, func() runtime.Object { return &example.Pod{} },
-		func() runtime.Object { return &example.PodList{} }, "", "/pods/", schema.GroupResource{Resource: "pods"},
+		func() runtime.Object { return &example.PodList{} }, nil, "", "/pods/", schema.GroupResource{Resource: "pods"},
 		storagetesting.NewPrefixTransformer([]byte(stored), false), leases, etcd3.NewDefaultDecoder(codec, versioner), versioner)
 	if err != nil {
 		t.Fatal(err)

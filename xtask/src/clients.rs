@@ -1,13 +1,12 @@
 //! Prepares and runs the published clients of other languages than Go and Rust: Python, Node, Java.
 //!
 //! Everything that is fetched or built lands in `target/clients`; the directories under `tests` stay as they are. Each suite
-//! is given both servers (QUORATE_BIN, PEER_BIN) and reports its tests in a form that `run` counts. A tool that is
-//! missing fails the run with what to install.
+//! is given both servers (QUORATE_BIN, PEER_BIN) and reports its tests in a form that `run` counts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 
 use crate::run::{Suite, required, root, target_dir};
 use crate::rust_clients::kept_client_builds;
@@ -19,15 +18,6 @@ const PYTHON_SUITES: [&str; 10] =
 
 /// The suite whose Patroni is installed apart, and found first.
 const OLDER_PATRONI: &str = "older_patroni";
-
-/// The oldest Python with what the tests use.
-const PYTHON_MINOR_MIN: u32 = 11;
-
-/// The oldest Node whose test runner reports as the tests need it.
-const NODE_MAJOR_MIN: u32 = 18;
-
-/// The release of Java that the tests are compiled for.
-const JAVA_MAJOR_MIN: u32 = 17;
 
 /// The languages.
 pub(crate) const LANGUAGES: [&str; 3] = ["python", "node", "java"];
@@ -48,19 +38,12 @@ pub(crate) fn prepare(languages: &[&str]) -> Result<Vec<Suite>> {
 fn python() -> Result<Vec<Suite>> {
     let directory = target_dir().join("clients/python");
     let sources = root().join("tests/python");
-    let advice = format!(
-        "the Python clients need Python 3.{PYTHON_MINOR_MIN} or newer with venv: Debian's packages python3 and python3-venv"
-    );
-    let version = answer("python3", &["-c", "import sys; print(*sys.version_info[:2])"], &advice)?;
-    let minor = version.strip_prefix("3 ").and_then(|minor| minor.parse::<u32>().ok());
-    ensure!(minor.is_some_and(|minor| minor >= PYTHON_MINOR_MIN), "python3 is {version:?}; {advice}");
     let interpreter = directory.join("bin/python");
     let (pins, older) =
         (["requirements.txt", "requirements-older.txt"].map(|name| sources.join(name)), directory.join("older"));
     prepared(&directory, &pins, || {
         println!("fetching the Python clients");
-        let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory).status();
-        ensure!(made.is_ok_and(|status| status.success()), "python3 -m venv failed; {advice}");
+        required(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory))?;
         let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes", "-r"];
         required(Command::new(&interpreter).args(install).arg(&pins[0]))?;
         required(Command::new(&interpreter).args(install).arg(&pins[1]).args(["--no-deps", "--target"]).arg(&older))
@@ -78,15 +61,9 @@ fn python() -> Result<Vec<Suite>> {
 fn node() -> Result<Suite> {
     let directory = target_dir().join("clients/node");
     let sources = root().join("tests/node");
-    let advice =
-        format!("the Node client needs Node {NODE_MAJOR_MIN} or newer and npm: Debian's packages nodejs and npm");
-    let version = answer("node", &["--version"], &advice)?;
-    let major = version.strip_prefix('v').and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    ensure!(major.is_some_and(|major| major >= NODE_MAJOR_MIN), "node is {version:?}; {advice}");
     let pins = ["package.json", "package-lock.json"];
     prepared(&directory, &pins.map(|name| sources.join(name)), || {
         println!("fetching the Node client");
-        answer("npm", &["--version"], &advice)?;
         for name in pins {
             std::fs::copy(sources.join(name), directory.join(name)).with_context(|| format!("copying {name}"))?;
         }
@@ -100,14 +77,6 @@ fn node() -> Result<Suite> {
 }
 
 fn java() -> Result<Suite> {
-    let advice = format!(
-        "the Java client needs a JDK {JAVA_MAJOR_MIN} or newer and Maven: \
-         Debian's packages openjdk-17-jdk-headless and maven"
-    );
-    let version = answer("javac", &["-version"], &advice)?;
-    let major = version.strip_prefix("javac ").and_then(|rest| rest.split(['.', '-']).next()?.parse::<u32>().ok());
-    ensure!(major.is_some_and(|major| major >= JAVA_MAJOR_MIN), "javac is {version:?}; {advice}");
-    answer("mvn", &["--version"], &advice)?;
     let directory = target_dir().join("clients/java");
     let mut command = Command::new("mvn");
     command.args([
@@ -157,15 +126,4 @@ fn prepared(directory: &Path, pins: &[PathBuf], prepare: impl FnOnce() -> Result
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     prepare()?;
     std::fs::write(&stamp, wanted).with_context(|| format!("writing {}", stamp.display()))
-}
-
-/// The first line that a tool answers, or the advice if there is no such tool.
-fn answer(tool: &str, arguments: &[&str], advice: &str) -> Result<String> {
-    match Command::new(tool).args(arguments).output() {
-        Ok(output) if output.status.success() => {
-            Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().trim().to_owned())
-        }
-        Ok(output) => bail!("{tool} fails: {}; {advice}", String::from_utf8_lossy(&output.stderr).trim()),
-        Err(error) => bail!("{tool} does not run: {error}; {advice}"),
-    }
 }

@@ -10,11 +10,8 @@ use anyhow::{Context, Result, ensure};
 use crate::test_bin::{copy, link, test_bin};
 use crate::{cache, crates, releases, run, shipped};
 
-/// The oldest Go that etcd's modules build with.
-const GO_MINOR_MIN: u32 = 26;
-
 /// The suites, in the order they start: roughly the longest first, so that the lanes end together.
-const SUITES: [&str; 21] = [
+const SUITES: [&str; 22] = [
     "faults",
     "cluster",
     "dashboard",
@@ -32,6 +29,7 @@ const SUITES: [&str; 21] = [
     "services",
     "scripts",
     KUBERNETES,
+    CONSISTENCY,
     "point_in_time",
     "client_controls",
     "random",
@@ -61,25 +59,25 @@ pub(crate) const UPGRADING: [&str; 6] = ["backup", "cluster", "faults", KUBELET,
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
 const KUBERNETES: &str = "kubernetes";
 
+/// The suite in that module that runs Kubernetes' model of its storage, and its watch cache.
+const CONSISTENCY: &str = "consistency";
+
 /// Kubernetes' packages take a third of all of Go's compilation, and their tests need no speed. Every command that compiles them must
 /// have this flag, or it compiles them again.
 pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
-
-/// Kubernetes' model of its storage needs this Go, which the `go` command fetches. No other suite shares its compiled packages.
-const NEXT_GO: &str = "go1.27.3";
 
 /// Returns the names of all suites.
 pub(crate) fn all() -> Vec<&'static str> {
     SUITES.into_iter().chain([KUBELET]).collect()
 }
 
-/// Returns the suites that this run tests. CI leaves out the two that take longest to compile or to run. A shared machine, such as a
+/// Returns the suites that this run tests. CI leaves out those that take longest to compile or to run. A shared machine, such as a
 /// hosted runner, has neither the processors nor the cgroup v1 that the kubelets need.
 pub(crate) fn tested() -> Vec<&'static str> {
     let is_shared = std::env::var_os("SHARED_MACHINE").is_some_and(|value| value == "1");
     let is_tested = |name: &&str| match *name {
         KUBELET => run::is_release_check() && !is_shared,
-        KUBERNETES => run::is_release_check(),
+        KUBERNETES | CONSISTENCY => run::is_release_check(),
         _ => true,
     };
     all().into_iter().filter(is_tested).collect()
@@ -96,7 +94,11 @@ pub(crate) fn suite_of_this_run(name: &str) -> Command {
 /// Where a suite is.
 fn directory(suite: &str) -> PathBuf {
     let tests = run::root().join("tests");
-    if suite == KUBERNETES { tests.join(suite) } else { tests.join("go").join(suite) }
+    match suite {
+        KUBERNETES => tests.join(suite),
+        CONSISTENCY => tests.join(KUBERNETES).join(suite),
+        _ => tests.join("go").join(suite),
+    }
 }
 
 /// Returns how many tests of a suite run side by side. Most tests wait much of the time.
@@ -129,15 +131,6 @@ pub(crate) fn suite(name: &str) -> Command {
     if releases::program().exists() && std::env::var_os(releases::VARIABLE).is_none() {
         command.env(releases::VARIABLE, releases::program());
     }
-    command
-}
-
-/// Returns `go SUBCOMMAND` for the module with Kubernetes' model of its storage.
-pub(crate) fn kubernetes_model(subcommand: &str) -> Command {
-    let mut command = Command::new("go");
-    command.args([subcommand, QUICK_COMPILATION]).current_dir(directory(KUBERNETES).join("consistency"));
-    command.env("GOTOOLCHAIN", NEXT_GO).env("QUORATE_BIN", test_bin().join("etcd"));
-    command.env("PEER_BIN", test_bin().join("etcd-peer"));
     command
 }
 
@@ -247,15 +240,6 @@ pub(crate) fn old_etcd() -> Result<PathBuf> {
     let [_, etcd] = &OLD_PROGRAMS;
     etcd.provide(&test_bin())?;
     Ok(test_bin().join("etcd-old"))
-}
-
-/// Whether there is a Go that can build all this.
-pub(crate) fn is_there() -> bool {
-    // Asked in the module's directory: there an older go fetches the toolchain that go.mod names, and answers as that.
-    let asked = Command::new("go").args(["env", "GOVERSION"]).current_dir(run::root().join("tests/go")).output();
-    let version = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
-    let minor = version.strip_prefix("go1.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    minor.is_some_and(|minor| minor >= GO_MINOR_MIN)
 }
 
 /// A program of an older release that Debian ships: from PATH, else unpacked from the Debian package.

@@ -131,20 +131,12 @@ fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
     });
     // `test` has run the golden cases on the unoptimized program. The release check owes them to the one that is shipped.
     let golden = is_release_check().then(|| ("golden cases".to_owned(), golden("etcd")));
-    let model = is_release_check().then(|| ("Kubernetes' model".to_owned(), kubernetes_model()));
-    let clients = packages.into_iter().chain(model).chain(clients?).chain(golden).collect();
+    let clients = packages.into_iter().chain(clients?).chain(golden).collect();
     Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?).and(side_by_side(go_suites(&alone), 1)?))
 }
 
 fn go_suites(names: &[&str]) -> Vec<Suite> {
     names.iter().map(|name| (format!("go/{name}"), go::suite_of_this_run(name))).collect()
-}
-
-/// Vets and runs Kubernetes' model-based suite. Only the release check pays for a second Go.
-fn kubernetes_model() -> Command {
-    let mut command = go::kubernetes_model("test");
-    command.args(["-v", "-count=1", "-vet=all"]);
-    command
 }
 
 /// Packs the program that was tested, installs it in a clean Debian, and uses it there. The release check has its packages already.

@@ -5,6 +5,8 @@
 
 use std::process::Command;
 
+use crate::run::root;
+
 /// A program that a machine may lack.
 pub(crate) struct Tool {
     name: &'static str,
@@ -20,8 +22,19 @@ macro_rules! command {
     };
 }
 
-const GO: Tool =
-    Tool { name: "Go 1.26 or later (https://go.dev/doc/install)", package: "", is_there: crate::go::is_there };
+/// A tool for which Debian's package is too old. The command prints its version.
+macro_rules! recent {
+    ($name:literal, $command:literal, $oldest:expr) => {
+        Tool { name: concat!($name, " or later"), package: "", is_there: || is_recent($command, &$oldest) }
+    };
+}
+
+// In the module's directory, an older go fetches the toolchain that go.mod names, and answers as that.
+const GO: Tool = recent!("Go 1.27", "go -C tests/go env GOVERSION", [1, 27]);
+const PYTHON: Tool = recent!("Python 3.15 (with venv)", "python3 -c 'import ensurepip' && python3 --version", [3, 15]);
+const NODE: Tool = recent!("Node.js 26 (with npm)", "command -v npm > /dev/null && node --version", [26]);
+const JDK: Tool = recent!("JDK 25", "javac -version", [25]);
+const MAVEN: Tool = recent!("Maven 3.10", "mvn --batch-mode --version", [3, 10]);
 const ROOT: Tool = Tool { name: "root's rights", package: "", is_there: || answers("id", &["-u"], "0") };
 const OLD_CLIENT: Tool =
     Tool { name: "etcdctl 3.4", package: "etcd-client", is_there: || crate::go::old_etcdctl().is_ok() };
@@ -32,13 +45,6 @@ const HISTORY: Tool = Tool { name: "the repository's history", package: "", is_t
 const IP: Tool = command!("ip", "iproute2");
 const CURL: Tool = command!("curl", "curl");
 const OPENSSL: Tool = command!("openssl", "openssl");
-const VENV: Tool = Tool {
-    name: "python3 with venv",
-    package: "python3-venv",
-    is_there: || {
-        Command::new("python3").args(["-c", "import ensurepip, venv"]).status().is_ok_and(|status| status.success())
-    },
-};
 const POSTGRES: Tool = Tool {
     name: "postgres",
     package: "postgresql",
@@ -92,7 +98,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             ROOT,
             IP,
             CURL,
-            VENV,
+            PYTHON,
             OLD_CLIENT,
             command!("unshare", "util-linux"),
             command!("dig", "bind9-dnsutils"),
@@ -102,9 +108,12 @@ const PARTS: [(&str, &[Tool]); 20] = [
     ),
     ("rolling upgrade", &[HISTORY]),
     ("point_in_time", &[command!("weed", "")]),
-    ("node", &[OLD_SERVER, command!("node", "nodejs"), command!("npm", "npm")]),
-    ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
-    ("python", &[OLD_SERVER, VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),
+    ("node", &[OLD_SERVER, NODE]),
+    ("java", &[JDK, MAVEN]),
+    (
+        "python",
+        &[OLD_SERVER, PYTHON, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")],
+    ),
     ("services", &[ROOT]),
     ("tls", &[OPENSSL]),
     ("v2", &[OLD_CLIENT, OLD_SERVER]),
@@ -128,7 +137,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
         ],
     ),
     ("scripts of shells", &[command!("shellcheck", "shellcheck")]),
-    ("JavaScript and Python", &[command!("node", "nodejs"), command!("npm", "npm"), VENV]),
+    ("JavaScript and Python", &[NODE, PYTHON]),
     ("workflows", &[command!("actionlint", "")]),
     ("dependencies", &[command!("cargo-deny", "")]),
 ];
@@ -142,6 +151,16 @@ fn is_command(name: &str) -> bool {
 
 fn answers(program: &str, arguments: &[&str], answer: &str) -> bool {
     Command::new(program).args(arguments).output().is_ok_and(|output| output.stdout.trim_ascii() == answer.as_bytes())
+}
+
+/// Whether a shell command prints a version, and that is `oldest` or later.
+fn is_recent(command: &str, oldest: &[u32]) -> bool {
+    let Ok(output) = Command::new("sh").args(["-c", command]).current_dir(root()).output() else { return false };
+    let text = String::from_utf8_lossy(&output.stdout);
+
+    let version: Vec<u32> =
+        text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect();
+    version.as_slice() >= oldest
 }
 
 /// What is missing of some tools.
@@ -219,6 +238,12 @@ pub(crate) fn missing_packages() -> Vec<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        assert!(is_recent("echo Apache Maven 3.10.3", &[3, 10]) && is_recent("echo v27.0.0", &[26]));
+        assert!(!is_recent("echo Apache Maven 3.9.11", &[3, 10]) && !is_recent("no-such-program 4.0", &[3, 10]));
+    }
 
     #[test]
     fn what_is_missing_is_named_with_its_package() {

@@ -1,5 +1,4 @@
-// Package consistency holds Quorate against Kubernetes' model of its storage, and runs Kubernetes' watch cache under faults. It is a
-// module of its own, because both need a newer Go than the other suites.
+// Package consistency holds Quorate against Kubernetes' model of its storage, and runs Kubernetes' watch cache under faults.
 package consistency
 
 import (
