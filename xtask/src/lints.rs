@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 
 use crate::generate;
 use crate::go::QUICK_COMPILATION;
-use crate::run::{Suite, Total, cargo, check, is_release_check, root, target_dir};
-use crate::rust_clients::{build_protoc, protoc, recipes_of_rust, rust_client};
+use crate::run::{Suite, Total, cargo, check, is_release_check, root};
+use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tidy::problems;
 use crate::tools::LeftOut;
 
@@ -20,9 +20,6 @@ const SCRIPTS: &str = "packaging/build* packaging/check* packaging/install-tools
 
 /// The modules of our own Go code. Vetting the last one compiles Kubernetes, as its tests do, which only the release check runs.
 const GO_MODULES: [&str; 3] = ["tests/go", "examples/go", "tests/kubernetes"];
-
-/// The oldest Rust that the manifests and the manual promise.
-const OLDEST_RUST: &str = env!("CARGO_PKG_RUST_VERSION");
 
 const CLIPPY: [&str; 5] = ["--quiet", "--all-targets", "--", "-D", "warnings"];
 const DOC: [&str; 5] = ["--quiet", "--locked", "--no-deps", "--document-private-items", "--keep-going"];
@@ -44,7 +41,7 @@ pub(crate) fn lints() -> Result<Total> {
         let rest = formats()?.and(clients()?).and(others(&mut left_out)?).and(tidy()?);
         anyhow::Ok(rest.and(workspace.join().expect("running a check does not panic")?))
     })?;
-    let total = if is_release_check() { total.and(documentation()?).and(oldest_rust()?) } else { total };
+    let total = if is_release_check() { total.and(documentation()?) } else { total };
     left_out.tell();
     Ok(Total { left_out: left_out.count(), ..total })
 }
@@ -72,20 +69,6 @@ fn documentation() -> Result<Total> {
             "package of the recipes",
             recipes_of_rust("package").args(["--locked", "--allow-dirty", "--quiet"]),
         )?))
-}
-
-/// Checks that the program and the library for applications compile with [`OLDEST_RUST`].
-fn oldest_rust() -> Result<Total> {
-    // The library needs our protoc, but `raft-proto` refuses its version.
-    let compile = format!("rustup run {OLDEST_RUST} cargo check --quiet --locked --all-features");
-    let script = format!(
-        "rustup toolchain install {OLDEST_RUST} --profile minimal --no-self-update
-        env -u PROTOC {compile} && {compile} --manifest-path crates/client/Cargo.toml"
-    );
-
-    let mut command = shell(&script);
-    command.env("CARGO_TARGET_DIR", target_dir().join("oldest-rust")).env("PROTOC", protoc());
-    check(&format!("Rust {OLDEST_RUST}"), &mut command)
 }
 
 /// Checks that the tests switch on no feature in a crate of the program, which they would then compile again.

@@ -20,7 +20,7 @@ pub(crate) fn build_protoc() -> Result<()> {
 }
 
 /// Returns the program that [`build_protoc`] builds.
-pub(crate) fn protoc() -> PathBuf {
+fn protoc() -> PathBuf {
     target().join("debug/examples/protoc")
 }
 

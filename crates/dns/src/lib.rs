@@ -1,6 +1,9 @@
 //! Names on the network: SRV records ([`look_up`]), connections to host names ([`connect()`]), and the [`Zone`] in which a member
 //! publishes the instances of services.
 
+// It has no items. Depending on it makes its check of the operating system come first.
+use quorate_platform as _;
+
 mod configuration;
 mod connect;
 pub mod instance;

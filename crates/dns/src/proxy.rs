@@ -44,7 +44,7 @@ fn in_either_case(upper_case: &str, look_up: impl Fn(&str) -> Option<String>) ->
 
 /// The proxy that a variable names.
 fn proxy(value: String) -> Option<Intercept> {
-    Matcher::builder().https(value).build().intercept(&Uri::from_static("https://server"))
+    Matcher::builder().https(value).build_lossy().intercept(&Uri::from_static("https://server"))
 }
 
 async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {

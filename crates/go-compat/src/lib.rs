@@ -3,6 +3,9 @@
 //! Users and scripts know these forms from etcd, so every program of ours takes and prints them through this crate. It does not know which
 //! flags there are.
 
+// It has no items. Depending on it makes its check of the operating system come first.
+use quorate_platform as _;
+
 mod alert;
 mod duration;
 pub mod flags;

@@ -6,6 +6,9 @@
 
 #![warn(missing_docs)]
 
+// It has no items. Depending on it makes its check of the operating system come first.
+use quorate_platform as _;
+
 pub mod cpu;
 pub mod heap;
 #[cfg_attr(

@@ -5,8 +5,7 @@
 use crate::stacks::Stack;
 use crate::symbols::Image;
 use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, Module, MustNotAllocateDuringUnwind, UnwindRegsNative, Unwinder,
-    UnwinderNative,
+    CacheNative, ExplicitModuleSectionInfo, Module, MustNotAllocateDuringUnwind, UnwindRegsNative, UnwinderNative,
 };
 use std::arch::asm;
 use std::ffi::{CStr, c_int, c_void};
@@ -61,7 +60,7 @@ impl Registers {
 
 /// Walks stacks by the unwind tables of the files that were loaded when it was made.
 pub(crate) struct Walker {
-    unwinder: UnwinderNative<&'static [u8], MustNotAllocateDuringUnwind>,
+    unwinder: UnwinderNative<&'static [u8]>,
     cache: CacheNative<MustNotAllocateDuringUnwind>,
 }
 
@@ -72,7 +71,7 @@ impl Walker {
             .map_err(|error| io::Error::other(format!("the system call process_vm_readv fails: {error}")))?;
         let mut unwinder = UnwinderNative::new();
         loaded().iter().filter_map(Loaded::module).for_each(|module| unwinder.add_module(module));
-        Ok(Self { unwinder, cache: CacheNative::new_in() })
+        Ok(Self { unwinder, cache: CacheNative::default() })
     }
 
     /// The stack of the calling thread. A signal handler may call this.

@@ -118,7 +118,11 @@ func underCallgrind(directory string) []string {
 }
 
 // Rust's allocator calls only these functions of mimalloc. Their calls among each other are left out below.
-var allocators = map[string]bool{"mi_malloc_aligned": true, "mi_zalloc_aligned": true, "mi_realloc_aligned": true}
+var allocators = map[string]bool{
+	"mi_wmalloc_small": true, "mi_malloc": true, "mi_malloc_aligned": true,
+	"mi_wzalloc_small": true, "mi_zalloc": true, "mi_zalloc_aligned": true,
+	"mi_realloc": true, "mi_realloc_aligned": true,
+}
 
 // callgrindMeter reads the instructions outside the kernel, and the calls of the allocator. Each dump holds what came since the last one.
 func (r *run) callgrindMeter(members []*harness.Server, directory string) meter {

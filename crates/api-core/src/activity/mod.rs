@@ -86,7 +86,7 @@ impl Activity {
     pub async fn run(self: Arc<Self>, peers: Transport) {
         self.note_event(format!("Member {} started.", self.handle.identity().name));
         let mut known = events::facts(&self.handle, &peers);
-        for second in 1_u64.. {
+        for second in 1..=u64::MAX {
             ticker::tick(Duration::from_secs(1)).await;
             let facts = events::facts(&self.handle, &peers);
             events::changes(&known, &facts).into_iter().for_each(|text| self.note_event(text));

@@ -65,7 +65,7 @@ pub fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String
     if path.len() > 1 || command.shows_inherited {
         text.push_str(&format!(
             "\nFlags:\n{}",
-            flags_help(&own, Some(command.name()).filter(|_| path.len() > 1).unwrap_or(program))
+            flags_help(&own, if path.len() > 1 { command.name() } else { program })
         ));
     }
     let above = shown_from_above(path);

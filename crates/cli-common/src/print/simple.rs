@@ -109,7 +109,7 @@ impl Output {
     /// A line with bytes of the user's.
     fn bytes_line(&mut self, bytes: &[u8]) {
         if self.hex {
-            self.bytes.extend(hex_escapes(bytes).chain([b'\n']));
+            self.bytes.extend(hex_escapes(bytes).chain(*b"\n"));
         } else {
             self.raw_line(bytes);
         }

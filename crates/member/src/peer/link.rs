@@ -207,7 +207,7 @@ impl Link {
 
     /// Sends periodic probes to measure the round-trip time. Runs until the future is dropped.
     async fn measure(&self) {
-        for number in 1u64.. {
+        for number in 1..=u64::MAX {
             let sent_microseconds = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.send_probe(PeerProbe { sent_microseconds, ..PeerProbe::default() });
             // Repeat the first probes quickly. The peer's reply is lost if the peer has not connected to this member

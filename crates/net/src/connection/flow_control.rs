@@ -70,7 +70,8 @@ impl FlowControl {
         }
         let head = bytes.first_chunk().map(Head::read).filter(|head| head.kind == SETTINGS);
         let mut frame = BytesMut::from(&bytes[..HEAD_BYTES + head.expect("a server begins with its settings").length]);
-        for setting in frame[HEAD_BYTES..].chunks_exact_mut(6).filter(|setting| setting[..2] == INITIAL_WINDOW_SIZE) {
+        let (settings, _) = frame[HEAD_BYTES..].as_chunks_mut::<6>();
+        for setting in settings.iter_mut().filter(|setting| setting[..2] == INITIAL_WINDOW_SIZE) {
             setting[2..].copy_from_slice(&NARROW_BYTES.to_be_bytes());
         }
         Some(frame)

@@ -263,7 +263,7 @@ impl TlsAcceptor {
         };
         if let Err(reason) = verdict {
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, stream.shutdown()).await;
-            let certificate = names.into_iter().next();
+            let certificate = names.into_iter().next().map(Box::new);
             return Err(Rejected { server_name, certificate, reason, is_eof: false });
         }
         let common_name =

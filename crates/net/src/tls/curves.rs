@@ -1,9 +1,9 @@
 //! ECDSA that `ring` lacks, from the RustCrypto crates: keys on P-521, which etcd's `--auto-tls` makes, and SHA-512.
 
+use super::suites::ring_provider;
 use p521::ecdsa::signature::{Signer as _, hazmat::PrehashVerifier};
 use ring::digest::{Algorithm, SHA256, SHA384, SHA512, SHA512_OUTPUT_LEN, digest};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384, ECDSA_P521, ECDSA_SHA256, ECDSA_SHA384, ECDSA_SHA512};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
@@ -23,7 +23,7 @@ static ADDED: [(SignatureScheme, Ecdsa); 5] = [
 
 /// The algorithms of `ring` and those of this file.
 pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let known = default_provider().signature_verification_algorithms;
+    let known = ring_provider().signature_verification_algorithms;
     let (mut all, mut mapping) = (known.all.to_vec(), known.mapping.to_vec());
     mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, &[]));
     for (scheme, algorithm) in &ADDED {

@@ -18,7 +18,7 @@ pub(super) struct Rejected {
     /// The name that the client asked for.
     pub server_name: String,
     /// The certificate that the client presented.
-    pub certificate: Option<CertificateNames>,
+    pub certificate: Option<Box<CertificateNames>>,
     pub reason: String,
     /// Whether the client merely disconnected. That is logged only at the debug level.
     pub is_eof: bool,

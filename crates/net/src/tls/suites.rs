@@ -71,8 +71,14 @@ pub fn default_provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *super::curves::ALGORITHMS,
         kx_groups: super::key_exchange::GROUPS.to_vec(),
-        ..rustls::crypto::ring::default_provider()
+        ..ring_provider()
     }
+}
+
+/// Returns only the algorithms of `ring`.
+#[expect(deprecated, reason = "it has no post-quantum key exchange, which `default_provider` adds")]
+pub(super) fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// The algorithms to use. As in Go, names choose among the suites of TLS 1.2 only; those of 1.3 are always offered.

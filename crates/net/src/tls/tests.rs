@@ -116,7 +116,7 @@ impl<'a> Client<'a> {
     fn config(&self) -> ClientConfig {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.trusts.as_bytes()).expect("PEM")).expect("authority");
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(super::suites::ring_provider()))
             .with_protocol_versions(&self.versions)
             .expect("versions")
             .with_root_certificates(roots);

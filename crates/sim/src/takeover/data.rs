@@ -81,7 +81,7 @@ impl World {
 
     /// Answers HashKV as a running etcd does.
     pub(super) fn etcd_hash(&self, index: usize, asked: i64) -> Option<EtcdHash> {
-        let machine = Some(&self.machines[index]).filter(|_| self.runs_etcd(index))?;
+        let machine = self.runs_etcd(index).then_some(&self.machines[index])?;
         let newest = machine.disk.revision_at(machine.disk.commit);
         let span = Span {
             revision: if asked == 0 { newest } else { asked },

@@ -112,7 +112,7 @@ const CALLERS: [&str; 7] = ["", "unknown", "nobody", "reader", "writer", "owner"
 fn told(view: &AuthView, action: AuthAction<'_>) -> String {
     CALLERS
         .map(|user| {
-            let caller = Some(caller(view, user)).filter(|_| !user.is_empty());
+            let caller = (!user.is_empty()).then(|| caller(view, user));
             match view.authorize(caller.as_ref(), action, &leases()) {
                 Ok(()) => '+',
                 Err(AuthError::PermissionDenied) => '-',

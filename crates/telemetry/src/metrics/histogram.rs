@@ -35,7 +35,7 @@ impl Histogram {
         self.counts[bucket].fetch_add(times, Relaxed);
         let total = value * times as f64;
         let added = |bits: u64| Some((f64::from_bits(bits) + total).to_bits());
-        self.sum.fetch_update(Relaxed, Relaxed, added).expect("the update never declines");
+        self.sum.try_update(Relaxed, Relaxed, added).expect("the update never declines");
     }
 
     /// How many values were counted.

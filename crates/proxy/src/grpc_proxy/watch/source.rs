@@ -369,7 +369,7 @@ impl Source {
         {
             let _window = self.client.charge_response(WATCH_WINDOW_BYTES as usize);
             let _entry = self.proxy.backlog.enter(recipient);
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         std::future::pending().await
     }
