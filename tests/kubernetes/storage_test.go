@@ -113,7 +113,8 @@ func newBench(t *testing.T, binary string, spareSeconds int64) *bench {
 	leases := etcd3.NewDefaultLeaseManagerConfig()
 	leases.ReuseDurationSeconds = spareSeconds
 	made, err := etcd3.New(client, compactor, codec, func() runtime.Object { return &example.Pod{} },
-		func() runtime.Object { return &example.PodList{} }, nil, "", "/pods/", schema.GroupResource{Resource: "pods"},
+		func() runtime.Object { return &example.PodList{} }, storagetesting.PodReverseKeyFunc("/pods", true),
+		"", "/pods/", schema.GroupResource{Resource: "pods"},
 		storagetesting.NewPrefixTransformer([]byte(stored), false), leases, etcd3.NewDefaultDecoder(codec, versioner), versioner)
 	if err != nil {
 		t.Fatal(err)
@@ -204,8 +205,9 @@ func TestObjects(t *testing.T) {
 
 // The object that is asked for has a second to live, and those who ask wait for their turn.
 func TestGet(t *testing.T) {
-	onEachWith(t, 60, func(ctx context.Context, t *testing.T, b func() *bench) {
-		storagetesting.RunTestGet(ctx, t, b().storage)
+	onEachWith(t, 60, func(ctx context.Context, t *testing.T, start func() *bench) {
+		b := start()
+		storagetesting.RunTestGet(ctx, t, b.storage, b.grow)
 	})
 }
 
@@ -250,25 +252,38 @@ func TestLists(t *testing.T) {
 
 func TestWatches(t *testing.T) {
 	checks := map[string]func(context.Context, *testing.T, storage.Interface){
-		"all":                         storagetesting.RunTestWatch,
-		"of the cluster":              storagetesting.RunTestClusterScopedWatch,
-		"of one namespace":            storagetesting.RunTestNamespaceScopedWatch,
-		"deletions":                   storagetesting.RunTestDeleteTriggerWatch,
-		"from a revision":             storagetesting.RunTestWatchFromNonZero,
-		"late":                        storagetesting.RunTestDelayedWatchDelivery,
-		"cancelled":                   storagetesting.RunTestWatchContextCancel,
-		"revision of what is deleted": storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV,
-		"first state":                 storagetesting.RunTestWatchInitializationSignal,
-		"meaning of options":          storagetesting.RunWatchSemantics,
-		"first state and bookmarks":   storagetesting.RunWatchSemanticInitialEventsExtended,
-		"first state of one object":   storagetesting.RunWatchListMatchSingle,
-		"first state, as before":      storagetesting.RunSendInitialEventsBackwardCompatibility,
+		"all":                       storagetesting.RunTestWatch,
+		"of the cluster":            storagetesting.RunTestClusterScopedWatch,
+		"of one namespace":          storagetesting.RunTestNamespaceScopedWatch,
+		"deletions":                 storagetesting.RunTestDeleteTriggerWatch,
+		"from a revision":           storagetesting.RunTestWatchFromNonZero,
+		"late":                      storagetesting.RunTestDelayedWatchDelivery,
+		"cancelled":                 storagetesting.RunTestWatchContextCancel,
+		"first state":               storagetesting.RunTestWatchInitializationSignal,
+		"meaning of options":        storagetesting.RunWatchSemantics,
+		"first state and bookmarks": storagetesting.RunWatchSemanticInitialEventsExtended,
+		"first state of one object": storagetesting.RunWatchListMatchSingle,
+		"first state, as before":    storagetesting.RunSendInitialEventsBackwardCompatibility,
 	}
 	for name, check := range checks {
 		t.Run(name, func(t *testing.T) {
 			onEach(t, func(ctx context.Context, t *testing.T, b func() *bench) { check(ctx, t, b().storage) })
 		})
 	}
+	for _, withoutPrevKV := range []bool{false, true} {
+		t.Run(fmt.Sprintf("revision of what is deleted, withoutPrevKV=%v", withoutPrevKV), func(t *testing.T) {
+			t.Parallel()
+			onBoth(t, func(ctx context.Context, t *testing.T, b *bench) {
+				storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(ctx, t, b.storage, true, withoutPrevKV, nil)
+			})
+		})
+	}
+	t.Run("several keys in a transaction", func(t *testing.T) {
+		t.Parallel()
+		onBoth(t, func(ctx context.Context, t *testing.T, b *bench) {
+			storagetesting.RunTestWatchMultiKeyTransaction(ctx, t, b.storage, b.client.Client)
+		})
+	})
 	t.Run("from zero", func(t *testing.T) {
 		t.Parallel()
 		onBoth(t, func(ctx context.Context, t *testing.T, b *bench) {
