@@ -3,7 +3,7 @@
 //! Invariant: a word never selects a member by a guess, because the command may remove that member.
 
 use crate::failure::Failure;
-use quorate_go_compat::parse_uint;
+use quorate_go_compat::{escape, parse_uint};
 
 /// A hexadecimal word of this length is an ID. Shorter ones can be names, such as `db1` or the 12 digits of a
 /// container's host name.
@@ -56,7 +56,7 @@ pub fn resolve(word: &str, members: &[(u64, &str)]) -> Result<u64, NameError> {
 fn describe(members: &[(u64, &str)]) -> String {
     let describe_one = |(id, name): &(u64, &str)| match *name {
         "" => format!("{id:x} (not started)"),
-        name => format!("{} ({id:x})", name.escape_debug()),
+        name => format!("{} ({id:x})", escape(name.as_bytes())),
     };
     members.iter().map(describe_one).collect::<Vec<_>>().join(", ")
 }

@@ -5,7 +5,7 @@ use super::directory::Directory;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::new_member::path;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::{counted, time_text};
+use quorate_go_compat::{counted, escape, time_text};
 use std::time::SystemTime;
 
 pub(crate) fn list(values: &Values) -> Result<(), Failure> {
@@ -56,5 +56,5 @@ fn subject_text(certificate: &Certificate) -> String {
     let name = if subject.name.is_empty() { "(no name)" } else { &subject.name };
     let text =
         if subject.hosts.is_empty() { name.to_owned() } else { format!("{name} at {}", subject.hosts.join(", ")) };
-    text.escape_debug().to_string()
+    escape(text.as_bytes())
 }

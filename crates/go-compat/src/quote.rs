@@ -1,6 +1,7 @@
 //! Go's quoted strings. The invariant: `unquote(quote(bytes)) == bytes` for every byte string.
 
 use crate::word;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 /// Go's `%q` of a byte string: double quotes, escapes for what cannot be printed, `\xNN` for bytes that are not UTF-8.
 pub fn quote(bytes: &[u8]) -> String {
@@ -75,10 +76,7 @@ pub fn is_printable(character: char) -> bool {
     if character.is_ascii() {
         return !character.is_ascii_control();
     }
-    // A combining mark is escaped at the start of a string only, hence the letter before it.
-    let mut pair = String::from("a");
-    pair.push(character);
-    pair.escape_debug().nth(1) == Some(character)
+    !matches!(character.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// Reads a quoted string (`"…"` with escapes, or `` `…` `` without) from the start of `text`.
@@ -169,6 +167,14 @@ mod tests {
         assert_eq!(quote(b"a\xe2\x82"), r#""a\xe2\x82""#);
         let printable: String = (' '..='~').filter(|character| !"\"\\".contains(*character)).collect();
         assert_eq!(quote(printable.as_bytes()), format!("\"{printable}\""));
+    }
+
+    #[test]
+    fn marks_are_printed_and_invisible_characters_are_not() {
+        for text in ["cafe\u{301}", "हिंदी", "ที่", "❤\u{fe0f}"] {
+            assert_eq!(escape(text.as_bytes()), text);
+        }
+        assert_eq!(escape("\u{85}\u{a0}\u{200b}\u{202e}\u{feff}".as_bytes()), r"\u0085\u00a0\u200b\u202e\ufeff");
     }
 
     #[test]

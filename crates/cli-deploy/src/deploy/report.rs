@@ -5,6 +5,7 @@ use super::target::{Remote, Target, is_certificate};
 use super::unit;
 use crate::document::Document;
 use crate::sources::{CONFIG_FILE, distinct};
+use quorate_go_compat::escape;
 use serde_json::Value;
 
 /// A longer value is left out, so that each setting takes one line.
@@ -110,7 +111,7 @@ fn change_text(key: &str, old: &Document, new: &Document) -> Option<String> {
         Some(Value::Bool(value)) => Some(value.to_string()),
         Some(Value::Number(value)) => Some(value.to_string()),
         Some(Value::String(text)) if text.chars().count() <= VALUE_CHARS_MAX && !text.contains(['@', '?']) => {
-            Some(text.escape_debug().to_string())
+            Some(escape(text.as_bytes()))
         }
         Some(_) => None,
     });
@@ -132,7 +133,7 @@ mod tests {
             ("log-level", "info", "\"info\"", None),
             ("initial-cluster-token", "a", "b", Some("initial-cluster-token changes")),
             ("quorate-backup-to", "/a", "s3://me:key@b", Some("quorate-backup-to changes")),
-            ("name", "a", "\"b\\e[2J\"", Some("name: a -> b\\u{1b}[2J")),
+            ("name", "a", "\"b\\e[2J\"", Some("name: a -> b\\x1b[2J")),
         ] {
             let [old, new] = [old, new].map(|value| Document::read(&format!("{key}: {value}\n")).unwrap());
             assert_eq!(change_text(key, &old, &new).as_deref(), text);

@@ -15,6 +15,7 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming as Body;
 use prost::Message;
+use quorate_go_compat::escape;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::Member;
@@ -193,7 +194,7 @@ impl Handlers {
         request: &Request<Body>,
         transport: &Transport,
     ) -> Result<PeerResponse, (StatusCode, String)> {
-        let unknown = || (StatusCode::NOT_FOUND, format!("member {} not found in cluster", id.escape_debug()));
+        let unknown = || (StatusCode::NOT_FOUND, format!("member {} not found in cluster", escape(id.as_bytes())));
         let id = id.parse().map_err(|_| unknown())?;
         let promoting = (self.services.promotion)(id, request.headers().clone());
         // The handler waits for the node, so it must not run on the node's thread.

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::word;
+use quorate_go_compat::{escape, word};
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -299,5 +299,5 @@ impl Commands {
 
 /// Reports a changed file.
 fn report(verb: &str, path: &Path) {
-    notice::report(format!("{verb} {}", path.display().to_string().escape_debug()));
+    notice::report(format!("{verb} {}", escape(path.as_os_str().as_encoded_bytes())));
 }

@@ -10,7 +10,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use quorate_go_compat::{hex, io_text};
+use quorate_go_compat::{escape, hex, io_text};
 use ring::digest::{Context, SHA256, digest};
 
 /// The beginning of the names of these directories.
@@ -149,5 +149,5 @@ pub(super) fn has_content(path: &Path, found: &Metadata, content: &[u8]) -> bool
 
 /// Returns the text for an operation on a file that has failed.
 pub(super) fn failed(verb: &str, path: &Path, error: &io::Error) -> String {
-    format!("cannot {verb} {}: {}", path.display().to_string().escape_debug(), io_text::reason(error))
+    format!("cannot {verb} {}: {}", escape(path.as_os_str().as_encoded_bytes()), io_text::reason(error))
 }

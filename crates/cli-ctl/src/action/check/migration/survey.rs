@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use quorate_cli_common::failure::CallError;
+use quorate_go_compat::escape;
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::StatusQuery;
@@ -61,7 +62,7 @@ pub(super) enum Absence {
 impl Surveyed {
     pub(super) fn name(&self) -> String {
         let pb::Member { id, name, .. } = &self.member;
-        if name.is_empty() { format!("{id:x}") } else { name.escape_debug().to_string() }
+        if name.is_empty() { format!("{id:x}") } else { escape(name.as_bytes()) }
     }
 
     pub(super) fn is_leader(&self) -> bool {
