@@ -5,13 +5,14 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 
 /// A part of a library's error message, and the advice that is appended to such a message.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 7] = [
     ("InvalidObjectState", ARCHIVED),
     ("BlobArchived", ARCHIVED),
     ("InvalidRequest", "A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"),
     ("MaxVersionsExceeded", "Let the bucket expire noncurrent versions"),
     ("UnknownIssuer", "Name the object store's CA in SSL_CERT_FILE"),
     ("URL scheme is not allowed", "Without TLS, set AWS_ALLOW_HTTP=true, or the same with GOOGLE or AZURE"),
+    ("failed to parse header value", "A credential has a character that HTTP does not allow, such as a line break"),
 ];
 const ARCHIVED: &str = "The object is in an archive tier: restore it with the storage's own tool";
 

@@ -23,7 +23,7 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 		"brackets":     {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
 		"no scheme":    {"s3://bucket/place", "AWS_ENDPOINT=" + strings.TrimPrefix(storage.URL, "http://"), "must begin with https://"},
 		"newline":      {"s3://bucket/place", "AWS_ACCESS_KEY_ID=test\n", "403 Forbidden"},
-		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "check the URL, the endpoint and the credentials"},
+		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "such as a line break"},
 		"odd endpoint": {"s3://bucket/place", "AWS_ENDPOINT=" + storage.URL + "/a b", "cannot use the destination"},
 	} {
 		t.Run(name, func(t *testing.T) {
