@@ -46,6 +46,8 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
                 GoogleCloudStorageBuilder::with_config,
             );
             let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(options("GOOGLE"));
+            // Batches go to Google's JSON API, and all other requests to its XML API. Proxies and emulators may have only that.
+            let builder = builder.with_disable_bulk_delete(true);
             builder.with_http_connector(connector).build().map(|store| Arc::new(store) as _)
         }
         "az" | "azure" => {
