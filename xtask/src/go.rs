@@ -1,6 +1,6 @@
 //! Builds the Go half of the tests: real etcd and etcdctl as the peers to compare with, and the test programs.
 //!
-//! The tests find everything in `target/test-bin`. The modules are pinned by tests/go/go.sum.
+//! The tests find everything in `target/test-bin`. Each release of etcd has its own module in tests/go/peer.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -56,7 +56,7 @@ pub(crate) const KUBELET: &str = "kubelet";
 /// The suites that run the last release.
 pub(crate) const UPGRADING: [&str; 6] = ["backup", "cluster", "faults", KUBELET, "migration", "tls"];
 
-/// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
+/// The suite that is a module of its own, so that only the release check fetches and compiles Kubernetes.
 const KUBERNETES: &str = "kubernetes";
 
 /// The suite in that module that runs Kubernetes' model of its storage, and its watch cache.
@@ -155,12 +155,14 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
     })
 }
 
+/// The Go of etcd's releases, which the `go` command fetches. Many of etcd's error texts and HTTP answers come from Go's library, and
+/// differ with a newer one.
+const ETCDS_GO: &str = "go1.26.12";
+
 /// Programs of etcd that one Go module builds.
 struct Peers {
     name: &'static str,
     module: &'static str,
-    /// The files of the module that decide what is built.
-    pins: &'static [&'static str],
     /// The name and the package of each program.
     programs: &'static [(&'static str, &'static str)],
 }
@@ -168,18 +170,16 @@ struct Peers {
 const PEERS: [Peers; 4] = [
     Peers {
         name: "etcd",
-        module: "tests/go",
-        pins: &["go.mod", "go.sum", "peer/etcd/main.go", "peer/etcdctl/main.go"],
+        module: "tests/go/peer/v37",
         programs: &[
-            ("etcd-peer", "./peer/etcd"),
-            ("etcdctl-peer", "./peer/etcdctl"),
+            ("etcd-peer", "go.etcd.io/etcd/server/v3"),
+            ("etcdctl-peer", "go.etcd.io/etcd/etcdctl/v3"),
             ("etcdutl-peer", "go.etcd.io/etcd/etcdutl/v3"),
         ],
     },
     Peers {
         name: "etcd-3.5",
         module: "tests/go/peer/v35",
-        pins: &["go.mod", "go.sum"],
         programs: &[
             ("etcd-3.5", "go.etcd.io/etcd/server/v3"),
             ("etcdctl-3.5", "go.etcd.io/etcd/etcdctl/v3"),
@@ -189,13 +189,11 @@ const PEERS: [Peers; 4] = [
     Peers {
         name: "etcd-3.6",
         module: "tests/go/peer/v36",
-        pins: &["go.mod", "go.sum"],
         programs: &[("etcd-3.6", "go.etcd.io/etcd/server/v3"), ("etcdutl-3.6", "go.etcd.io/etcd/etcdutl/v3")],
     },
     Peers {
         name: "etcd-next",
         module: "tests/go/peer/next",
-        pins: &["go.mod", "go.sum"],
         programs: &[("etcd-next", "go.etcd.io/etcd/server/v3"), ("bbolt-peer", "go.etcd.io/bbolt/cmd/bbolt")],
     },
 ];
@@ -204,10 +202,12 @@ impl Peers {
     /// Returns the directory of the cache that has the programs.
     fn cached(&self) -> Result<PathBuf> {
         let module = run::root().join(self.module);
-        cache::for_files(self.name, self.pins.iter().map(|pin| module.join(pin)), |entry| {
+        let pins = ["go.mod", "go.sum"].into_iter().map(|pin| module.join(pin));
+        cache::for_files(&format!("{}-{ETCDS_GO}", self.name), pins, |entry| {
             self.programs.iter().try_for_each(|(program, package)| {
                 let mut build = Command::new("go");
-                run::required(build.args(["build", "-o"]).arg(entry.join(program)).arg(package).current_dir(&module))
+                build.args(["build", "-o"]).arg(entry.join(program)).arg(package).env("GOTOOLCHAIN", ETCDS_GO);
+                run::required(build.current_dir(&module))
             })
         })
     }

@@ -158,7 +158,7 @@ pub fn version_text() -> String {
 /// What `etcd --version` prints: etcd's own lines, since tools read them.
 pub fn etcd_version_text() -> String {
     format!(
-        "etcd Version: {}\nGit SHA: Not provided (use ./build instead of go build)\nGo Version: go1.26.8\nGo OS/Arch: \
+        "etcd Version: {}\nGit SHA: Not provided (use ./build instead of go build)\nGo Version: go1.26.12\nGo OS/Arch: \
          {}/{}",
         version::ETCD,
         std::env::consts::OS,

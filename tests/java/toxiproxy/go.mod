@@ -1,4 +1,4 @@
-// The TCP proxy between a node and its server; a module of its own, so that it decides nothing about how real etcd is built.
+// The TCP proxy between a node and its server; a module of its own, so that the Go suites need none of its libraries.
 module quorate/toxiproxy
 
 go 1.27.0

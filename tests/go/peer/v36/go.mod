@@ -1,7 +1,7 @@
 // Programs of etcd 3.6.
 module quorate/tests/peer/v36
 
-go 1.27.0
+go 1.26.0
 
 tool (
 	go.etcd.io/etcd/etcdutl/v3
