@@ -1,3 +1,6 @@
+// The test's side of a handshake prefers X25519 to P-384, as etcd's Go does.
+//go:debug tlsdemote256ecc=0
+
 package tls
 
 import (

@@ -20,9 +20,8 @@ static X25519_MLKEM768: Hybrid<MlKem768> =
     Hybrid::new(NamedGroup::X25519MLKEM768, X25519, Layout::CurveLast { curve_bytes: 32 });
 static SECP256R1_MLKEM768: Hybrid<MlKem768> =
     Hybrid::new(NamedGroup::secp256r1MLKEM768, SECP256R1, Layout::CurveFirst { curve_bytes: 65 });
-/// rustls has no name for this group's code point.
 static SECP384R1_MLKEM1024: Hybrid<MlKem1024> =
-    Hybrid::new(NamedGroup::Unknown(0x11ed), SECP384R1, Layout::CurveFirst { curve_bytes: 97 });
+    Hybrid::new(NamedGroup::secp384r1MLKEM1024, SECP384R1, Layout::CurveFirst { curve_bytes: 97 });
 
 const INVALID_KEY_SHARE: Error = Error::PeerMisbehaved(PeerMisbehaved::InvalidKeyShare);
 
