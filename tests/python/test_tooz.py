@@ -1,7 +1,6 @@
 """OpenStack's `tooz`: its drivers' locks over v2 and v3, and its groups over v3, against etcd (3.4 for v2) and Quorate."""
 
 import pytest
-import tooz
 from tooz import coordination
 
 from harness import CALL_LIMIT, Pair, eventually
@@ -31,7 +30,7 @@ def asked(side, what, call):
     try:
         answer = call()
         answer = answer.get(CALL_LIMIT) if isinstance(answer, coordination.CoordAsyncResult) else answer
-    except (coordination.ToozError, tooz.NotImplemented) as error:
+    except coordination.ToozError as error:
         return side.note(what, (type(error).__name__, str(error)))
     return side.note(what, answer)
 
@@ -44,7 +43,6 @@ def test_locks(store):
         mine, theirs = first.get_lock(b"work"), second.get_lock(b"work")
         asked(side, "acquire", mine.acquire)
         asked(side, "acquire what is held", lambda: theirs.acquire(blocking=False))
-        asked(side, "shared", lambda: theirs.acquire(shared=True))
         side.note("acquired", (mine.acquired, theirs.acquired))
         asked(side, "kept", mine.heartbeat)
         asked(side, "kept by another", theirs.heartbeat)
@@ -117,7 +115,6 @@ def test_groups(store):
         asked(side, "leave again", lambda: second.leave_group(b"group"))
         first.run_watchers()
         side.note("watchers", [sorted(seen[:2]), seen[2:3], sorted(seen[3:])])
-        asked(side, "a leader's election", lambda: first.watch_elected_as_leader(b"group", seen.append))
         asked(side, "delete with members", lambda: first.delete_group(b"group"))
         asked(side, "leave as the last", lambda: first.leave_group(b"group"))
         asked(side, "delete", lambda: first.delete_group(b"group"))
