@@ -18,8 +18,6 @@ use std::process::ExitCode;
 static ALLOCATOR: Sampled<mimalloc::MiMalloc> = Sampled(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    // This comes before the first allocation, which would already take a huge page.
-    let had_huge_pages = huge_pages::disable();
     pid1::exit_on_signals();
     let report = std::panic::take_hook();
     quorate_net::thread::abort_on_panic(move |panic| {
@@ -35,10 +33,10 @@ fn main() -> ExitCode {
     let mut arguments: Vec<String> = arguments.collect();
     let name = program.rsplit('/').next().unwrap_or_default();
 
-    // The tools start other programs, which would inherit the setting.
+    // The tools start other programs, which would inherit that the allocator has turned huge pages off.
     let names_server = |command: &String| matches!(command.as_str(), "server" | "gateway" | "grpc-proxy");
-    if had_huge_pages && name != "etcd" && !arguments.first().is_some_and(names_server) {
-        huge_pages::enable();
+    if name != "etcd" && !arguments.first().is_some_and(names_server) {
+        huge_pages::restore();
     }
 
     let code = match name {

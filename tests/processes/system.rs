@@ -38,3 +38,17 @@ fn a_member_takes_no_huge_pages() {
         if has_started && !status.contains("THP_enabled:\t1") { Ok(()) } else { Err(status) }
     });
 }
+
+#[test]
+fn a_command_under_a_lock_keeps_huge_pages() {
+    let scratch = Scratch::new("command-huge-pages");
+    let mut server = server(&scratch);
+    let url = server.get_args().find_map(|flag| flag.to_str()?.strip_prefix("--listen-client-urls=")).unwrap();
+    let mut lock = command(QUORATE);
+    lock.args(["ctl", "--endpoints", url, "lock", "name", "--", "cat", "/proc/self/status"]);
+    let _member = Process::start(&mut server, &scratch.0.join("log"));
+
+    let setting = |status: &str| status.lines().find(|line| line.starts_with("THP_enabled")).map(str::to_owned);
+    let inherited = eventually("the lock", || output(&mut lock));
+    assert_eq!(setting(&inherited), setting(&fs::read_to_string("/proc/self/status").unwrap()));
+}
