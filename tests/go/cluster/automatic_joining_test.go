@@ -60,6 +60,9 @@ func (a *automatic) awaitVoters(through *Server, names ...string) {
 	a.t.Helper()
 	client := Client(a.t, through)
 	Eventually(a.t, 2*ReadyLimit, "the voters", func() error {
+		if status, err := through.Status(); err != nil || status.IsLearner {
+			return Wanted("%s cannot list the members yet: %v", through.Name, err)
+		}
 		if found := voters(a.t, client); !slices.Equal(found, names) || learner(a.t, client) != "" {
 			return Wanted("they are %v", found)
 		}
