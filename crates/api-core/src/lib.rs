@@ -325,7 +325,8 @@ impl Request {
             return Err(NOT_FOR_LEARNERS);
         }
         if self.api.is_quarantined() && !method.has(Property::NoData) {
-            return Err(Error::Corrupt.into());
+            // Clients resume a watch only after the code Unavailable.
+            return Err(if method == Method::Watch { write_blocker::APPLY_STALLED } else { Error::Corrupt.into() });
         }
         Ok(())
     }

@@ -18,11 +18,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	. "quorate/tests/harness"
 )
 
 const withdrawn = "this member withdraws from its clients, so that they use the other members"
+const distrusted = "this member's data is not to be trusted"
 const acceptsAgain = "this member accepts clients again"
 
 // A withdrawalScene starts members. Its function puts the first of them into a state in which only the others can serve.
@@ -67,7 +70,7 @@ func quarantinedFollower(t *testing.T) ([]*Server, func()) {
 			overwrite(t, path, 0, bytes.ReplaceAll(content, []byte("value"), []byte("other")))
 		}
 		Eventually(t, ReadyLimit, "the quarantine", func() error {
-			if said, _ := control(t, s, "get", "--prefix", "data/", "--consistency=s", "--command-timeout=1s"); !strings.Contains(s.LogText(), withdrawn) {
+			if said, _ := control(t, s, "get", "--prefix", "data/", "--consistency=s", "--command-timeout=1s"); !strings.Contains(s.LogText(), distrusted) {
 				return Wanted("%.200s", said)
 			}
 			return nil
@@ -223,6 +226,20 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 				t.Errorf("ctl health: %s", said)
 			}
 		})
+	}
+}
+
+// Clients resume a watch only after the code Unavailable. They meet a quarantined member until it withdraws, which it never does here.
+func TestAQuarantinedMemberLetsAWatchTryAgain(t *testing.T) {
+	needsQuorate(t)
+	members, impair := quarantinedFollower(t)
+	members[1].Kill()
+	impair()
+
+	stream, err := pb.NewWatchClient(members[0].Conn()).Watch(within(t))
+	Must(t, err)
+	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "being repaired") {
+		t.Errorf("the watch is refused with %v", err)
 	}
 }
 
