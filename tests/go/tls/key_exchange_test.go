@@ -1,11 +1,9 @@
-// The test's side of a handshake prefers X25519 to P-384, as etcd's Go does.
-//go:debug tlsdemote256ecc=0
-
 package tls
 
 import (
 	"crypto/tls"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +17,9 @@ var (
 	curves  = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 )
 
+// anyCurve stands for each of the curves. Releases of Go differ in which one they prefer.
+const anyCurve tls.CurveID = 0
+
 // keyExchange is what one side of a handshake allows, and the group on which both must then agree.
 type keyExchange struct {
 	version uint16
@@ -27,7 +28,7 @@ type keyExchange struct {
 }
 
 func keyExchanges() []keyExchange {
-	cases := []keyExchange{{tls.VersionTLS13, nil, tls.X25519MLKEM768}, {tls.VersionTLS13, curves, tls.X25519}, {tls.VersionTLS12, nil, tls.X25519}}
+	cases := []keyExchange{{tls.VersionTLS13, nil, tls.X25519MLKEM768}, {tls.VersionTLS13, curves, anyCurve}, {tls.VersionTLS12, nil, anyCurve}}
 	for _, group := range hybrids {
 		cases = append(cases, keyExchange{tls.VersionTLS13, []tls.CurveID{group}, group})
 	}
@@ -46,7 +47,9 @@ func (k keyExchange) check(t *testing.T, who string, conn *tls.Conn) {
 	t.Helper()
 	defer conn.Close()
 	err := conn.HandshakeContext(within(t))
-	if agreed := conn.ConnectionState().CurveID; err != nil || agreed != k.agreed {
+	agreed := conn.ConnectionState().CurveID
+	isWanted := agreed == k.agreed || k.agreed == anyCurve && slices.Contains(curves, agreed)
+	if err != nil || !isWanted {
 		t.Errorf("%s with %s and %v: %v (%v), wanted %v", who, tls.VersionName(k.version), k.allowed, agreed, err, k.agreed)
 	}
 }
