@@ -56,14 +56,16 @@ where
         let closes = may_detach && request.headers().get(CONNECTION).is_some_and(ends);
         // A client that has disconnected must not get the lock or the leadership that it waited for.
         let waits = waits_for_others(request.uri().path());
+        let is_tunnel = request.method() == Method::CONNECT;
         shared.is_response_due.store(!waits, Ordering::Relaxed);
         let (response_future, shared, call) = (handler(request), shared.clone(), counted.uncounted());
         async move {
             let mut response = response_future.await;
             shared.is_response_due.store(false, Ordering::Relaxed);
 
-            // A refused waiter must not keep the connection that the holder needs for its unlock.
-            if waits && response.status().is_server_error() {
+            // A refused waiter must not keep the connection that the holder needs for its unlock. The bytes after a CONNECT were
+            // meant for the tunnel, and must not be taken for a request.
+            if is_tunnel || waits && response.status().is_server_error() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
 
