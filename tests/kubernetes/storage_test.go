@@ -150,9 +150,13 @@ func (b *bench) compact(ctx context.Context, t *testing.T, resourceVersion strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	var logical int64
+	// After an earlier compaction, the first call only learns how many there were.
+	var logical, compacted int64
 	Eventually(t, ReadyLimit, "the compaction", func() error {
-		logical, _, _, err = etcd3.Compact(ctx, b.client.Client, logical, revision)
+		logical, _, compacted, err = etcd3.Compact(ctx, b.client.Client, logical, revision)
+		if err == nil && compacted != revision {
+			return Wanted("it is at %d", compacted)
+		}
 		return err
 	})
 	Eventually(t, ReadyLimit, "the storage knows of it", func() error {
