@@ -3,7 +3,7 @@ package tls
 import (
 	"crypto/tls"
 	"net"
-	"slices"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -17,9 +17,6 @@ var (
 	curves  = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 )
 
-// anyCurve stands for each of the curves. Releases of Go differ in which one they prefer.
-const anyCurve tls.CurveID = 0
-
 // keyExchange is what one side of a handshake allows, and the group on which both must then agree.
 type keyExchange struct {
 	version uint16
@@ -28,7 +25,7 @@ type keyExchange struct {
 }
 
 func keyExchanges() []keyExchange {
-	cases := []keyExchange{{tls.VersionTLS13, nil, tls.X25519MLKEM768}, {tls.VersionTLS13, curves, anyCurve}, {tls.VersionTLS12, nil, anyCurve}}
+	cases := []keyExchange{{tls.VersionTLS13, nil, tls.X25519MLKEM768}, {tls.VersionTLS13, curves, tls.CurveP384}, {tls.VersionTLS12, nil, tls.CurveP384}}
 	for _, group := range hybrids {
 		cases = append(cases, keyExchange{tls.VersionTLS13, []tls.CurveID{group}, group})
 	}
@@ -47,9 +44,7 @@ func (k keyExchange) check(t *testing.T, who string, conn *tls.Conn) {
 	t.Helper()
 	defer conn.Close()
 	err := conn.HandshakeContext(within(t))
-	agreed := conn.ConnectionState().CurveID
-	isWanted := agreed == k.agreed || k.agreed == anyCurve && slices.Contains(curves, agreed)
-	if err != nil || !isWanted {
+	if agreed := conn.ConnectionState().CurveID; err != nil || agreed != k.agreed {
 		t.Errorf("%s with %s and %v: %v (%v), wanted %v", who, tls.VersionName(k.version), k.allowed, agreed, err, k.agreed)
 	}
 }
@@ -80,6 +75,28 @@ func TestEveryPortAgreesOnEtcdsKeyExchange(t *testing.T) {
 				config := exchange.restrict(authority.Trusting(own))
 				config.ServerName, _, _ = net.SplitHostPort(address)
 				exchange.check(t, name, tls.Client(awaitConnection(t, address), config))
+			}
+		}
+	})
+}
+
+// OpenSSL sends a key share only for its first group, and lists the groups in the given order, which Go's client cannot.
+func TestAListenerPrefersTheLargerCurves(t *testing.T) {
+	OnBoth(t, func(t *testing.T, binary string) {
+		s := server(t, binary, NewAuthority(t, "authority"))
+		s.Start("", "new")
+		s.AwaitReady()
+
+		for groups, wanted := range map[string]string{"X25519": "X25519", "X25519:P-384:P-521": "secp384r1", "X25519:P-521:P-384": "secp521r1"} {
+			if binary != Programs(t).Server {
+				wanted = "X25519"
+			}
+			for _, version := range []string{"-tls1_2", "-tls1_3"} {
+				// With TLS 1.2, the list must also have the certificate's curve.
+				said, err := exec.Command("openssl", "s_client", "-connect", s.Endpoint(), "-brief", version, "-groups", groups+":P-256").CombinedOutput()
+				if err != nil || !strings.Contains(string(said), wanted) {
+					t.Errorf("%s with %s: %v, wanted %s:\n%s", version, groups, err, wanted, said)
+				}
 			}
 		}
 	})

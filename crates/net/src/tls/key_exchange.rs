@@ -12,9 +12,10 @@ use rustls::crypto::{ActiveKeyExchange, CompletedKeyExchange, SharedSecret, Supp
 use rustls::{Error, NamedGroup, PeerMisbehaved, ProtocolVersion};
 use std::marker::PhantomData;
 
-/// A client sends a key share for the first group, and for its curve. A server without ML-KEM therefore costs no round trip.
+/// A client sends a key share for the first hybrid, and for the first curve. A server without ML-KEM therefore costs no round trip.
+/// A listener ignores this order, because rustls ranks the groups by itself (docs/security.md).
 pub(super) static GROUPS: [&dyn SupportedKxGroup; 7] =
-    [&X25519_MLKEM768, &SECP256R1_MLKEM768, &SECP384R1_MLKEM1024, X25519, SECP256R1, SECP384R1, &Secp521r1];
+    [&X25519_MLKEM768, &SECP256R1_MLKEM768, &SECP384R1_MLKEM1024, SECP384R1, &Secp521r1, X25519, SECP256R1];
 
 static X25519_MLKEM768: Hybrid<MlKem768> =
     Hybrid::new(NamedGroup::X25519MLKEM768, X25519, Layout::CurveLast { curve_bytes: 32 });
@@ -118,14 +119,6 @@ impl<K: Kem<DecapsulationKey: Decapsulate + Send + Sync>> ActiveKeyExchange for 
 
         let secret = self.private_key.decapsulate_slice(ciphertext).map_err(|_| INVALID_KEY_SHARE)?;
         Ok(self.layout.join(self.curve.complete(point)?.secret_bytes(), &secret).into())
-    }
-
-    fn hybrid_component(&self) -> Option<(NamedGroup, &[u8])> {
-        Some((self.curve.group(), self.curve.pub_key()))
-    }
-
-    fn complete_hybrid_component(self: Box<Self>, server_share: &[u8]) -> Result<SharedSecret, Error> {
-        self.curve.complete(server_share)
     }
 
     fn pub_key(&self) -> &[u8] {
