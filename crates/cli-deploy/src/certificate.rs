@@ -1,6 +1,6 @@
 //! Creates and parses certificates and certificate authorities (CAs), without touching files.
 //!
-//! Keys are P-256 in PKCS #8, the one form that the gRPC libraries of Go, Python and Java all read.
+//! Keys are P-256 in PKCS #8, the one form that the gRPC libraries of Go, Python and Java all read. Envoy's defaults refuse P-384.
 
 use anyhow::{Context, anyhow, ensure};
 use p256::pkcs8::der::Encode;
@@ -11,7 +11,7 @@ use quorate_net::tls::CertificateNames;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -113,7 +113,7 @@ pub(crate) fn new_ca(purpose: &str) -> anyhow::Result<CertificateAndKey> {
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok(CertificateAndKey { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
@@ -154,7 +154,7 @@ impl Signer {
         parameters.extended_key_usages.clone_from(&subject.usages);
         parameters.use_authority_key_identifier_extension = true;
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = parameters.signed_by(&key, &self.issuer)?.pem() + &self.chain;
         Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
     }

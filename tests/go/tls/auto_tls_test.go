@@ -13,6 +13,25 @@ import (
 	. "quorate/tests/harness"
 )
 
+// Envoy offers only this version and these curves by default, and then refuses a certificate on another curve.
+func TestGeneratedCertificatesSuitAClientWithFewCurves(t *testing.T) {
+	onlyOnQuorate(t)
+	prod := filepath.Join(t.TempDir(), "prod")
+	mustRun(t, "init", prod, "m1=10.0.0.1")
+
+	for _, flags := range [][]string{{"--auto-tls"}, {"--cert-file", prod + "/m1/server.crt", "--key-file", prod + "/m1/server.key"}} {
+		s := NewServer(t, Programs(t).Server, "m0")
+		s.Secure(&tls.Config{InsecureSkipVerify: true}, flags...)
+		s.Start("", "new")
+		s.AwaitReady()
+
+		client := exec.Command("openssl", "s_client", "-connect", s.Endpoint(), "-brief", "-tls1_2", "-groups", "X25519:P-256")
+		if said, err := client.CombinedOutput(); err != nil {
+			t.Errorf("%v: %v: %s", flags, err, said)
+		}
+	}
+}
+
 func TestSelfMadeCertificates(t *testing.T) {
 	OnBoth(t, func(t *testing.T, binary string) {
 		s := NewServer(t, binary, "m0")

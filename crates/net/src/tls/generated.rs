@@ -5,7 +5,8 @@ use super::certificate::CertificateNames;
 use super::files::TlsError;
 use super::settings::GeneratedCertificate;
 use rcgen::{
-    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -65,7 +66,8 @@ fn generate(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result
         folder = generated.directory.display().to_string(),
         "automatically generate certificates"
     );
-    let key = KeyPair::generate()?;
+    // With TLS 1.2, some clients accept no other curve in a certificate.
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = parameters.self_signed(&key)?;
     let (certificate_path, key_path) = generated.files();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&generated.directory)?;
