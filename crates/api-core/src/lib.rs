@@ -69,7 +69,6 @@ use quorate_net::grpc::status::Status;
 use quorate_net::memory::{ConnectionHandle, MemoryPermit};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
-use quorate_store::error::Error;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::metrics::Metrics;
@@ -325,8 +324,8 @@ impl Request {
             return Err(NOT_FOR_LEARNERS);
         }
         if self.api.is_quarantined() && !method.has(Property::NoData) {
-            // Clients resume a watch only after the code Unavailable.
-            return Err(if method == Method::Watch { write_blocker::APPLY_STALLED } else { Error::Corrupt.into() });
+            // Clients try another member, and resume their streams, only after the code Unavailable.
+            return Err(write_blocker::APPLY_STALLED);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ const AUDIT_LOG_FAILED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
-/// The error for a watch, or for a client that requires a leader. Such a client prefers another member to waiting for this one.
+/// The error of a quarantined member. A stalled one gives it to clients that require a leader, and so prefer another member to waiting.
 pub(super) const APPLY_STALLED: Status = Status {
     code: Code::Unavailable,
     message: Cow::Borrowed("quorate: this member is left behind: its disk hangs, or its store is being repaired"),

@@ -229,17 +229,22 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 	}
 }
 
-// Clients resume a watch only after the code Unavailable. They meet a quarantined member until it withdraws, which it never does here.
-func TestAQuarantinedMemberLetsAWatchTryAgain(t *testing.T) {
+// Clients try another member, and resume their streams, only after the code Unavailable. They meet a quarantined member until it
+// withdraws, which it never does here.
+func TestAQuarantinedMemberLetsClientsTryAgain(t *testing.T) {
 	needsQuorate(t)
 	members, impair := quarantinedFollower(t)
 	members[1].Kill()
 	impair()
 
-	stream, err := pb.NewWatchClient(members[0].Conn()).Watch(within(t))
-	Must(t, err)
-	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "being repaired") {
-		t.Errorf("the watch is refused with %v", err)
+	// Go's client logs in before it opens a stream, so a refused login would end a watch, too.
+	for _, method := range []string{"etcdserverpb.Watch/Watch", "etcdserverpb.Auth/Authenticate", "etcdserverpb.Lease/LeaseKeepAlive",
+		"etcdserverpb.KV/Range", "v3electionpb.Election/Observe"} {
+		// The member refuses a call before it reads the request, so an empty message will do.
+		err := members[0].Conn().Invoke(within(t), "/"+method, &pb.StatusRequest{}, &pb.StatusRequest{})
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "being repaired") {
+			t.Errorf("%s is refused with %v", method, err)
+		}
 	}
 }
 
