@@ -230,11 +230,12 @@ func TestClientsLeaveAMemberThatCannotServe(t *testing.T) {
 }
 
 // Clients try another member, and resume their streams, only after the code Unavailable. They meet a quarantined member until it
-// withdraws, which it never does here.
+// withdraws, which it never does while it runs alone.
 func TestAQuarantinedMemberLetsClientsTryAgain(t *testing.T) {
 	needsQuorate(t)
 	members, impair := quarantinedFollower(t)
 	members[1].Kill()
+	members[2].Kill()
 	impair()
 
 	// Go's client logs in before it opens a stream, so a refused login would end a watch, too.
