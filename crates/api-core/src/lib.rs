@@ -324,8 +324,7 @@ impl Request {
             return Err(NOT_FOR_LEARNERS);
         }
         if self.api.is_quarantined() && !method.has(Property::NoData) {
-            // Clients try another member, and resume their streams, only after the code Unavailable.
-            return Err(write_blocker::APPLY_STALLED);
+            return Err(write_blocker::QUARANTINED);
         }
         Ok(())
     }

@@ -13,7 +13,15 @@ const AUDIT_LOG_FAILED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
-/// The error of a quarantined member. A stalled one gives it to clients that require a leader, and so prefer another member to waiting.
+/// The error of a quarantined member. Clients try another member, and resume their streams, only after the code Unavailable.
+pub(super) const QUARANTINED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed(
+        "quorate: this member is left behind, because its data is corrupt: use another member, and read this one's log",
+    ),
+};
+
+/// The error for a client that requires a leader. Such a client prefers another member to waiting for this one.
 pub(super) const APPLY_STALLED: Status = Status {
     code: Code::Unavailable,
     message: Cow::Borrowed("quorate: this member is left behind: its disk hangs, or its store is being repaired"),

@@ -243,7 +243,7 @@ func TestAQuarantinedMemberLetsClientsTryAgain(t *testing.T) {
 		"etcdserverpb.KV/Range", "v3electionpb.Election/Observe"} {
 		// The member refuses a call before it reads the request, so an empty message will do.
 		err := members[0].Conn().Invoke(within(t), "/"+method, &pb.StatusRequest{}, &pb.StatusRequest{})
-		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "being repaired") {
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "its data is corrupt") {
 			t.Errorf("%s is refused with %v", method, err)
 		}
 	}
