@@ -2,6 +2,7 @@
 //!
 //! It owns the counting in the reports of cargo, go, pytest, Maven and Node; what is run, and in which order, is `steps`.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -83,7 +84,12 @@ pub(crate) fn cargo() -> Command {
 
 /// cargo, as it started us.
 pub(crate) fn plain_cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    builder(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Returns a command for cargo, or for a script that calls it, that finds the same builds current as it would in a shell.
+pub(crate) fn builder(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(root());
 
     // `cargo run` has described this package in variables. The build script of `ring` watches some of them, so a cargo that inherited
@@ -297,6 +303,13 @@ fn conclude(name: &str, mut total: Total, started: Instant, cpu: Option<Duration
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_builder_does_not_inherit_the_description_of_this_package() {
+        let inherits = |mut command: Command| command.arg("CARGO_MANIFEST_DIR").output().unwrap().status.success();
+        assert!(inherits(Command::new("printenv")));
+        assert!(!inherits(builder("printenv")));
+    }
 
     #[test]
     fn reports_of_cargo_and_go_are_counted() {

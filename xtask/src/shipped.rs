@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{required, root, target_dir};
+use crate::run::{builder, required, root, target_dir};
 
 /// The variable that names a directory with the files of `packaging/release`. Without it, the release check builds them.
 pub(crate) const PACKAGES: &str = "QUORATE_PACKAGES";
@@ -31,7 +31,7 @@ fn unpacked() -> PathBuf {
 /// Builds the files unless they were given, and unpacks their program.
 pub(crate) fn provide() -> Result<()> {
     if given().is_none() {
-        required(&mut Command::new(root().join("packaging/release")))?;
+        required(&mut builder(root().join("packaging/release")))?;
     }
 
     let unpack = r#"rm -rf "$1" && dpkg-deb --extract "$0"/quorate_*_amd64.deb "$1""#;
@@ -40,6 +40,6 @@ pub(crate) fn provide() -> Result<()> {
 
 /// Builds only the program for this machine, and returns it.
 pub(crate) fn build_program() -> Result<PathBuf> {
-    required(&mut Command::new(root().join("packaging/build-program")))?;
+    required(&mut builder(root().join("packaging/build-program")))?;
     Ok(root().join("target/pgo/quorate"))
 }
