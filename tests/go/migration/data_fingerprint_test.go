@@ -137,9 +137,12 @@ func TestSeedsOfTheLastReleaseMix(t *testing.T) {
 	}
 	members[1].Install(earlier)
 
-	for _, s := range members {
+	// Two members of this release would raise the feature level alone, so the first quorum must include the older one.
+	for _, s := range members[:2] {
 		s.Start(initial, "new")
 	}
+	members[1].AwaitReady()
+	members[2].Start(initial, "new")
 	for _, s := range members {
 		s.AwaitReady()
 		SameText(t, s.Name, Account(t, s), Account(t, old))
