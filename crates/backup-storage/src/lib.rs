@@ -131,10 +131,10 @@ impl DestinationClient {
     /// Creates the directory of a series that is about to begin, so that the members can tell the destination from a bare mount
     /// point. An object store needs none.
     pub fn create_series(&self, directory: &str) -> Result<(), StorageError> {
-        let name = format!("{directory}/");
-        self.call(
-            |destination| async move { destination.directory.as_ref().map_or(Ok(()), |files| files.prepare(&name)) },
-        )
+        let directory = directory.to_owned();
+        self.call(|destination| async move {
+            destination.directory.as_ref().map_or(Ok(()), |files| files.create_series(&directory))
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Session>> {
@@ -189,14 +189,22 @@ impl DestinationClient {
 impl ObjectStorage for DestinationClient {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         let name = name.to_owned();
-        self.call(|destination| async move {
-            destination.store.put(&destination.new_path(&name)?, bytes.into()).await.map(drop).map_err(write_error)
-        })
+        self.call(|destination| async move { destination.put(&name, bytes).await })
     }
 
     fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
-        let (session, name) = (self.session()?, name.to_owned());
-        Ok(Box::new(MultipartWriter { objects: self, session, name, parts: None, pending: Vec::new() }))
+        let session = self.session()?;
+        let path = session.destination.path(name)?;
+        if let Some(directory) = &session.destination.directory {
+            return Ok(self.close_on_error(directory.create(path.as_ref()))?);
+        }
+        Ok(Box::new(MultipartWriter {
+            objects: self,
+            session,
+            name: name.to_owned(),
+            parts: None,
+            pending: Vec::new(),
+        }))
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
@@ -268,10 +276,13 @@ impl Destination {
         Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| errors::refused(name, &error))
     }
 
-    /// The same for an object that is written.
-    fn new_path(&self, name: &str) -> Result<Path, StorageError> {
-        self.directory.as_ref().map_or(Ok(()), |directory| directory.prepare(name))?;
-        self.path(name)
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
+        let path = self.path(name)?;
+        if let Some(directory) = &self.directory {
+            let mut upload = directory.create(path.as_ref())?;
+            return upload.write(bytes).and_then(|()| upload.finish());
+        }
+        self.store.put(&path, bytes.into()).await.map(drop).map_err(write_error)
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
@@ -329,7 +340,7 @@ impl Destination {
     }
 }
 
-/// A multipart upload.
+/// A multipart upload to an object store.
 struct MultipartWriter<'a> {
     objects: &'a DestinationClient,
     session: Session,
@@ -353,7 +364,7 @@ impl MultipartWriter<'_> {
         let (parts, sent) = self.run(async move {
             let mut parts = match begun {
                 Some(parts) => parts,
-                None => destination.store.put_multipart(&destination.new_path(&name)?).await.map_err(write_error)?,
+                None => destination.store.put_multipart(&destination.path(&name)?).await.map_err(write_error)?,
             };
             let sent = parts.put_part(part.into()).await.map_err(write_error);
             Ok((parts, sent))
