@@ -130,11 +130,25 @@ impl Directory {
         self.prepare(&format!("{directory}/")).map(drop)
     }
 
-    /// Begins to write an object.
-    pub(crate) fn create(&self, name: &str) -> Result<Box<dyn Upload>, StorageError> {
+    /// Writes a whole object, which may be the first of its series.
+    pub(crate) fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
+        let mut upload = self.create(name, || self.prepare(name))?;
+        upload.write(bytes).and_then(|()| upload.finish())
+    }
+
+    /// Begins a copy of the store. That follows the manifest, so a directory that lacks the series is not the destination.
+    pub(crate) fn begin(&self, name: &str) -> Result<Box<dyn Upload>, StorageError> {
+        self.create(name, || self.open_for_change().map(|(root, _)| root))
+    }
+
+    fn create(
+        &self,
+        name: &str,
+        open: impl Fn() -> Result<Handle, StorageError>,
+    ) -> Result<Box<dyn Upload>, StorageError> {
         let mut attempts = 1;
         loop {
-            let root = self.prepare(name)?;
+            let root = open()?;
             let mut parents = name.match_indices('/').skip(1).map(|(end, _)| &name[..end]);
             match parents.try_for_each(|parent| root.create_directory(parent, 0o777)).and_then(|()| root.stage(name)) {
                 Ok(file) => return Ok(Box::new(FileUpload { file, path: self.root.join(name) })),
@@ -278,7 +292,7 @@ mod tests {
         let (existing, name) = (directory(Contents::Backup), format!("{SERIES}/manifest"));
         let calls = || {
             let (read, listed) = (existing.get(&name).map(drop), existing.list("", Forbidden::Fail).map(drop));
-            [read, listed, existing.create(&name).map(drop), existing.remove(&[])]
+            [read, listed, existing.put(&name, Bytes::new()), existing.remove(&[])]
         };
         assert!(calls().iter().all(|outcome| matches!(outcome, Err(StorageError::NoBackup { .. }))));
 
@@ -291,9 +305,11 @@ mod tests {
     fn writers_of_one_object_do_not_mix_and_leave_nothing_behind() {
         let root = tempfile::tempdir().unwrap();
         let directory = open(root.path(), Contents::MayBeEmpty);
-        let name = format!("{SERIES}/log/1");
+        let name = format!("{SERIES}/base/1");
+        assert!(directory.begin(&name).is_err(), "a copy does not create its series");
+        directory.create_series(SERIES).unwrap();
         let begin = |text: &'static str| {
-            let mut upload = directory.create(&name).unwrap();
+            let mut upload = directory.begin(&name).unwrap();
             upload.write(text.into()).unwrap();
             upload
         };

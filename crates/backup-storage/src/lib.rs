@@ -196,7 +196,7 @@ impl ObjectStorage for DestinationClient {
         let session = self.session()?;
         let path = session.destination.path(name)?;
         if let Some(directory) = &session.destination.directory {
-            return Ok(self.close_on_error(directory.create(path.as_ref()))?);
+            return self.close_on_error(directory.begin(path.as_ref()));
         }
         Ok(Box::new(MultipartWriter {
             objects: self,
@@ -279,8 +279,7 @@ impl Destination {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         let path = self.path(name)?;
         if let Some(directory) = &self.directory {
-            let mut upload = directory.create(path.as_ref())?;
-            return upload.write(bytes).and_then(|()| upload.finish());
+            return directory.put(path.as_ref(), bytes);
         }
         self.store.put(&path, bytes.into()).await.map(drop).map_err(write_error)
     }
