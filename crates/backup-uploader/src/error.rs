@@ -85,7 +85,7 @@ pub enum DestinationError {
     /// The preflight check could not be proposed.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// Another preflight check has replaced this one.
+    /// Another preflight check has replaced this one, or the backup has changed during it.
     #[error("another backup is being started at the same time")]
     Replaced,
     /// The destination cannot be listed, or a notice in it cannot be read or withdrawn.

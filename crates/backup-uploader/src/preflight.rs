@@ -21,25 +21,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member ignores a check that is older than this, as it may find one when it starts, s.
 const AGE_S_MAX: i64 = 60;
 
-/// The pause before a replaced check is repeated. The other check is over by then, since members take part within a second.
-const REPLACED_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a check was replaced. The other check is over by then, since members take part within a second.
+pub(super) const REPLACED_PAUSE: Duration = Duration::from_secs(2);
 
-/// Runs the check, and returns when all connected members have reported. An error is a failure of this member.
+/// Runs the check, and returns when all connected members have reported. An error is a failure of this member, or says that another
+/// check has replaced this one.
 pub(super) async fn run_on_all_members(
     backup: &BackupService,
     url: &str,
     directory: String,
 ) -> Result<PreflightReports, DestinationError> {
-    let outcome = attempt(backup, url, directory.clone()).await;
-    // A leader that follows its flag may begin a check of its own at the same time.
-    if !matches!(outcome, Err(DestinationError::Replaced)) {
-        return outcome;
-    }
-    tokio::time::sleep(REPLACED_PAUSE).await;
-    attempt(backup, url, directory).await
-}
-
-async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result<PreflightReports, DestinationError> {
     let (id, unix_s) = (rand::random::<u64>().max(1), backup.handle.unix_s());
     let preflight = BackupPreflight { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
     with_storage(&preflight, preflight::begin).await?;

@@ -3,6 +3,7 @@
 //! `series_rules` decides. This module runs the preflight checks, lists the destination and waits.
 
 use super::error::{DestinationError, SeriesError, Shortfall};
+use super::preflight::REPLACED_PAUSE;
 use super::series_rules::{self, Start, StopStep, common_key, successor, unchecked_members, with_first_key};
 use super::{BackupService, POLL_INTERVAL, preflight};
 use quorate_backup::catalog::{self, StoredSeries};
@@ -24,6 +25,9 @@ const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which `stop` polls the upload's progress.
 const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Of several starts at the same time, one succeeds in each attempt. A playbook may run one on each member.
+const START_ATTEMPTS: u32 = 7;
+
 /// The pause after the destination of `--quorate-backup-to` has failed its preflight check.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
@@ -43,7 +47,18 @@ fn new_series_id() -> u64 {
 
 /// Returns the series for `ctl backup start`.
 pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
+    for _ in 1..START_ATTEMPTS {
+        match attempt_start(backup, request.clone()).await {
+            Err(SeriesError::OwnCheckFailed(DestinationError::Replaced)) => tokio::time::sleep(REPLACED_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+    attempt_start(backup, request).await
+}
+
+async fn attempt_start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
     let state = backup.handle.reader().backup().state;
+    let last = state.series.clone();
     let start = Start::new(state, request, &backup.settings.to, new_series_id(), backup.handle.unix_s())?;
     if let Some(series) = start.retention_change() {
         return Ok((series, None));
@@ -70,6 +85,12 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
     }
     if !start.expects_backup() {
         create(&series).await.map_err(SeriesError::OwnCheckFailed)?;
+    }
+
+    // A series that has begun meanwhile would be taken for another cluster's, by this start and by every restore.
+    backup.handle.read_barrier().await?;
+    if backup.handle.reader().backup().state.series != last {
+        return Err(SeriesError::OwnCheckFailed(DestinationError::Replaced));
     }
     Ok((series, unchecked_members(&reports)))
 }
@@ -189,6 +210,11 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
         // status and the metrics show the problem.
         let outcome = preflight::run_on_all_members(backup, url, names::directory(&series)).await;
         let problem = match &outcome {
+            // A client is starting the backup, which takes precedence.
+            Err(DestinationError::Replaced) => {
+                tokio::time::sleep(REPLACED_PAUSE).await;
+                return Ok(());
+            }
             Ok(reports) => common_key(reports).err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         };

@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	. "quorate/tests/fixtures"
@@ -75,6 +76,26 @@ func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 	old.AwaitLog(flagOverruled)
 	p.write(old, "later")
 	p.expect(p.value(), 0, "later")
+}
+
+// A playbook runs its command on every machine at the same time.
+func TestStartsOnAllMembersBeginOneSeries(t *testing.T) {
+	p := newPlace(t)
+	c := StartCluster(t, Programs(t).Server, 3)
+	for round, value := range []string{"first", "after a stop"} {
+		var starts sync.WaitGroup
+		for _, s := range c.Members {
+			starts.Go(func() { p.expect(p.ctl(s, "backup", "start", p.path), 0, "running since") })
+		}
+		starts.Wait()
+
+		p.write(c.Members[0], value)
+		p.expect(p.value(), 0, value)
+		if list := p.backup("list"); strings.Count(list.Stdout, "any moment from") != round+1 {
+			t.Errorf("%+v", list)
+		}
+		p.expect(p.ctl(c.Members[0], "backup", "stop"), 0, "")
+	}
 }
 
 const flagOverruled = "the cluster has followed another member's --quorate-backup-to; this member's flag has no effect until its next start"
