@@ -126,8 +126,10 @@ impl Directory {
         Ok(root)
     }
 
+    /// The series gets an empty `log`. Otherwise its directory would be removed with the next test object in it.
     pub(crate) fn create_series(&self, directory: &str) -> Result<(), StorageError> {
-        self.prepare(&format!("{directory}/")).map(drop)
+        let log = format!("{directory}/log");
+        self.prepare(&log)?.create_directory(&log, 0o777).map_err(|error| self.failed("cannot write", &log, &error))
     }
 
     /// Writes a whole object, which may be the first of its series.
@@ -299,6 +301,21 @@ mod tests {
         directory(Contents::MayBeEmpty).create_series(SERIES).unwrap();
         assert!(calls().iter().all(Result::is_ok));
         fs::remove_dir_all(&root).unwrap();
+    }
+
+    #[test]
+    fn a_test_object_takes_its_series_along_only_if_that_has_not_begun() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, name) = (open(root.path(), Contents::MayBeEmpty), format!("{SERIES}/trial/1"));
+        let survives = || {
+            directory.put(&name, Bytes::new()).unwrap();
+            directory.remove(std::slice::from_ref(&name)).unwrap();
+            root.path().join(SERIES).exists()
+        };
+
+        assert!(!survives());
+        directory.create_series(SERIES).unwrap();
+        assert!(survives());
     }
 
     #[test]

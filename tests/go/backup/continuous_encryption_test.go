@@ -177,3 +177,15 @@ func TestTheKeyChangesWhenTheLastMemberHasTheNewOne(t *testing.T) {
 	p.write(c.Leader(), "after")
 	p.expect(p.value("--key-file", newer), 0, "after")
 }
+
+func TestTheKeyAndTheDestinationChangeInOneRestart(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server, "--quorate-backup-to", t.TempDir(), "--quorate-backup-key-file", keyFile(t, "a"))
+	p.write(s, "before")
+
+	newer := keyFile(t, "b")
+	restart(s, "--quorate-backup-to", p.path, "--quorate-backup-key-file", newer)
+	s.AwaitLog("the backup continues with the members' new key")
+	p.write(s, "after")
+	p.expect(p.value("--key-file", newer), 0, "after")
+}
