@@ -9,7 +9,7 @@ use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 /// The member's uploader, as request handlers see it.
 pub trait BackupControl: Send + Sync {
     /// Checks a request to start or stop the backup. Returns the series to propose, and a warning if the request could be
-    /// met only in part.
+    /// met only in part. Fails with `Aborted` if another start comes between.
     fn prepare(&self, request: BackupRequest) -> BoxFuture<'_, Result<(BackupSeries, Option<String>), Status>>;
 
     /// Makes the uploader notice a changed series at once.

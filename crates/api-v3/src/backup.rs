@@ -8,18 +8,20 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, BackupState};
+use std::time::Duration;
+
+/// Of several starts at the same time, one succeeds in each attempt. A playbook may run one on each member.
+const START_ATTEMPTS: u32 = 7;
+/// The pause after another start came between. Its check is over by then, since members take part within a second.
+const START_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<Bytes, Status> {
     let handle = call.member();
     handle.read_barrier().await?;
     let action = request.action();
-    // A change of the backup is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
     let warning = match action {
         Action::Status => None,
-        Action::Start | Action::Stop => {
-            let finished = tokio::spawn(start_or_stop(call.clone(), request)).await;
-            finished.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))??
-        }
+        Action::Start | Action::Stop => change(call, request).await?,
     };
 
     let view = handle.reader().backup();
@@ -37,6 +39,20 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     }
     let state = Some(BackupState { series, mark, ..BackupState::default() });
     Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s, warnings }))
+}
+
+/// An attempt is finished even if its client gives up, so that it removes its test objects. No further one follows then, because it
+/// would overrule the command that came between.
+async fn change(call: &Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
+    let mut attempts = 1;
+    loop {
+        let finished = tokio::spawn(start_or_stop(call.clone(), request.clone())).await;
+        match finished.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))? {
+            Err(status) if status.code == Code::Aborted && attempts < START_ATTEMPTS => attempts += 1,
+            outcome => return outcome,
+        }
+        tokio::time::sleep(START_PAUSE).await;
+    }
 }
 
 /// Starts or stops the backup. Returns a warning if the request could be met only in part.

@@ -21,9 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member ignores a check that is older than this, as it may find one when it starts, s.
 const AGE_S_MAX: i64 = 60;
 
-/// The pause after a check was replaced. The other check is over by then, since members take part within a second.
-pub(super) const REPLACED_PAUSE: Duration = Duration::from_secs(2);
-
 /// Runs the check, and returns when all connected members have reported. An error is a failure of this member, or says that another
 /// check has replaced this one.
 pub(super) async fn run_on_all_members(

@@ -3,7 +3,6 @@
 //! `series_rules` decides. This module runs the preflight checks, lists the destination and waits.
 
 use super::error::{DestinationError, SeriesError, Shortfall};
-use super::preflight::REPLACED_PAUSE;
 use super::series_rules::{self, Start, StopStep, common_key, successor, unchecked_members, with_first_key};
 use super::{BackupService, POLL_INTERVAL, preflight};
 use quorate_backup::catalog::{self, StoredSeries};
@@ -25,10 +24,7 @@ const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which `stop` polls the upload's progress.
 const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Of several starts at the same time, one succeeds in each attempt. A playbook may run one on each member.
-const START_ATTEMPTS: u32 = 7;
-
-/// The pause after the destination of `--quorate-backup-to` has failed its preflight check.
+/// The pause after the destination of `--quorate-backup-to` has failed its preflight check, or has given way to a client.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// The pause after an attempt to change the backup's key, which fails while the members' keys differ.
@@ -45,18 +41,8 @@ fn new_series_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-/// Returns the series for `ctl backup start`.
+/// Returns the series for `ctl backup start`. Fails with [`DestinationError::Replaced`] if another start comes between.
 pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
-    for _ in 1..START_ATTEMPTS {
-        match attempt_start(backup, request.clone()).await {
-            Err(SeriesError::OwnCheckFailed(DestinationError::Replaced)) => tokio::time::sleep(REPLACED_PAUSE).await,
-            outcome => return outcome,
-        }
-    }
-    attempt_start(backup, request).await
-}
-
-async fn attempt_start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
     let state = backup.handle.reader().backup().state;
     let last = state.series.clone();
     let start = Start::new(state, request, &backup.settings.to, new_series_id(), backup.handle.unix_s())?;
@@ -212,7 +198,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
         let problem = match &outcome {
             // A client is starting the backup, which takes precedence.
             Err(DestinationError::Replaced) => {
-                tokio::time::sleep(REPLACED_PAUSE).await;
+                tokio::time::sleep(MOVE_RETRY_PAUSE).await;
                 return Ok(());
             }
             Ok(reports) => common_key(reports).err().map(|error| error.to_string()),

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use quorate_api_core::BackupControl;
-use quorate_backup_uploader::{BackupService, SeriesError, start, stop};
+use quorate_backup_uploader::{BackupService, DestinationError, SeriesError, start, stop};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
@@ -20,6 +20,9 @@ impl BackupControl for UploaderControl {
             let (series, shortfall) = prepared.map_err(|error| match error {
                 SeriesError::Call(error) => error.into(),
                 SeriesError::NoDestination => Status::new(Code::InvalidArgument, format!("quorate: {error}")),
+                SeriesError::OwnCheckFailed(error @ DestinationError::Replaced) => {
+                    Status::new(Code::Aborted, format!("quorate: {error}"))
+                }
                 _ => Status::new(Code::FailedPrecondition, format!("quorate: {error}")),
             })?;
             Ok((series, shortfall.map(|shortfall| shortfall.to_string())))

@@ -4,9 +4,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	. "quorate/tests/fixtures"
@@ -76,6 +78,40 @@ func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 	old.AwaitLog(flagOverruled)
 	p.write(old, "later")
 	p.expect(p.value(), 0, "later")
+}
+
+func TestAStartThatWasGivenUpDoesNotOverruleTheNext(t *testing.T) {
+	p := newPlace(t)
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, slow, wrong := c.Leader(), c.Followers()[0], t.TempDir()
+	awaitCheck := func(path string) {
+		Eventually(t, noticeLimit, "a check of "+path, func() error {
+			if names, err := os.ReadDir(path); len(names) == 0 {
+				return Wanted("it is empty: %v", err)
+			}
+			return nil
+		})
+	}
+
+	// Both checks wait for the frozen member.
+	slow.Pause()
+	first := exec.Command(p.quorate, "ctl", "--endpoints", leader.ClientURL, "backup", "start", wrong)
+	Must(t, first.Start())
+	awaitCheck(wrong)
+	first.Process.Kill()
+	first.Wait()
+
+	var second sync.WaitGroup
+	second.Go(func() { p.ctl(leader, "backup", "start", p.path) })
+	awaitCheck(p.path)
+	slow.Signal(syscall.SIGCONT)
+	second.Wait()
+
+	// These uploads take longer than the pause between two attempts of a start.
+	for _, value := range []string{"one", "two", "three"} {
+		p.write(leader, value)
+	}
+	p.expect(p.value(), 0, "three")
 }
 
 // A playbook runs its command on every machine at the same time.
