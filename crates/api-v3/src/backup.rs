@@ -21,7 +21,7 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     let action = request.action();
     let warning = match action {
         Action::Status => None,
-        Action::Start | Action::Stop => change(call, request).await?,
+        Action::Start | Action::Stop => start_or_stop(call, request).await?,
     };
 
     let view = handle.reader().backup();
@@ -41,25 +41,22 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s, warnings }))
 }
 
-/// An attempt is finished even if its client gives up, so that it removes its test objects. No further one follows then, because it
-/// would overrule the command that came between.
-async fn change(call: &Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
+/// Starts or stops the backup. Returns a warning if the request could be met only in part.
+async fn start_or_stop(call: &Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
     let mut attempts = 1;
-    loop {
-        let finished = tokio::spawn(start_or_stop(call.clone(), request.clone())).await;
-        match finished.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))? {
+    let (series, warning) = loop {
+        // The check runs to its end even if the client gives up, so that it removes its test objects. Nothing is proposed then,
+        // because that could overrule the client's next command.
+        let (call, request) = (call.clone(), request.clone());
+        let prepared = tokio::spawn(async move { call.backup().prepare(request).await }).await;
+        match prepared.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))? {
             Err(status) if status.code == Code::Aborted && attempts < START_ATTEMPTS => attempts += 1,
-            outcome => return outcome,
+            outcome => break outcome?,
         }
         tokio::time::sleep(START_PAUSE).await;
-    }
-}
+    };
 
-/// Starts or stops the backup. Returns a warning if the request could be met only in part.
-async fn start_or_stop(call: Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
-    let backup = call.backup();
-    let (series, warning) = backup.prepare(request).await?;
     call.propose(Operation::BackupSeries(Box::new(series))).await?;
-    backup.wake();
+    call.backup().wake();
     Ok(warning)
 }

@@ -5,6 +5,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -80,31 +81,48 @@ func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
 	p.expect(p.value(), 0, "later")
 }
 
+// awaitPath waits until a path matches the pattern.
+func awaitPath(t *testing.T, pattern ...string) {
+	t.Helper()
+	Eventually(t, noticeLimit, filepath.Join(pattern...), func() error {
+		if found, err := filepath.Glob(filepath.Join(pattern...)); len(found) == 0 {
+			return Wanted("no match: %v", err)
+		}
+		return nil
+	})
+}
+
+// giveUpStart ends the client of a start whose check waits for a paused member. It returns the leader and that member.
+func (p *place) giveUpStart(c *Cluster, path string) (leader, paused *Server) {
+	leader, paused = c.Leader(), c.Followers()[0]
+	paused.Pause()
+	start := exec.Command(p.quorate, "ctl", "--endpoints", leader.ClientURL, "backup", "start", path)
+	Must(p.t, start.Start())
+	awaitPath(p.t, path, "*")
+	start.Process.Kill()
+	start.Wait()
+	return leader, paused
+}
+
+func TestAStartThatWasGivenUpDoesNotOverruleAStop(t *testing.T) {
+	p := newPlace(t)
+	leader, paused := p.giveUpStart(StartCluster(t, Programs(t).Server, 3), p.path)
+	p.ctl(leader, "backup", "stop")
+	paused.Signal(syscall.SIGCONT)
+
+	// This directory is the check's last step, so a series would be in the log before the put.
+	awaitPath(t, p.path, "*", "log")
+	PutKey(t, leader, "k", "later")
+	p.expect(p.ctl(leader, "backup", "stop"), 1, "no backup is running")
+}
+
 func TestAStartThatWasGivenUpDoesNotOverruleTheNext(t *testing.T) {
 	p := newPlace(t)
-	c := StartCluster(t, Programs(t).Server, 3)
-	leader, slow, wrong := c.Leader(), c.Followers()[0], t.TempDir()
-	awaitCheck := func(path string) {
-		Eventually(t, noticeLimit, "a check of "+path, func() error {
-			if names, err := os.ReadDir(path); len(names) == 0 {
-				return Wanted("it is empty: %v", err)
-			}
-			return nil
-		})
-	}
-
-	// Both checks wait for the frozen member.
-	slow.Pause()
-	first := exec.Command(p.quorate, "ctl", "--endpoints", leader.ClientURL, "backup", "start", wrong)
-	Must(t, first.Start())
-	awaitCheck(wrong)
-	first.Process.Kill()
-	first.Wait()
-
+	leader, paused := p.giveUpStart(StartCluster(t, Programs(t).Server, 3), t.TempDir())
 	var second sync.WaitGroup
 	second.Go(func() { p.ctl(leader, "backup", "start", p.path) })
-	awaitCheck(p.path)
-	slow.Signal(syscall.SIGCONT)
+	awaitPath(t, p.path, "*")
+	paused.Signal(syscall.SIGCONT)
 	second.Wait()
 
 	// These uploads take longer than the pause between two attempts of a start.
