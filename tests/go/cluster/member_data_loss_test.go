@@ -49,18 +49,22 @@ func TestAMemberThatTookPartAndLostItsDataIsRefused(t *testing.T) {
 func TestAnOlderFolderIsRefused(t *testing.T) {
 	t.Parallel()
 	c := start(t)
-	returned := c.Followers()[0]
+	followers := c.Followers()
+	returned, other := followers[0], followers[1]
 	returned.Signal(syscall.SIGTERM)
 	returned.AwaitExit(ReadyLimit)
 	older := filepath.Join(t.TempDir(), "older")
 	Must(t, os.CopyFS(older, os.DirFS(returned.DataDir)))
 	c.Start(returned)
 	returned.AwaitReady()
+
+	// The write needs this member's acknowledgement. It is too large for the leader's first append to a member that returns, which
+	// could refill the log before a heartbeat shows the loss.
 	client := Client(t, c.Leader())
-	for n := range 100 {
-		_, err := client.Put(within(t), fmt.Sprintf("k%d", n), "v")
-		Must(t, err)
-	}
+	other.Pause()
+	_, err := client.Put(within(t), "k", strings.Repeat("v", 64<<10))
+	other.Signal(syscall.SIGCONT)
+	Must(t, err)
 	equal(t, c)
 	returned.Kill()
 	Must(t, os.RemoveAll(returned.DataDir))
