@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -27,99 +26,6 @@ func TestARollbackBringsBackAValueOfTheLargestSize(t *testing.T) {
 	p.expect(p.ctl(s, "del", "app/", "--prefix"), 0, "2")
 	p.expect(p.ctl(s, "rollback", "app/", "--to", fmt.Sprint(good)), 0, "Rolled back 2 keys")
 	p.expect(p.ctl(s, "get", "app/a"), 0, large)
-}
-
-// deleteAmongWrites deletes the prefix "web/", and then writes there again. It returns the revision of the deletion.
-func deleteAmongWrites(p *place, s *Server) int64 {
-	PutKey(p.t, s, "web/lost", "old")
-	deletion := PutKey(p.t, s, "web/rewritten", "old") + 1
-	p.expect(p.ctl(s, "del", "web/", "--prefix"), 0, "2")
-	PutKey(p.t, s, "web/rewritten", "new")
-	PutKey(p.t, s, "web/created", "new")
-	return deletion
-}
-
-func undoOnly(p *place, s *Server, deletion int64, flags ...string) {
-	line := append([]string{"rollback", "web/", fmt.Sprint("--undo=", deletion)}, flags...)
-	p.expect(p.ctl(s, line...), 0, `keep    "web/rewritten"`)
-	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/created\nnew\nweb/lost\nold\nweb/rewritten\nnew\n")
-}
-
-func TestADeletionThatWasCompactedIsUndoneWithoutTheLaterWrites(t *testing.T) {
-	p := newPlace(t)
-	s := Single(t, Programs(t).Server)
-	p.start(s)
-	deletion := deleteAmongWrites(p, s)
-	p.expect(p.ctl(s, "compaction", p.write(s, "later")), 0, "compacted")
-
-	undoOnly(p, s, deletion, "--backup", p.path)
-}
-
-func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
-	p := newPlace(t)
-	s := Single(t, Programs(t).Server)
-	deletion := deleteAmongWrites(p, s)
-
-	got := p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", deletion-1))
-	p.expect(got, 0, "undoes the later writes of 2 keys")
-	flags := regexp.MustCompile(`with (--undo=\d+)`).FindStringSubmatch(got.Stderr)
-	if flags == nil {
-		t.Fatal(got.Stderr)
-	}
-	p.expect(p.ctl(s, "rollback", "web/", flags[1]), 0, "Rolled back 3 keys")
-	undoOnly(p, s, deletion)
-}
-
-func TestAMistakeAmongGoodWritesIsUndoneRevisionByRevision(t *testing.T) {
-	p := newPlace(t)
-	s := Single(t, Programs(t).Server)
-	PutKey(t, s, "web/a", "old")
-	PutKey(t, s, "web/b", "old")
-	bad := []int64{PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "bad")}
-	PutKey(t, s, "web/a", "good")
-	PutKey(t, s, "web/c", "good")
-	bad = append(bad, PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "worse"))
-
-	for _, revision := range slices.Backward(bad) {
-		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", revision)), 0, "to write")
-	}
-	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/a\ngood\nweb/b\nold\nweb/c\ngood\n")
-}
-
-func TestUndoTakesOneRevisionOrARangeAndNoOtherPoint(t *testing.T) {
-	p := newPlace(t)
-	s := Single(t, Programs(t).Server)
-	for _, key := range []string{"web/2", "web/3", "web/4", "web/5"} {
-		PutKey(t, s, key, "")
-	}
-
-	for _, value := range []string{"0", "1", "-3", "3-", "4-3", "3,4", "10m ago"} {
-		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 128, "--undo takes")
-	}
-	p.expect(p.ctl(s, "rollback", "web/", "--undo=4", "--to=2"), 128, "give either")
-	p.expect(p.ctl(s, "rollback", "web/", "--undo=3", "--undo=4"), 128, "newest first")
-	p.expect(p.ctl(s, "rollback", "web/"), 128, "give either")
-	for _, value := range []string{"6", "5-6"} {
-		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 1, "future revision")
-	}
-
-	p.expect(p.ctl(s, "rollback", "web/", "--undo=3-4"), 0, "Rolled back 2 keys")
-	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/2\n\nweb/5\n")
-}
-
-func TestUndoTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
-	p := newPlace(t)
-	other := Single(t, Programs(t).Server)
-	p.start(other)
-	deletion := deleteAmongWrites(p, other)
-	p.write(other, "uploaded")
-	series := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(other, 0, "Order:"))[1]
-
-	s := Single(t, Programs(t).Server)
-	for _, key := range []string{"web/created", "web/rewritten", "elsewhere"} {
-		PutKey(t, s, key, "new")
-	}
-	undoOnly(p, s, deletion, "--backup", p.path, "--backup-order", series)
 }
 
 func TestARollbackSkipsAKeyThatChangesWhileItRuns(t *testing.T) {

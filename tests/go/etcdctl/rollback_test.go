@@ -92,12 +92,14 @@ func TestRollback(t *testing.T) {
 			lines := strings.SplitAfter(shown, "\n")
 			expect(strings.Join(lines[:3], ""), "change  \"config/a\": \"2\\nline\" -> \"1\"\nrestore \"config/b\": \"1\"\ndelete  \"config/c\": \""+
 				strings.Repeat("x", 64)+"\"... (100 bytes)\n")
-			end := fmt.Sprintf("303 keys to write for revision %d%%s.\nLeft as they are, because on leases: 1 key.\n", good)
+			const skipped = "skip    \"config/worker\": is or was on a lease\n"
+			const left = "Left as they are, because on leases: 1 key. Restart a program that does not write its keys again by itself.\n"
+			end := fmt.Sprintf("303 keys to write for revision %d%%s.\n%s", good, left)
 			beforeHint := func(text string) string {
 				before, _, _ := strings.Cut(text, "Besides restoring deleted keys")
 				return before
 			}
-			expect(beforeHint(strings.Join(lines[303:], "")), fmt.Sprintf(end, "; nothing was written"))
+			expect(beforeHint(strings.Join(lines[303:], "")), skipped+fmt.Sprintf(end, "; nothing was written"))
 			expect(ctl("get", "config/a", "--print-value-only"), "2\nline\n")
 
 			written := beforeHint(ctl("rollback", "config/", to))
@@ -116,7 +118,7 @@ func TestRollback(t *testing.T) {
 			}
 			expect(strings.Join(values(now), "\n"), strings.Join(values(then), "\n"))
 			expect(ctl("get", "other", "--print-value-only"), "2\n")
-			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
+			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n%s0 keys to write for revision %d.\n%s", skipped, good, left))
 
 			// A key that has changed after the mistake is kept.
 			deleted, err := client.Delete(t.Context(), "config/many/", clientv3.WithPrefix())

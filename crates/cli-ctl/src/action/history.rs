@@ -47,7 +47,12 @@ pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
         Err(CallError { code: Code::Unimplemented, .. }) => by_watch(client, &key).await?,
         history => history?,
     };
-    if printer.format == Format::Simple && history.versions.is_empty() && history.compact_revision > 0 {
+    let needs_advice = printer.format == Format::Simple && history.versions.is_empty();
+    if needs_advice && key.ends_with(b"/") {
+        eprintln!(
+            "history takes one key. `quorate ctl watch PREFIX --prefix --rev=N -w fields` lists the changes of a prefix."
+        );
+    } else if needs_advice && history.compact_revision > 0 {
         let revision = history.compact_revision;
         eprintln!(
             "No change since the compaction at revision {revision}. For earlier ones, see the audit log or --backup."

@@ -69,13 +69,13 @@ fn revision_in(answer: StatusQueryReply) -> Result<i64, Failure> {
     let message = match answer {
         StatusQueryReply { revision: revision @ 1.., .. } => return Ok(revision),
         StatusQueryReply { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
-            "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
+            "the cluster no longer has exact timestamps for that period. Specify {} or {}, or let `get` or `rollback` read a backup (--backup=URL)",
             format_time(earlier),
             format_time(later)
         ),
         StatusQueryReply { oldest_unix_s: oldest @ 1.., .. } => {
             format!(
-                "the oldest revision whose time is known is from {}. Specify a later time, or use a backup (--backup=URL)",
+                "the oldest revision whose time is known is from {}. Specify a later time, or let `get` or `rollback` read a backup (--backup=URL)",
                 Timestamp::of_unix_s(oldest).for_line()
             )
         }

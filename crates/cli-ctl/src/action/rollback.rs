@@ -6,14 +6,18 @@
 
 mod comparison;
 mod difference;
+mod events;
 mod hazards;
 mod kubernetes;
+mod mistakes;
 mod order;
 mod quota;
 mod refusal;
+mod revisions;
 mod selection;
 mod write;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +29,8 @@ use self::difference::{Difference, vanished};
 use self::kubernetes::{is_being_deleted, is_object, is_service};
 use self::order::Step;
 use self::refusal::{CONTROLLERS_STOPPED, Refusal};
+use self::revisions::Revisions;
+pub(super) use self::revisions::undo_list;
 use self::selection::Selection;
 use self::write::{WriteProgress, commit};
 use super::change::{Change, shows_values};
@@ -32,7 +38,7 @@ use super::only_cluster::ensure_cluster;
 use super::revision::{point, revision_of, time_of};
 use crate::client::Client;
 use crate::invocation::Invocation;
-use quorate_backup::restore_plan::format_time;
+use quorate_backup::restore_plan::{RestorePlan, format_time};
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::{Format, write_out};
@@ -55,36 +61,39 @@ const KEEP_STOPPED: &str =
 /// `rollback`
 pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
     let selections = Selection::read_all(&invocation.values)?;
-    let (point, last_undone) = match (invocation.values.given("to"), invocation.values.given("undo")) {
-        (Some(to), None) => (point(to)?, None),
-        (None, Some(undo)) => undone_revisions(undo).map(|(first, last)| (Point::Revision(first - 1), Some(last)))?,
+    let (point, undone) = match (invocation.values.given("to"), invocation.values.is_given("undo")) {
+        (Some(to), false) => (point(to)?, None),
+        (None, true) => {
+            let undone = Revisions::read(invocation.values.each("undo"))?;
+            (Point::Revision(undone.first() - 1), Some(Arc::new(undone)))
+        }
         _ => return Err(Failure::arguments("give either --undo=REVISION, or --to with a revision or a time")),
     };
     let is_dry_run = invocation.values.is_set("dry-run");
     let (mut client, printer) = invocation.client().await?;
     ensure_cluster(&mut client, &invocation.values).await?;
 
-    let (revision, mut earlier) = match invocation.values.text("backup") {
+    let (Origin { revision, description, backup }, mut earlier) = match invocation.values.text("backup") {
         "" => from_cluster(&mut client, point).await?,
-        _ => from_backup(&invocation, &mut client, point, "The values are those").await?,
+        _ => from_backup(&invocation, &mut client, point).await?,
     };
 
-    // A backup may be that of another timeline, whose revisions mean something else. So both points come from one source.
-    let mut left = match (last_undone, &earlier) {
-        (None, _) => None,
-        (Some(last), State::Cluster { .. }) => Some(State::Cluster { revision: last }),
-        (Some(last), _) => {
-            Some(from_backup(&invocation, &mut client, Point::Revision(last), "The changes end with those").await?.1)
-        }
-    };
     let (mut difference, mut present) = (Difference::default(), State::Cluster { revision: 0 });
-    for selection in &selections {
-        match &mut left {
-            Some(left) => difference.read(&mut client, selection, &mut earlier, left, Some(&mut present)).await?,
-            None => difference.read(&mut client, selection, &mut earlier, &mut present, None).await?,
+    if let Some(undone) = &undone {
+        let mistakes = match backup {
+            Some(plan) => events::from_backup(&invocation.values, plan, &selections, undone).await?,
+            None => events::from_cluster(&mut client, &selections, undone).await?,
+        };
+        eprintln!("The writes to undo came after {description}.");
+        for (selection, mistakes) in selections.iter().zip(mistakes) {
+            difference.undo(&mut client, selection, mistakes, &mut earlier, &mut present).await?;
+        }
+    } else {
+        eprintln!("The values are those of {description}.");
+        for selection in &selections {
+            difference.compare(&mut client, selection, &mut earlier, &mut present).await?;
         }
     }
-    drop(left);
 
     let mut refusal = Refusal::new(&invocation.values);
     hazards::find(&mut client, &difference, (&mut earlier, &mut present), &mut refusal).await?;
@@ -98,11 +107,12 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
     steps.retain(|step| writes && !step.is_empty());
 
     let (is_json, shows_values) = (printer.format == Format::Json, shows_values(&invocation.values));
+    let target = undone.is_none().then_some(revision);
     if !is_json {
-        write_out(plan_text(&difference, revision, !writes, shows_values).as_bytes())?;
+        write_out(plan_text(&difference, target, !writes, shows_values).as_bytes())?;
     } else if writes {
         // The JSON comes only after the writes, and an interrupted command must have said what it was writing.
-        eprint!("{}", plan_text(&difference, revision, is_dry_run, false));
+        eprint!("{}", plan_text(&difference, target, is_dry_run, false));
     }
 
     let mut progress = WriteProgress::default();
@@ -122,7 +132,7 @@ pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> 
             (counted(progress.keys.len() as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
         write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     }
-    if last_undone.is_none()
+    if undone.is_none()
         && (is_dry_run || !progress.keys.is_empty())
         && !invocation.values.is_given("kubernetes-namespace")
     {
@@ -184,17 +194,34 @@ async fn find_vanished(client: &mut Client, steps: &[Step], progress: &mut Write
     Ok(())
 }
 
-fn plan_text(difference: &Difference, revision: i64, is_dry_run: bool, shows_values: bool) -> String {
+/// `target` is the revision of `--to`.
+fn plan_text(difference: &Difference, target: Option<i64>, is_dry_run: bool, shows_values: bool) -> String {
     let lines: String = difference.changes().map(|change| change.line(RESTORE, shows_values)).collect();
-    let left = match difference.on_leases.len() {
-        0 => String::new(),
-        count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
+    let kept_line = |(key, later): (&Bytes, &Vec<i64>)| match later.is_empty() {
+        true => format!("keep    {}: changed again since\n", quote(key)),
+        false => format!("keep    {}: changed again since, at {}\n", quote(key), undo_list(later)),
     };
-    let kept: String =
-        difference.kept.iter().map(|key| format!("keep    {}: changed again since\n", quote(key))).collect();
+    let kept: String = difference.kept.iter().map(kept_line).collect();
+    let skipped: String =
+        difference.on_leases.iter().map(|key| format!("skip    {}: is or was on a lease\n", quote(key))).collect();
+
     let total = counted(difference.changes().count() as u64, "key");
+    let target = target.map_or_else(String::new, |revision| format!(" for revision {revision}"));
     let end = if is_dry_run { "; nothing was written" } else { "" };
-    format!("{lines}{kept}{total} to write for revision {revision}{end}.\n{left}")
+    let note = |count: usize, reason: &str, advice: &str| match count {
+        0 => String::new(),
+        count => format!("Left as they are, because {reason}: {}. {advice}\n", counted(count as u64, "key")),
+    };
+    let notes = note(
+        difference.kept.len(),
+        "changed again",
+        "If those changes are mistakes too, add their revisions to --undo.",
+    ) + &note(
+        difference.on_leases.len(),
+        "on leases",
+        "Restart a program that does not write its keys again by itself.",
+    );
+    format!("{lines}{kept}{skipped}{total} to write{target}{end}.\n{notes}")
 }
 
 /// Tells a user who may have meant to undo only a deletion that other writes are undone too. `written` are the rollback's revisions.
@@ -204,41 +231,12 @@ fn later_writes_text(difference: &Difference, written: &[i64]) -> String {
         return String::new();
     }
 
-    let undo_flags: Vec<String> = undo_flags(written).collect();
-    let take_back = match undo_flags.is_empty() {
-        true => String::new(),
-        false => format!(
-            " Before that, undo this rollback: repeat it without --to and --backup, with {}.",
-            undo_flags.join(", then with ")
-        ),
-    };
+    let own = if written.is_empty() { String::new() } else { format!(",{}", undo_list(written)) };
     format!(
         "Besides restoring deleted keys, this undoes the later writes of {}. To undo only a deletion, replace --to with \
-         --undo=REVISION. `quorate ctl history KEY` shows the deletion's revision.{take_back}\n",
+         --undo=REVISION{own}. `quorate ctl history KEY` shows the deletion's revision.\n",
         counted(overwritten, "key")
     )
-}
-
-/// Returns the flags of the rollbacks that undo these revisions, newest first. They leave out the revisions of other clients.
-pub(super) fn undo_flags(revisions: &[i64]) -> impl Iterator<Item = String> {
-    let runs = revisions.chunk_by(|earlier, later| earlier + 1 == *later).rev();
-    runs.map(|run| match run {
-        [first, .., last] => format!("--undo={first}-{last}"),
-        _ => format!("--undo={}", run[0]),
-    })
-}
-
-/// Reads the value of `--undo`, and returns its first and its last revision.
-fn undone_revisions(text: &str) -> Result<(i64, i64), Failure> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    match (first.parse(), last.parse()) {
-        // Revision 1 is the empty store, and no write.
-        (Ok(first), Ok(last)) if 1 < first && first <= last => Ok((first, last)),
-        _ => Err(Failure::arguments(
-            "--undo takes the revision of a write, such as 972, or a range, such as 972-980. Undo separate revisions \
-             one at a time, newest first",
-        )),
-    }
 }
 
 fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress, shows_values: bool) -> Value {
@@ -254,7 +252,7 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
         "revision": revision,
         "changes": difference.changes().map(object).collect::<Value>(),
         "on_leases": difference.on_leases.iter().map(name).collect::<Value>(),
-        "kept": difference.kept.iter().map(name).collect::<Value>(),
+        "kept": difference.kept.keys().map(name).collect::<Value>(),
         "written": progress.keys.len(),
         "written_revisions": progress.revisions,
         "conflicts": progress.conflicts.iter().map(name).collect::<Value>(),
@@ -263,8 +261,16 @@ fn report_json(difference: &Difference, revision: i64, progress: &WriteProgress,
     })
 }
 
+/// Where the earlier values come from.
+struct Origin {
+    revision: i64,
+    /// The revision with its time and its cluster, for the user.
+    description: String,
+    backup: Option<RestorePlan>,
+}
+
 /// The revision of a point, and the keys that the cluster had then.
-async fn from_cluster(client: &mut Client, point: Point) -> Result<(i64, State), Failure> {
+async fn from_cluster(client: &mut Client, point: Point) -> Result<(Origin, State), Failure> {
     let revision = revision_of(point, client).await?;
     let unix_s = match point {
         Point::Time { unix_s } => Some(unix_s.min(now_s())),
@@ -274,18 +280,13 @@ async fn from_cluster(client: &mut Client, point: Point) -> Result<(i64, State),
 
     let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", format_time(unix_s)));
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
-    eprintln!("The values are those of revision {revision}{when}{whose}.");
-    Ok((revision, State::Cluster { revision }))
+    let description = format!("revision {revision}{when}{whose}");
+    Ok((Origin { revision, description, backup: None }, State::Cluster { revision }))
 }
 
-/// Reads the values of one point from a backup, and reports it after the words `subject`. A rollback deletes the keys that a restore
-/// point lacks, so the restore point must be exactly the wanted one.
-async fn from_backup(
-    invocation: &Invocation,
-    client: &mut Client,
-    point: Point,
-    subject: &str,
-) -> Result<(i64, State), Failure> {
+/// Reads the values of one point from a backup. A rollback deletes the keys that a restore point lacks, so the restore point must be
+/// exactly the wanted one.
+async fn from_backup(invocation: &Invocation, client: &mut Client, point: Point) -> Result<(Origin, State), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &invocation.values).await?;
     if let (Point::Time { .. }, Some(warning)) = (point, &outcome.plan.warning) {
         return Err(Failure::failed(format!(
@@ -310,14 +311,7 @@ async fn from_backup(
     }
 
     quorate_cli_common::restored::print_notes(&outcome);
-    eprintln!("{subject} of {}.", outcome.restore_point());
-    Ok((outcome.reached.revision, State::Backup(Box::new(restored))))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn an_undo_leaves_out_the_revisions_of_other_clients() {
-        assert_eq!(Vec::from_iter(super::undo_flags(&[5, 6, 8])), ["--undo=8", "--undo=5-6"]);
-    }
+    let origin =
+        Origin { revision: outcome.reached.revision, description: outcome.restore_point(), backup: Some(outcome.plan) };
+    Ok((origin, State::Backup(Box::new(restored))))
 }

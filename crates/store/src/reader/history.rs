@@ -2,12 +2,15 @@
 
 use super::StoreReader;
 use crate::error::Error;
+use crate::kv::range::KeyRange;
 use crate::mvcc::state::{Core, decode_key_value};
 use crate::storage::key_index::Version;
 use crate::storage::revlog::Record;
 use core::net::{IpAddr, SocketAddr};
+use core::ops::ControlFlow;
 use prost::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{Author, HistoryRequest, HistoryResponse, KeyVersion};
 
 /// The most versions in one response, and the bytes after which it takes no further version.
@@ -54,6 +57,32 @@ impl StoreReader {
         wanted.into_iter().map(move |version| {
             describe(view.read(version.location).map_err(|error| self.core.report_corruption(&error))?)
         })
+    }
+
+    /// Passes on the events of a range after a revision, key by key, each with its previous value. Like
+    /// [`Self::stored_versions`], it must not answer a client.
+    pub fn stored_events(&self, range: &KeyRange, after: i64, mut take: impl FnMut(Event)) -> Result<(), Error> {
+        let state = self.core.state.read();
+        let mut wanted = Vec::new();
+        state.index.walk(range, &mut |_, all| {
+            for number in all.partition_point(|version| version.main <= after)..all.len() {
+                let previous = number.checked_sub(1).map(|number| all.get(number));
+                wanted.push((all.get(number), previous.filter(|version| !version.is_deletion())));
+            }
+            ControlFlow::Continue(())
+        });
+        let view = state.view.clone();
+        drop(state);
+
+        let read = |version: Version| -> Result<KeyValue, Error> {
+            let record = view.read(version.location).map_err(|error| self.core.report_corruption(&error))?;
+            Ok(KeyValue { mod_revision: version.main, ..decode_key_value(record.key_value)? })
+        };
+        for (version, previous) in wanted {
+            let kind = if version.is_deletion() { EventType::Delete } else { EventType::Put };
+            take(Event { r#type: kind as i32, kv: Some(read(version)?), prev_kv: previous.map(read).transpose()? });
+        }
+        Ok(())
     }
 }
 

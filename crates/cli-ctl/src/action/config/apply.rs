@@ -19,7 +19,7 @@ use super::{is_configuration, read_stored, warn};
 use crate::action::change::{Change, shows_values, transaction};
 use crate::action::only_cluster::{ensure_cluster, flag_for};
 use crate::action::pages::{range_of, with_slash};
-use crate::action::rollback::undo_flags;
+use crate::action::rollback::undo_list;
 use crate::action::server_error;
 use crate::client::Client;
 use crate::invocation::{Invocation, QUORATE_PROGRAM};
@@ -352,13 +352,12 @@ impl WriteProgress {
             [first, .., last] => format!("{} revisions from {first} to {last}", self.revisions.len()),
         };
 
-        let word = shell_word(prefix);
-        let command = |flags| match prefix.starts_with('-') {
-            true => format!("  {QUORATE_PROGRAM} rollback --prefix {flags}{connection} -- {word}\n"),
-            false => format!("  {QUORATE_PROGRAM} rollback {word} --prefix {flags}{connection}\n"),
+        let (word, undo) = (shell_word(prefix), undo_list(&self.revisions));
+        let command = match prefix.starts_with('-') {
+            true => format!("{QUORATE_PROGRAM} rollback --prefix --undo={undo}{connection} -- {word}"),
+            false => format!("{QUORATE_PROGRAM} rollback {word} --prefix --undo={undo}{connection}"),
         };
-        let commands: String = undo_flags(&self.revisions).map(command).collect();
-        format!("Changed {} in {revisions}. To undo it:\n{commands}", counted(self.keys, "key"))
+        format!("Changed {} in {revisions}. To undo it:\n  {command}\n", counted(self.keys, "key"))
     }
 }
 

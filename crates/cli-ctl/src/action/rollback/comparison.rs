@@ -19,6 +19,8 @@ use quorate_cli_common::restored::Restored;
 /// The most values that are read at once. With the default limit of a request, they take at most 24 MiB.
 pub(super) const VALUES_MAX: usize = 16;
 
+pub(super) const COMPACTED: &str = "only a backup still has these keys (--backup=URL)";
+
 /// All keys at one point in time.
 pub(super) enum State {
     /// The cluster's history. If the revision is 0, the first read fixes it.
@@ -32,6 +34,16 @@ impl State {
     async fn next_key(&mut self, pages: &mut Pages, client: &mut Client) -> Result<Option<KeyValue>, Failure> {
         let fetch = async |range| self.range(client, pb::RangeRequest { keys_only: true, ..range }).await;
         pages.next_with(fetch).await.map_err(explain)
+    }
+
+    /// Returns the first key of a range.
+    pub(super) async fn first_key(
+        &mut self,
+        client: &mut Client,
+        (key, range_end): (Bytes, Bytes),
+    ) -> Result<Option<Bytes>, Failure> {
+        let range = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
+        Ok(self.range(client, range).await.map_err(explain)?.kvs.pop().map(|kv| kv.key))
     }
 
     async fn range(&mut self, client: &mut Client, range: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
@@ -79,9 +91,9 @@ impl State {
     }
 }
 
-fn explain(error: CallError) -> Failure {
+pub(super) fn explain(error: CallError) -> Failure {
     match error.is_compacted() {
-        true => Failure::failed(format!("{error}: only a backup still has these keys (--backup=URL)")),
+        true => Failure::failed(format!("{error}: {COMPACTED}")),
         false => error.into(),
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the selected keys that differ between two points in time. Only values that will be written are kept.
+//! Finds the selected keys that a rollback writes. Only their values are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::comparison::{Comparison, Pair, State, VALUES_MAX};
 use super::kubernetes::{Identity, is_being_deleted, is_replaced};
+use super::mistakes::Mistakes;
 use super::order::{self, Planned, Step};
 use super::selection::Selection;
 use crate::action::change::Change;
@@ -19,22 +20,20 @@ pub(super) struct Difference {
     changes: BTreeMap<Bytes, Planned>,
     /// Keys that differ, too, but are or were on a lease.
     pub(super) on_leases: BTreeSet<Bytes>,
-    /// Keys that differ, too, but have got yet another value since.
-    pub(super) kept: BTreeSet<Bytes>,
+    /// Keys that differ, too, but were written again since, with the first revisions that are known to have done so.
+    pub(super) kept: BTreeMap<Bytes, Vec<i64>>,
 }
 
 impl Difference {
-    /// Adds the changes of one selection. `present` is given if `newest` lies in the past. As in the revert of a commit, a change
-    /// is then undone only where the present value is still the one that it left.
-    pub(super) async fn read(
+    /// Adds the keys of one selection that differ between two points in time.
+    pub(super) async fn compare(
         &mut self,
         client: &mut Client,
         selection: &Selection,
         earlier: &mut State,
-        newest: &mut State,
-        mut present: Option<&mut State>,
+        present: &mut State,
     ) -> Result<(), Failure> {
-        let mut comparison = Comparison::start(client, selection.range(), earlier, newest).await?;
+        let mut comparison = Comparison::start(client, selection.range(), earlier, present).await?;
         // Such a key sorts before all others that begin with the name.
         let is_name_a_key = comparison.peek().is_some_and(|key| key == selection.name);
 
@@ -44,12 +43,7 @@ impl Difference {
             is_any_selected |= is_selected;
             may_differ && (is_selected || selection.may_be_ambiguous())
         };
-        while let Some(mut pairs) = comparison.next(client, &mut is_wanted).await? {
-            if let Some(present) = &mut present {
-                pairs = self
-                    .without_later_changes(client, pairs, present, |key| selection.includes(key, is_name_a_key))
-                    .await?;
-            }
+        while let Some(pairs) = comparison.next(client, &mut is_wanted).await? {
             for Pair { key, then, now } in pairs {
                 let is_selected = selection.includes(&key, is_name_a_key);
                 self.add(key, then, now, is_selected).map_err(|key| selection.ambiguity(&key))?;
@@ -57,33 +51,48 @@ impl Difference {
         }
 
         if !is_any_selected {
-            eprintln!("{}", selection.emptiness());
+            eprintln!("{}", selection.emptiness("then or now"));
         }
         Ok(())
     }
 
-    /// Returns the pairs whose later value is still there, with the present entry in its place. It notes the others as kept.
-    async fn without_later_changes(
+    /// Adds the keys of one selection that are as their mistakes left them, and notes the others as kept.
+    pub(super) async fn undo(
         &mut self,
         client: &mut Client,
-        mut pairs: Vec<Pair>,
+        selection: &Selection,
+        Mistakes(mistakes): Mistakes,
+        earlier: &mut State,
         present: &mut State,
-        is_selected: impl Fn(&[u8]) -> bool,
-    ) -> Result<Vec<Pair>, CallError> {
-        pairs.retain(|pair| value(&pair.then) != value(&pair.now));
-        let keys: Vec<Bytes> = pairs.iter().map(|pair| pair.key.clone()).collect();
-        let entries = if keys.is_empty() { Vec::new() } else { present.values(client, &keys).await? };
+    ) -> Result<(), Failure> {
+        let is_name_a_key = mistakes.contains_key(&selection.name[..])
+            || earlier.first_key(client, selection.range()).await?.is_some_and(|key| key == selection.name);
+        let is_selected = |key: &[u8]| selection.includes(key, is_name_a_key);
+        if !mistakes.keys().any(|key| is_selected(key)) {
+            eprintln!("{}", selection.emptiness("among the keys that the revisions of --undo wrote"));
+        }
 
-        let mut unchanged = Vec::new();
-        for (Pair { key, then, now: left }, now) in pairs.into_iter().zip(entries) {
-            if value(&now) == value(&left) {
-                // A key that had a lease is left alone, even if it has none by now.
-                unchanged.push(Pair { key, then, now: left.filter(|kv| kv.lease != 0).or(now) });
-            } else if value(&now) != value(&then) && is_selected(&key) {
-                self.kept.insert(key);
+        let mut mistakes = mistakes
+            .into_iter()
+            .filter(|(key, mistake)| mistake.has_effect() && (is_selected(key) || selection.may_be_ambiguous()))
+            .peekable();
+        while mistakes.peek().is_some() {
+            let (keys, batch): (Vec<_>, Vec<_>) = mistakes.by_ref().take(VALUES_MAX).unzip();
+            let entries = present.values(client, &keys).await?;
+            for ((key, mistake), now) in keys.into_iter().zip(batch).zip(entries) {
+                let is_selected = is_selected(&key);
+                if !mistake.is_unchanged(now.as_ref()) {
+                    self.kept
+                        .extend((is_selected && value(&now) != value(&mistake.then)).then_some((key, mistake.later)));
+                } else if mistake.is_leased {
+                    // A key that had a lease is left alone, even if it has none by now.
+                    self.on_leases.extend(is_selected.then_some(key));
+                } else {
+                    self.add(key, mistake.then, now, is_selected).map_err(|key| selection.ambiguity(&key))?;
+                }
             }
         }
-        Ok(unchanged)
+        Ok(())
     }
 
     /// Returns the key as an error if it would have to be written, but is not selected.

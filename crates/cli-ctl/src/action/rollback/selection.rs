@@ -88,8 +88,8 @@ impl Selection {
         }
     }
 
-    /// Returns the note for a selection without any key.
-    pub(super) fn emptiness(&self) -> String {
+    /// Returns the note for a selection without any key. `scope` says which keys were looked at.
+    pub(super) fn emptiness(&self, scope: &str) -> String {
         let hint = match &self.kind {
             Kind::Namespaces(names) => {
                 let names: Vec<String> = names.iter().map(|name| quote(name)).collect();
@@ -100,7 +100,7 @@ impl Selection {
             _ if self.name.contains(&b'*') => " A * is a wildcard only with --pattern.".to_owned(),
             _ => String::new(),
         };
-        format!("Nothing is selected by {}, then or now.{hint}", quote(&self.name))
+        format!("Nothing is selected by {}, {scope}.{hint}", quote(&self.name))
     }
 
     /// Returns whether the user must choose if a key of the range has changed that is not selected.

@@ -1,0 +1,132 @@
+//! Decides from the events of a range of keys which of them `--undo` resets, and to what. It does no I/O.
+//!
+//! A key is reset if it is as the undone revisions left it. For a key that exists, its value tells that, as in the revert of a
+//! commit, so mistakes can be undone one after the other. A missing key must not have been written since, because it looks the
+//! same after every deletion.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use bytes::Bytes;
+use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+
+use super::revisions::Revisions;
+
+/// How many later revisions of a key are remembered for the plan.
+const LATER_MAX: usize = 5;
+
+/// What the undone revisions did to one key.
+pub(super) struct Mistake {
+    /// The revision that has the key as it was before.
+    pub(super) before: i64,
+    /// The key at that revision. Only the events of a backup bring it along.
+    pub(super) then: Option<KeyValue>,
+    /// Whether the undone revisions left the key on a lease.
+    pub(super) is_leased: bool,
+    /// The first revisions that wrote the key afterwards.
+    pub(super) later: Vec<i64>,
+    /// The digests of the value that the undone revisions left, and of the newest one. A mistake may have filled the store, so
+    /// its values are not kept.
+    left: Option<u64>,
+    newest: Option<u64>,
+}
+
+impl Mistake {
+    /// Returns whether the key, which is now `present`, is as the undone revisions left it.
+    pub(super) fn is_unchanged(&self, present: Option<&KeyValue>) -> bool {
+        self.has_left(present.map(digest))
+    }
+
+    /// Returns whether the undone revisions made a difference to the key.
+    pub(super) fn has_effect(&self) -> bool {
+        self.then.as_ref().map(digest) != self.left
+    }
+
+    fn has_left(&self, value: Option<u64>) -> bool {
+        value == self.left && (value.is_some() || self.later.is_empty())
+    }
+}
+
+/// The keys that the undone revisions wrote.
+#[derive(Default)]
+pub(super) struct Mistakes(pub(super) BTreeMap<Bytes, Mistake>);
+
+impl Mistakes {
+    /// Takes in an event. Those of one key must come in the order of their revisions.
+    pub(super) fn record(&mut self, undone: &Revisions, event: Event) {
+        let is_put = event.r#type() == EventType::Put;
+        let kv = event.kv.unwrap_or_default();
+        let (revision, known) = (kv.mod_revision, self.0.get_mut(&kv.key));
+        let value = || is_put.then(|| digest(&kv));
+
+        match (undone.contains(revision), known) {
+            (false, None) => {}
+            (false, Some(mistake)) => {
+                mistake.newest = value();
+                // A transaction can write a key twice.
+                if mistake.later.len() < LATER_MAX && mistake.later.last() != Some(&revision) {
+                    mistake.later.push(revision);
+                }
+            }
+            (true, Some(mistake)) if mistake.has_left(mistake.newest) => {
+                let left = value();
+                (mistake.left, mistake.newest, mistake.is_leased) = (left, left, kv.lease != 0);
+                mistake.later.clear();
+            }
+            // Another write may have followed an earlier mistake. The key then returns to that write.
+            (true, _) => {
+                let (left, before, then, is_leased) = (value(), revision - 1, event.prev_kv, kv.lease != 0);
+                let mistake = Mistake { before, then, is_leased, later: Vec::new(), left, newest: left };
+                // A slice would keep its whole response in memory.
+                self.0.insert(Bytes::copy_from_slice(&kv.key), mistake);
+            }
+        }
+    }
+}
+
+fn digest(kv: &KeyValue) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(&kv.value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the write to which a key returns, or `None` if it is kept. Each word is a value, or `-` for a deletion. The words
+    /// that end with `!` are undone.
+    fn undo(writes: &'static str) -> Option<&'static str> {
+        let writes: Vec<&str> = writes.split(' ').collect();
+        let revisions = (2_i64..).zip(&writes).filter(|(_, write)| write.ends_with('!'));
+        let list: Vec<String> = revisions.map(|(revision, _)| revision.to_string()).collect();
+        let undone = Revisions::read(list.iter().map(String::as_str)).unwrap();
+
+        let (mut mistakes, mut present) = (Mistakes::default(), None);
+        for (mod_revision, write) in (2..).zip(&writes) {
+            let value = write.trim_end_matches('!');
+            let kv = KeyValue { key: "k".into(), value: value.into(), mod_revision, ..Default::default() };
+            let kind = if value == "-" { EventType::Delete } else { EventType::Put };
+            present = (kind == EventType::Put).then(|| kv.clone());
+            mistakes.record(&undone, Event { r#type: kind as i32, kv: Some(kv), prev_kv: None });
+        }
+        let mistake = &mistakes.0[&b"k"[..]];
+        mistake.is_unchanged(present.as_ref()).then(|| writes[mistake.before as usize - 2])
+    }
+
+    #[test]
+    fn a_key_returns_to_its_last_good_write_unless_one_has_followed() {
+        for (writes, expected) in [
+            ("old -!", Some("old")),
+            ("old bad! worse! -!", Some("old")),
+            ("old bad! good", None),
+            ("old bad! -", None),
+            ("old bad! good bad!", Some("good")),
+            ("old bad! - bad!", Some("-")),
+            ("old -! good -", None),
+            ("old -! good -!", Some("good")),
+            ("old bad! undone bad", Some("old")),
+            ("old bad! undone bad worse!", Some("old")),
+        ] {
+            assert_eq!(undo(writes), expected, "{writes}");
+        }
+    }
+}

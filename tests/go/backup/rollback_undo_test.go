@@ -1,0 +1,223 @@
+package backup
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/fixtures"
+	. "quorate/tests/harness"
+)
+
+// deleteAmongWrites deletes the prefix "web/", and then writes there again. It returns the revision of the deletion.
+func deleteAmongWrites(p *place, s *Server) int64 {
+	PutKey(p.t, s, "web/lost", "old")
+	deletion := PutKey(p.t, s, "web/rewritten", "old") + 1
+	p.expect(p.ctl(s, "del", "web/", "--prefix"), 0, "2")
+	PutKey(p.t, s, "web/rewritten", "new")
+	PutKey(p.t, s, "web/created", "new")
+	return deletion
+}
+
+func undoOnly(p *place, s *Server, deletion int64, flags ...string) {
+	line := append([]string{"rollback", "web/", fmt.Sprint("--undo=", deletion)}, flags...)
+	p.expect(p.ctl(s, line...), 0, `keep    "web/rewritten"`)
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/created\nnew\nweb/lost\nold\nweb/rewritten\nnew\n")
+}
+
+func TestADeletionThatWasCompactedIsUndoneWithoutTheLaterWrites(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	deletion := deleteAmongWrites(p, s)
+	p.expect(p.ctl(s, "compaction", p.write(s, "later")), 0, "compacted")
+
+	undoOnly(p, s, deletion, "--backup", p.path)
+}
+
+func TestARollbackThatUndoesLaterWritesSaysHowToGetThemBack(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	deletion := deleteAmongWrites(p, s)
+
+	got := p.ctl(s, "rollback", "web/", fmt.Sprint("--to=", deletion-1))
+	p.expect(got, 0, "undoes the later writes of 2 keys")
+	flags := regexp.MustCompile(`with --undo=REVISION(,\d+)`).FindStringSubmatch(got.Stderr)
+	if flags == nil {
+		t.Fatal(got.Stderr)
+	}
+	p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", deletion, flags[1])), 0, "Rolled back 2 keys")
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/created\nnew\nweb/lost\nold\nweb/rewritten\nnew\n")
+}
+
+func TestAMistakeAmongGoodWritesIsUndoneRevisionByRevision(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	PutKey(t, s, "web/a", "old")
+	PutKey(t, s, "web/b", "old")
+	bad := []int64{PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "bad")}
+	PutKey(t, s, "web/a", "good")
+	PutKey(t, s, "web/c", "good")
+	bad = append(bad, PutKey(t, s, "web/a", "bad"), PutKey(t, s, "web/b", "worse"))
+
+	for _, revision := range slices.Backward(bad) {
+		p.expect(p.ctl(s, "rollback", "web/", fmt.Sprint("--undo=", revision)), 0, "to write")
+	}
+	p.expect(p.ctl(s, "get", "web/", "--prefix"), 0, "web/a\ngood\nweb/b\nold\nweb/c\ngood\n")
+}
+
+func TestUndoTakesRevisionsOrRangesAndNoOtherPoint(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	for _, key := range []string{"web/2", "web/3", "web/4", "web/5"} {
+		PutKey(t, s, key, "")
+	}
+
+	for _, value := range []string{"0", "1", "-3", "3-", "4-3", "3,", "", "10m ago"} {
+		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 128, "--undo takes")
+	}
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=4", "--to=2"), 128, "give either")
+	p.expect(p.ctl(s, "rollback", "web/"), 128, "give either")
+	for _, value := range []string{"6", "5-6", "3,6"} {
+		p.expect(p.ctl(s, "rollback", "web/", "--undo="+value), 1, "future revision")
+	}
+
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=3", "--undo=5", "--dry-run"), 0, "delete  \"web/3\"\ndelete  \"web/5\"\n2 keys")
+	p.expect(p.ctl(s, "rollback", "web/", "--undo=3-4"), 0, "Rolled back 2 keys")
+	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/2\n\nweb/5\n")
+}
+
+func TestUndoTakesBothPointsFromAnotherClustersBackup(t *testing.T) {
+	p := newPlace(t)
+	other := Single(t, Programs(t).Server)
+	p.start(other)
+	deletion := deleteAmongWrites(p, other)
+	p.write(other, "uploaded")
+	series := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(other, 0, "Order:"))[1]
+
+	s := Single(t, Programs(t).Server)
+	for _, key := range []string{"web/created", "web/rewritten", "elsewhere"} {
+		PutKey(t, s, key, "new")
+	}
+	undoOnly(p, s, deletion, "--backup", p.path, "--backup-order", series)
+}
+
+// An accident is a store whose writes are undone, with the events of one source.
+type accident struct {
+	*place
+	server   *Server
+	client   *clientv3.Client
+	isBackup bool
+}
+
+func fromEachSource(t *testing.T, test func(a accident)) {
+	t.Parallel()
+	for _, source := range []string{"Quorate", "etcd", "backup"} {
+		t.Run(source, func(t *testing.T) {
+			a := accident{place: newPlace(t), isBackup: source == "backup"}
+			program := Programs(t).Server
+			if source == "etcd" {
+				program = Programs(t).Peer
+			}
+			a.server = Single(t, program)
+			a.client = Client(t, a.server)
+			if a.isBackup {
+				a.start(a.server)
+				a.write(a.server, "the first copy is uploaded")
+			}
+			test(a)
+		})
+	}
+}
+
+// commit returns the revision of a write. With a backup, it compacts the history, so that no one state has two versions of a key.
+func (a accident) commit(operations ...clientv3.Op) int64 {
+	reply, err := a.client.Txn(a.t.Context()).Then(operations...).Commit()
+	Must(a.t, err)
+	if a.isBackup {
+		_, err = a.client.Compact(a.t.Context(), reply.Header.Revision)
+		Must(a.t, err)
+	}
+	return reply.Header.Revision
+}
+
+func (a accident) put(key, value string, options ...clientv3.OpOption) int64 {
+	return a.commit(clientv3.OpPut("web/"+key, value, options...))
+}
+
+func (a accident) delete(prefix string) int64 {
+	return a.commit(clientv3.OpDelete("web/"+prefix, clientv3.WithPrefix()))
+}
+
+// undo runs the rollback, and checks what it says and what the keys are afterwards.
+func (a accident) undo(revisions []int64, said, keys string) {
+	a.t.Helper()
+	line := []string{"rollback", "web/", "--undo=" + strings.ReplaceAll(strings.Trim(fmt.Sprint(revisions), "[]"), " ", ",")}
+	if a.isBackup {
+		a.write(a.server, "uploaded")
+		line = append(line, "--backup", a.path)
+	}
+	got := a.ctl(a.server, line...)
+
+	if stored := strings.Join(strings.Fields(a.ctl(a.server, "get", "web/", "--prefix").Stdout), " "); stored != keys {
+		a.t.Errorf("%v left %q instead of %q", line, stored, keys)
+	}
+	a.expect(got, 0, said)
+}
+
+func TestAnUndoRestoresNoKeyThatWasWrittenAndDeletedAgain(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		a.put("a", "old")
+		a.put("b", "stale")
+		first := a.delete("")
+		good := a.put("b", "good")
+		second := a.delete("")
+
+		a.undo([]int64{first}, fmt.Sprintf(`keep    "web/b": changed again since, at %d-%d`, good, second), "web/a old")
+		a.undo([]int64{second}, "Rolled back 1 key", "web/a old web/b good")
+		a.undo([]int64{first, second}, "0 keys to write", "web/a old web/b good")
+	})
+}
+
+func TestOneUndoTakesAllRevisionsOfAScript(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		a.put("a", "old")
+		a.put("b", "old")
+		a.put("c", "old")
+		bad := []int64{a.put("a", "bad"), a.put("b", "bad"), a.put("c", "bad"), a.put("junk", "bad")}
+		a.put("a", "good")
+		a.put("d", "good")
+		bad = append(bad, a.put("a", "bad"), a.delete("b"), a.put("b", "worse"), a.delete("d"))
+		a.put("c", "good")
+
+		a.undo(bad, "Rolled back 4 keys in 1 transaction", "web/a good web/b old web/c good web/d good")
+	})
+}
+
+func TestAnUndoNamesTheKeysThatItSkipsForTheirLease(t *testing.T) {
+	fromEachSource(t, func(a accident) {
+		lease, err := a.client.Grant(a.t.Context(), 1000)
+		Must(a.t, err)
+		a.put("plain", "old")
+		a.put("worker", "old", clientv3.WithLease(lease.ID))
+
+		a.undo([]int64{a.delete("")}, `skip    "web/worker": is or was on a lease`, "web/plain old")
+	})
+}
+
+func TestAnUndoSaysWhatItsSourceLacks(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	undo := fmt.Sprint("--undo=", deleteAmongWrites(p, s))
+	p.expect(p.ctl(s, "compaction", p.write(s, "later")), 0, "compacted")
+
+	p.expect(p.ctl(s, "rollback", "web/", undo), 1, "only a backup still has these keys")
+	p.expect(p.ctl(s, "rollback", "web/", undo+",1000", "--backup", p.path), 1, "leads only to revision")
+	p.expect(p.ctl(s, "get", "web/", "--prefix", "--keys-only"), 0, "web/created\n\nweb/rewritten\n")
+	p.expect(p.ctl(s, "history", "web/"), 0, "history takes one key")
+}
