@@ -41,7 +41,7 @@ const LISTING_BYTES_MAX: usize = 256 << 20;
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.
     Upload,
-    /// A recovery examines a destination that may be lost, while the operator waits.
+    /// A recovery or `backup stop` examines a destination that may be lost, while the operator waits.
     Inspect,
     /// A restore or a tool reads, and retries for longer.
     Read,

@@ -59,6 +59,9 @@ pub enum SeriesError {
     /// There is no backup to stop.
     #[error("no backup is running")]
     NotRunning,
+    /// A new series has begun while `stop` waited for the last upload.
+    #[error("the backup was started again meanwhile, so it keeps running")]
+    StartedAgain,
 }
 
 /// Appends the advice for systemd's sandbox. The problem may come from another member's report, which has only the text.

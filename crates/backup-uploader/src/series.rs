@@ -106,7 +106,7 @@ async fn blocking<T: Send + 'static>(
 /// The series for `ctl backup stop`, once the changes so far are uploaded.
 pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
     let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_TIMEOUT);
-    let index = reader.boundary().index;
+    let (index, series_id) = (reader.boundary().index, current(backup).series_id);
     let shortfall = loop {
         let view = reader.backup();
         let Some((series, mark)) = view.running() else {
@@ -118,14 +118,20 @@ pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
             StopStep::Stop(shortfall) => break shortfall,
         }
     };
-    Ok((BackupSeries { series_id: 0, ..current(backup) }, shortfall))
+
+    // The order to stop does not hold for a series that has begun since.
+    let last = current(backup);
+    if last.series_id != series_id && last.series_id != 0 {
+        return Err(SeriesError::StartedAgain);
+    }
+    Ok((BackupSeries { series_id: 0, ..last }, shortfall))
 }
 
 /// Checks that the stored objects can restore the entry `index`. No member checks a series after its end.
 async fn verify_end(series: &BackupSeries, index: u64) -> Result<(), Shortfall> {
     let (url, directory) = (series.url.clone(), names::directory(series));
     let listed =
-        tokio::task::spawn_blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await;
+        tokio::task::spawn_blocking(move || catalog::list_series(&open(&url, Purpose::Inspect)?, &directory)).await;
     let stored = listed.map_err(Shortfall::Task)?.map_err(Shortfall::Unlisted)?;
     let is_there = stored.restorable_ranges().last().is_some_and(|range| range.last >= index);
     is_there.then_some(()).ok_or(Shortfall::ObjectsMissing)

@@ -71,6 +71,9 @@ const TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or is o
 /// The same for a command that takes a lock. A member holds that request back while locks are paused.
 const LOCK_TIMED_OUT: &str = "the cluster has no quorum, or it pauses new locks after a restore or a recovery. `quorate ctl health` shows \
      which of the two it is";
+/// The same for `backup start` and `backup stop`, which wait for the destination.
+const BACKUP_TIMED_OUT: &str = "the backup's destination is slow, or the cluster has no quorum. `quorate ctl backup status` shows whether \
+     the command took effect. If not, repeat it with a longer --command-timeout";
 /// The error of a member whose own timeout has expired.
 const REQUEST_TIMED_OUT: &str = "request timed out";
 
@@ -192,6 +195,7 @@ pub(super) struct CommandTraits {
     /// Whether the command is known to change nothing in the cluster.
     only_reads: bool,
     takes_lock: bool,
+    changes_backup: bool,
 }
 
 impl CommandTraits {
@@ -203,7 +207,8 @@ impl CommandTraits {
             _ => READ_COMMANDS.contains(&names.join(" ").as_str()),
         };
         let takes_lock = matches!(names, ["lock" | "elect"]) && !only_reads;
-        Self { names_revision: ["rev", "at"].iter().any(|name| values.is_given(name)), only_reads, takes_lock }
+        let names_revision = ["rev", "at"].iter().any(|name| values.is_given(name));
+        Self { names_revision, only_reads, takes_lock, changes_backup: matches!(names, ["backup", "start" | "stop"]) }
     }
 }
 
@@ -219,6 +224,7 @@ pub(super) fn advice(message: &str, command: CommandTraits) -> Option<&'static s
         return Some(match command {
             CommandTraits { only_reads: true, .. } => READ_TIMED_OUT,
             CommandTraits { takes_lock: true, .. } => LOCK_TIMED_OUT,
+            CommandTraits { changes_backup: true, .. } => BACKUP_TIMED_OUT,
             _ => TIMED_OUT,
         });
     }
@@ -274,6 +280,7 @@ mod tests {
             advice("etcdserver: request timed out")
         );
         assert_eq!(advice("context deadline exceeded"), Some(TIMED_OUT));
+        assert_eq!(super::advice("context deadline exceeded", command("backup stop").1), Some(BACKUP_TIMED_OUT));
         assert_eq!(advice("etcdserver: key is not provided"), None);
     }
 

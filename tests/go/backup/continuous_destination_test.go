@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -130,6 +131,30 @@ func TestAStartThatWasGivenUpDoesNotOverruleTheNext(t *testing.T) {
 		p.write(leader, value)
 	}
 	p.expect(p.value(), 0, "three")
+}
+
+// A client whose network has failed seems to wait, like the first one here.
+func TestAStartIsNotRepeatedOverAnotherOne(t *testing.T) {
+	p := newPlace(t)
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, paused := c.Leader(), c.Followers()[0]
+	paused.Pause()
+
+	paths, outputs := []string{t.TempDir(), p.path}, make([]Output, 2)
+	var starts sync.WaitGroup
+	for number, path := range paths {
+		starts.Go(func() { outputs[number] = p.ctl(leader, "backup", "start", path) })
+		awaitPath(t, path, "*")
+	}
+	paused.Signal(syscall.SIGCONT)
+	starts.Wait()
+
+	winner := slices.IndexFunc(outputs, func(output Output) bool { return strings.Contains(output.Stdout, "running since") })
+	if winner < 0 {
+		t.Fatalf("%+v", outputs)
+	}
+	p.expect(outputs[1-winner], 1, "another command has moved or stopped the backup")
+	p.await(leader, 0, "Backup to "+paths[winner]+": running")
 }
 
 // A playbook runs its command on every machine at the same time.

@@ -3,10 +3,13 @@ package backup
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -62,6 +65,56 @@ func (v *volume) hasNoGap() {
 	if list := v.backup("list"); list.Code != 0 || strings.Count(list.Stdout, "any moment from") != 1 {
 		v.t.Errorf("%+v", list)
 	}
+}
+
+// hang covers the mount with a file system that never answers.
+func (v *volume) hang(s *Server) {
+	device, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
+	Must(v.t, err)
+	v.t.Cleanup(func() { device.Close() })
+
+	mount := exec.Command("nsenter", "--mount", "--target", fmt.Sprint(s.PID()), "mount", "--internal-only", "--no-canonicalize",
+		"--types=fuse", "--options=fd=3,rootmode=40000,user_id=0,group_id=0", "hung", v.point)
+	mount.ExtraFiles = []*os.File{device}
+	Must(v.t, mount.Run())
+}
+
+func TestABackupWhoseMountHangsCanBeStopped(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "uploaded")
+
+	v.hang(s)
+	v.expect(v.ctl(s, "backup", "stop"), 1, "the backup has stopped, but")
+	v.expect(v.ctl(s, "backup", "stop"), 1, "no backup is running")
+}
+
+func TestAStopLeavesASeriesThatHasBegunWhileItWaited(t *testing.T) {
+	v := newVolume(t)
+	s := NewServer(t, Programs(t).Server, "m", "--quorate-backup-to", v.point)
+	v.attach(s)
+	v.write(Begun(s), "uploaded")
+	v.hang(s)
+
+	// The command asks for the status first.
+	calls := func() int {
+		_, page := Page(t, s.ClientURL+"/metrics")
+		count, err := strconv.Atoi(regexp.MustCompile(`grpc_server_started_total\{grpc_method="Backup".* (\d+)`).FindStringSubmatch(page)[1])
+		Must(t, err)
+		return count
+	}
+	before := calls()
+	var stop sync.WaitGroup
+	defer stop.Wait()
+	stop.Go(func() { v.expect(v.ctl(s, "backup", "stop"), 1, "started again meanwhile") })
+	Eventually(t, noticeLimit, "the stop", func() error {
+		if now := calls(); now < before+2 {
+			return Wanted("%v calls", now)
+		}
+		return nil
+	})
+	v.expect(v.ctl(s, "backup", "start", t.TempDir()), 0, "running since")
 }
 
 func TestABackupWaitsForItsMount(t *testing.T) {
